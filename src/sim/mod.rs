@@ -73,6 +73,11 @@ impl Coverage {
         self.add(event, 1);
     }
 
+    /// Counts an event at most once. Merged counts then tell in how many runs it happened.
+    pub fn count_once(&mut self, event: &str) {
+        self.0.insert(event.to_string(), 1);
+    }
+
     /// Counts an event several times.
     pub fn add(&mut self, event: &str, times: u64) {
         match self.0.get_mut(event) {

@@ -21,6 +21,9 @@ const MAX_PER_PHASE: usize = 4;
 /// Faults and rules that name one of the two focused replicas, per thousand.
 const FOCUSED: u64 = 800;
 
+/// Schedules in which a fault is planned to move to another replica, per thousand.
+const MOVING: u64 = 750;
+
 /// Time at which everything heals at the latest.
 const LATEST_HEALING: Instant = Instant(20_000_000);
 
@@ -61,6 +64,19 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
         let phase = draw_phase(random, plan);
         plan.phases.push(phase);
     }
+    if random.in_thousand(MOVING) {
+        add_moving_fault(random, plan);
+    }
+}
+
+/// Lets one replica misbehave from the beginning, and another one right after its repair (M-4).
+fn add_moving_fault(random: &mut Random, plan: &mut Plan) {
+    let (first, next) = (focused_replica(random, plan), any_replica(random, plan));
+    if first != next {
+        plan.phases[0].faults.push(Fault::TurnByzantine(first, draw_behaviours(random)));
+    }
+    let phase = 1 + index(random, plan.phases.len() - 1);
+    plan.phases[phase].faults.push(Fault::MoveTo(next, draw_behaviours(random)));
 }
 
 /// Changes a directed schedule in one to three places.

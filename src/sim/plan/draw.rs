@@ -113,6 +113,9 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
             if needs_transfer || random.in_thousand(COMBINED) {
                 add_combined_faults(random, &mut plan, &others, needs_transfer);
             }
+            if options.behaviour.is_none() && random.in_thousand(MOVING) {
+                add_moving_fault(random, &mut plan, &others);
+            }
             if NEW_PRIMARIES.iter().any(|name| plan.has_behaviour(name))
                 && !options.seed.is_multiple_of(3)
             {
@@ -346,6 +349,26 @@ fn add_faults(random: &mut Random, plan: &mut Plan, correct: &[ReplicaId]) {
     }
 }
 
+/// Runs in which a fault is planned to move to another replica, per thousand.
+const MOVING: u64 = 600;
+
+/// Lets one replica misbehave for a while, and another one right after its repair (M-4).
+fn add_moving_fault(random: &mut Random, plan: &mut Plan, correct: &[ReplicaId]) {
+    let at = random.between(plan.heals_at.0 / 4, plan.heals_at.0 - 1);
+    let next = one_of(random, correct);
+    if plan.byzantine_behaviours.is_empty() && random.in_thousand(700) {
+        let first = ReplicaId((next.0 + 1) % plan.replicas);
+        let fault = Fault::TurnByzantine(first, any_behaviours(random));
+        plan.faults.push((Instant(random.below(at)), fault));
+    }
+    plan.faults.push((Instant(at), Fault::MoveTo(next, any_behaviours(random))));
+}
+
+fn any_behaviours(random: &mut Random) -> Vec<&'static str> {
+    let all = behaviours();
+    (0..random.between(1, 2)).filter_map(|_| random.pick(&all).map(|role| role.name)).collect()
+}
+
 /// Runs with a combined fault, per thousand.
 const COMBINED: u64 = 200;
 
@@ -419,9 +442,7 @@ fn process_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span) 
 
 /// Makes a replica byzantine for a while, then repairs it.
 fn byzantine_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span) -> FaultSequence {
-    let names: Vec<&str> = behaviours().into_iter().map(|role| role.name).collect();
-    let behaviours =
-        (0..random.between(1, 2)).filter_map(|_| random.pick(&names).copied()).collect();
+    let behaviours = any_behaviours(random);
     vec![(NOW, Fault::TurnByzantine(replica, behaviours)), (span, Fault::Repair(replica))]
 }
 

@@ -28,6 +28,8 @@ pub enum Fault {
     TurnByzantine(ReplicaId, Vec<&'static str>),
     /// Replaces a byzantine replica by a correct one with an empty disk and a new voting key.
     Repair(ReplicaId),
+    /// Repairs another faulty replica. Makes this one byzantine as soon as the other counts as correct.
+    MoveTo(ReplicaId, Vec<&'static str>),
     /// Sets the data of a correct replica aside, and restarts it with a new voting key.
     Recover(ReplicaId),
     /// Delivers all earlier announcements of a replica's voting keys again.
@@ -106,6 +108,7 @@ impl Fault {
             | Fault::Pause(id, _)
             | Fault::TurnByzantine(id, _)
             | Fault::Repair(id)
+            | Fault::MoveTo(id, _)
             | Fault::Recover(id)
             | Fault::ReplayKeys(id)
             | Fault::LoseDisk(id)

@@ -186,13 +186,16 @@ impl Plan {
 
     /// Whether a replica becomes byzantine during the run.
     pub fn turns_byzantine_later(&self) -> bool {
-        self.planned_faults().any(|fault| matches!(fault, Fault::TurnByzantine(..)))
+        self.planned_faults()
+            .any(|fault| matches!(fault, Fault::TurnByzantine(..) | Fault::MoveTo(..)))
     }
 
     /// Whether a byzantine replica has this behaviour at any time.
     pub fn has_behaviour(&self, name: &str) -> bool {
         let is_later = self.planned_faults().any(|fault| match fault {
-            Fault::TurnByzantine(_, behaviours) => behaviours.contains(&name),
+            Fault::TurnByzantine(_, behaviours) | Fault::MoveTo(_, behaviours) => {
+                behaviours.contains(&name)
+            }
             _ => false,
         });
         is_later || self.byzantine_behaviours.iter().any(|(_, behaviour)| *behaviour == name)

@@ -5,19 +5,24 @@
 //! further fault is postponed until then. A faulty replica also counts after it has left the cluster:
 //! clients may still trust it for a while (EP-14).
 
-use super::members::Membership;
-use super::replicas::{DiskStatus, Node};
+use super::replicas::{DiskStatus, Membership, Node};
 use super::{Host, Task, World};
 use crate::byzantine::{AlternatingBehaviour, BehaviourKind, ByzantineReplica, behaviours};
 use crate::crypto::Signer;
 use crate::message::ActiveEpoch;
 use crate::sim::plan::{Event, Fault};
-use crate::types::{Instant, Span};
+use crate::types::{Instant, ReplicaId, Span};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Time after which a postponed fault is tried again.
 const TRY_AGAIN: Span = Span::milliseconds(2);
+
+/// Maximum time for which healing waits until a repaired replica counts as correct.
+const MAX_MOVE: Span = Span::seconds(5);
+
+/// Operations that each client adds after a fault has moved.
+const OPERATIONS_AFTER_MOVE: u64 = 3;
 
 impl World {
     /// Makes a replica byzantine. It knows its present voting key, and the latest messages that it
@@ -64,7 +69,7 @@ impl World {
             Box::new(AlternatingBehaviour::new(behaviours, self.plan.behaviour_period)),
         ));
         self.checker.mark_byzantine(id);
-        self.trigger(Event::TurnsFaulty, id);
+        self.record_faulty(id);
     }
 
     /// Replaces a byzantine replica by a correct one with an empty disk and a new voting key.
@@ -76,6 +81,51 @@ impl World {
         self.start(host, true);
     }
 
+    /// Begins to move a fault to this host. Without a faulty replica, another one loses its data first.
+    pub(super) fn move_fault(&mut self, to: Host, behaviours: &[&'static str]) {
+        let is_candidate = |host: &Host| {
+            let node = &self.nodes[*host];
+            let is_other = *host != to && self.plan.twins != Some(node.id);
+            is_other && node.membership == Membership::Member && self.may_turn_faulty(*host)
+        };
+        let candidates = (to..self.nodes.len()).chain(0..to).filter(is_candidate);
+        let Some(repaired) = candidates.max_by_key(|host| self.is_faulty(&self.nodes[*host]))
+        else {
+            return;
+        };
+        if self.nodes[repaired].byzantine.is_some() {
+            self.repair(repaired);
+        } else {
+            self.kill(repaired, "the operator sets its data aside");
+            self.start(repaired, true);
+        }
+        self.moves_until = self.now.plus(MAX_MOVE);
+        let next = Fault::TurnByzantine(self.nodes[to].id, behaviours.to_vec());
+        self.finish_move(repaired, Box::new(next));
+    }
+
+    /// Injects the next fault as soon as the repaired replica counts as correct.
+    pub(super) fn finish_move(&mut self, repaired: Host, next: Box<Fault>) {
+        if self.healed.is_some() {
+            return;
+        }
+        if self.is_faulty(&self.nodes[repaired]) {
+            return self.schedule_after(TRY_AGAIN, Task::FinishMove { repaired, next });
+        }
+        self.moves_until = self.now;
+        self.inject(&next);
+        self.keep_busy();
+        self.clients.iter_mut().for_each(|client| client.left += OPERATIONS_AFTER_MOVE);
+    }
+
+    /// Records that a replica has become faulty, and whether another one was faulty and is correct again.
+    fn record_faulty(&mut self, id: ReplicaId) {
+        if self.nodes.iter().any(|node| node.renewed_in.is_some() && !self.is_faulty(node)) {
+            self.coverage.count_once("run a fault that moved");
+        }
+        self.trigger(Event::TurnsFaulty, id);
+    }
+
     /// Marks a replica's disk as damaged. Its votes are not checked until it votes in a later epoch.
     pub(super) fn mark_data_lost(&mut self, host: Host) {
         let node = &mut self.nodes[host];
@@ -84,7 +134,7 @@ impl World {
             self.checker.exempt(node.id);
         }
         let id = node.id;
-        self.trigger(Event::TurnsFaulty, id);
+        self.record_faulty(id);
     }
 
     /// Records the epoch of a replica. In a new epoch, a correct replica is reliable again if it may

@@ -3,7 +3,7 @@
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
 use crate::sim::plan::{Fault, GOOD_NETWORK};
-use crate::types::{Instant, ReplicaId};
+use crate::types::{Instant, ReplicaId, Span};
 
 impl World {
     pub(super) fn inject(&mut self, fault: &Fault) {
@@ -39,6 +39,7 @@ impl World {
                 self.nodes[host].paused_until = self.now.plus(*span);
             }
             Fault::TurnByzantine(_, behaviours) => self.turn_byzantine(host, behaviours),
+            Fault::MoveTo(_, behaviours) => self.move_fault(host, behaviours),
             Fault::Repair(_) => self.repair(host),
             Fault::Recover(_) => {
                 self.kill(host, "the operator sets its data aside");
@@ -210,8 +211,11 @@ impl World {
         if self.healed.is_some() {
             return;
         }
-        self.healed = Some(self.now);
         self.end_phases();
+        if self.now < self.moves_until {
+            return self.schedule_after(Span::milliseconds(50), Task::Heal);
+        }
+        self.healed = Some(self.now);
         self.links.heal(self.plan.healed_network);
         self.log(|| "** everything heals except byzantine replicas".to_string());
         // A replica that lacks something must be able to ask for it again before the timeout.

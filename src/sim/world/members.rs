@@ -3,7 +3,7 @@
 //! A correct client submits the commands of the administrator. An admitted replica starts with an
 //! empty disk. A removed one stops when the others do not need it any more.
 
-use super::replicas::Node;
+use super::replicas::{Membership, Node};
 use super::{Host, Task, World};
 use crate::message::{
     Admins, Change, Command, CommandRefusal, CommandResult, Learner, Parameters, SignedCommand,
@@ -26,19 +26,6 @@ const FIRST_CLIENT_KEY: usize = 64;
 
 /// Time after which a command is submitted again.
 const TRY_AGAIN: Span = Span::milliseconds(100);
-
-/// Whether a replica belongs to the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Membership {
-    /// The replica may join.
-    Joining,
-    /// The latest epoch lists the replica.
-    Member,
-    /// The latest epoch does not list the replica any more.
-    Left,
-    /// The replica has stopped for ever.
-    Stopped,
-}
 
 /// Progress of a planned change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

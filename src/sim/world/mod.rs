@@ -88,6 +88,7 @@ enum Task {
     SwitchTwins,
     ChangeMembers { change: usize },
     InjectFault { fault: Box<Fault> },
+    FinishMove { repaired: Host, next: Box<Fault> },
     BeginPhase { phase: usize },
     Heal,
 }
@@ -133,6 +134,8 @@ pub struct World {
     now: Instant,
     /// Time at which everything healed.
     healed: Option<Instant>,
+    /// Healing waits until this time for a fault that moves to another replica.
+    moves_until: Instant,
     phases: Phases,
     changes: Vec<PlannedChange>,
     /// Latest epoch that a replica has begun; only recorded if members may change.
@@ -177,6 +180,7 @@ impl World {
             order: 0,
             now: Instant(0),
             healed: None,
+            moves_until: Instant(0),
             phases: Phases::default(),
             changes: plan.changes.iter().map(|(_, change)| PlannedChange::new(*change)).collect(),
             latest_epoch: Epoch::FIRST,
@@ -330,6 +334,7 @@ impl World {
                     self.inject(&fault);
                 }
             }
+            Task::FinishMove { repaired, next } => self.finish_move(repaired, next),
             Task::BeginPhase { phase } => self.begin_phase(phase),
             Task::Heal => self.heal(),
         }

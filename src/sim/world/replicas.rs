@@ -1,6 +1,5 @@
 //! Runs the replicas: starts them from disk, applies their effects, and stops them.
 
-use super::members::Membership;
 use super::network::Packet;
 use super::{Host, Task, World};
 use crate::byzantine::{Behaviour, ByzantineReplica};
@@ -33,6 +32,19 @@ pub(super) enum DiskStatus {
     /// The disk has lost data, or may lose some at the next crash. The replica counts as faulty
     /// until it votes in a later epoch than this.
     LostData(Epoch),
+}
+
+/// Whether a replica belongs to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Membership {
+    /// The replica may join.
+    Joining,
+    /// The latest epoch lists the replica.
+    Member,
+    /// The latest epoch does not list the replica any more.
+    Left,
+    /// The replica has stopped for ever.
+    Stopped,
 }
 
 /// A host and the replica that runs on it.

@@ -1,13 +1,12 @@
 //! Decides whether a run has ended well, and creates its report.
 
 use super::World;
-use super::members::Membership;
-use super::replicas::{DiskStatus, Node};
+use super::replicas::{DiskStatus, Membership, Node};
 use crate::replica::Participation;
 use crate::sim::Options;
 use crate::sim::Report;
 use crate::sim::checker::Invariant;
-use crate::types::{Digest, Seq, Span};
+use crate::types::{Digest, Epoch, Seq, Span};
 use std::collections::BTreeMap;
 
 impl World {
@@ -81,6 +80,9 @@ impl World {
         if self.checker.violation.is_some() {
             let last = self.describe_state();
             self.log(|| last);
+        }
+        if self.nodes.iter().any(|node| node.latest_epoch > Epoch::FIRST) {
+            self.coverage.count_once("run a new epoch");
         }
         for (reject, count) in &self.rejects {
             self.coverage.add(&format!("reject {reject:?}"), *count);

@@ -24,6 +24,7 @@ const FAULTS: &[&str] = &[
     "FillDisk",
     "IgnoreSyncs",
     "HealNetwork",
+    "MoveTo",
     "CutOneWay",
     "Partition",
     "Pause",
@@ -48,6 +49,8 @@ const FAULTS: &[&str] = &[
     "rollback detected",
     "unsynced records lost",
 ];
+
+const RUNS: &[&str] = &["a fault that moved", "a new epoch"];
 
 const EVENTS: &[&str] = &[
     "Entered",
@@ -142,6 +145,7 @@ pub fn expected() -> Vec<String> {
         .chain(prefixed("fault", FAULTS))
         .chain(CRASH_POINTS.iter().map(|moment| format!("fault crash at {moment:?}")))
         .chain(CLIENT_ATTACKS.iter().map(|hostility| format!("hostile client {hostility:?}")))
+        .chain(prefixed("run", RUNS))
         .chain(prefixed("event", EVENTS))
         .chain(prefixed("reject", REJECTS))
         .chain(prefixed("shown", SHOWN))

@@ -8,7 +8,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
 /// Groups of the coverage, by the prefix of their names.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 8] = [
+    ("run ", "runs with"),
     ("behaviour ", "byzantine behaviours"),
     ("hostile client ", "hostile clients"),
     ("fault ", "faults"),
