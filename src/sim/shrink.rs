@@ -145,6 +145,7 @@ impl Search<'_> {
         for index in (0..self.plan.hostile.len()).rev() {
             self.try_change(|plan| _ = plan.hostile.remove(index));
         }
+        self.try_change(|plan| plan.has_lock = false);
         self.try_change(|plan| plan.twins = None);
         for replicas in 4..self.plan.replicas {
             if self.try_change(|plan| keep_replicas(plan, replicas)) {

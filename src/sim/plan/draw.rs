@@ -54,6 +54,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         hostile_first: random.in_thousand(500),
         timeout: Span::seconds(if random.in_thousand(200) { random.between(3, 15) } else { NEVER }),
         large_values: random.in_thousand(300),
+        has_lock: random.in_thousand(300),
         max_merge_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
         byzantine_behaviours: Vec::new(),
         keeps_faulty_primaries: keeps_faulty_primaries(options.seed),

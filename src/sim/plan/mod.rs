@@ -117,6 +117,8 @@ pub struct Plan {
     pub timeout: Span,
     /// Whether values are large enough to reach the limits in bytes.
     pub large_values: bool,
+    /// Whether the correct clients compete for a lock.
+    pub has_lock: bool,
     /// Maximum time for which the effects of several inputs are collected; 0 for none.
     pub max_merge_delay: Span,
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between

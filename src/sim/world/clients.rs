@@ -1,6 +1,6 @@
 //! Simulates correct clients: submits operations and checks their outcomes.
 
-use super::{Task, World};
+use super::{Purpose, Task, World};
 use crate::client::{
     self, Done, Freshness, OperationOutcome, Outcome, Query, ReadFailure, ReadSource, Recipient,
     Session, Start, Ticket,
@@ -34,21 +34,20 @@ struct Pending {
     min_seq: Seq,
     /// Whether the request only keeps the cluster busy: see [`World::keep_busy`].
     is_extra: bool,
-    /// The planned change whose command this is.
-    command: Option<usize>,
+    purpose: Purpose,
     /// Whether the client first asks for the latest revision.
     asks_revision: bool,
 }
 
 impl Pending {
-    /// A request that is not one of the client's operations, perhaps the command of a planned change.
-    fn extra(submitted: Instant, command: Option<usize>) -> Pending {
+    /// A request that is not one of the client's operations.
+    fn extra(submitted: Instant, purpose: Purpose) -> Pending {
         Pending {
             steps: Vec::new(),
             submitted,
             min_seq: Seq::GENESIS,
             is_extra: true,
-            command,
+            purpose,
             asks_revision: false,
         }
     }
@@ -285,10 +284,10 @@ impl World {
             Action::Delete | Action::Get(_) => None,
         });
         client.wrote.extend(values);
-        let command = None;
+        let purpose = Purpose::Check;
         let asks_revision = operations[0][..] == KvOperation::Revision.to_bytes()
             && matches!(ticket, Ticket::Read(_));
-        let pending = Pending { steps, submitted: now, min_seq, is_extra, command, asks_revision };
+        let pending = Pending { steps, submitted: now, min_seq, is_extra, purpose, asks_revision };
         client.pending.insert(ticket, pending);
         let id = self.client_id(index);
         self.checker.record_submission(id, ticket, operations);
@@ -302,7 +301,7 @@ impl World {
         let watch = Watch { keys, after: client.watched, until: 0, skip: 0 };
         let operation = Blob::from(KvOperation::Watch(watch).to_bytes());
         let Ok(ticket) = client.session.ask(now, Query::Change, operation.clone()) else { return };
-        client.pending.insert(ticket, Pending::extra(now, None));
+        client.pending.insert(ticket, Pending::extra(now, Purpose::Check));
         self.checker.record_submission(self.client_id(index), ticket, vec![operation]);
     }
 
@@ -311,23 +310,22 @@ impl World {
         for (lease, _) in &report.ended {
             if self.renewed.insert(*lease) {
                 let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(*lease));
-                self.submit_extra(0, None, renewal.to_bytes().into());
+                self.submit_extra(0, Purpose::Check, vec![renewal.to_bytes().into()]);
             }
         }
     }
 
-    /// Submits an operation that is not one of the client's own, perhaps the command of a planned
-    /// change. Returns whether the client can do that now.
+    /// Submits operations beside the client's own. Returns whether the client can do that now.
     pub(super) fn submit_extra(
         &mut self,
         index: usize,
-        change: Option<usize>,
-        operation: Blob,
+        purpose: Purpose,
+        operations: Vec<Blob>,
     ) -> bool {
         let (client, now) = (&mut self.clients[index], self.now);
-        let Ok(ticket) = client.session.submit(now, vec![operation.clone()]) else { return false };
-        client.pending.insert(ticket, Pending::extra(now, change));
-        self.checker.record_submission(self.client_id(index), ticket, vec![operation]);
+        let Ok(ticket) = client.session.submit(now, operations.clone()) else { return false };
+        client.pending.insert(ticket, Pending::extra(now, purpose));
+        self.checker.record_submission(self.client_id(index), ticket, operations);
         self.process_client_output(index);
         true
     }
@@ -451,9 +449,23 @@ impl World {
                 return self.checker.fail_client(problem);
             }
         };
-        if let Some(change) = pending.command {
-            return self.finish_command(change, results.into_iter().next().flatten());
+        match pending.purpose {
+            Purpose::Check => self.record_results(index, ticket, pending, results),
+            Purpose::Command(change) => {
+                self.finish_command(change, results.into_iter().next().flatten())
+            }
+            Purpose::Lock(step) => self.finish_lock_step(index, step, pending.submitted, &results),
         }
+    }
+
+    /// Adds the results of a request to the histories of its keys.
+    fn record_results(
+        &mut self,
+        index: usize,
+        ticket: Ticket,
+        pending: Pending,
+        results: Vec<Option<Blob>>,
+    ) {
         if pending.steps.is_empty() {
             return self.coverage.count("transaction or read of a range");
         }
@@ -524,7 +536,7 @@ impl World {
     }
 
     fn record_unanswered(&mut self, pending: Pending) {
-        if let Some(change) = pending.command {
+        if let Purpose::Command(change) = pending.purpose {
             self.retry_change(change);
         }
         for (key, action) in pending.steps {

@@ -4,7 +4,7 @@
 //! empty disk. A removed one stops when the others do not need it any more.
 
 use super::replicas::{Membership, Node};
-use super::{Host, Task, World};
+use super::{Host, Purpose, Task, World};
 use crate::message::{
     Admins, Change, Command, CommandRefusal, CommandResult, Learner, Parameters, SignedCommand,
 };
@@ -101,7 +101,7 @@ impl World {
             }
         };
         let client = index % self.clients.len();
-        if !self.submit_extra(client, Some(index), signed.to_operation()) {
+        if !self.submit_extra(client, Purpose::Command(index), vec![signed.to_operation()]) {
             self.retry_change(index);
         }
     }

@@ -8,6 +8,7 @@
 //! | `disks` | syncs logs and writes states |
 //! | `network` | drops, delays, repeats and delivers messages |
 //! | `clients`, `hostile` | correct and hostile clients |
+//! | `locks` | lets clients compete for a lock |
 //! | `injection` | injects faults, and heals them |
 //! | `faulty` | keeps the number of faulty replicas at `f` or below |
 //! | `members` | changes the members and parameters of the cluster |
@@ -21,6 +22,7 @@ mod disks;
 mod faulty;
 mod hostile;
 mod injection;
+mod locks;
 mod members;
 mod network;
 mod novelty;
@@ -31,6 +33,7 @@ mod verdict;
 
 use self::clients::Client;
 use self::hostile::Hostile;
+use self::locks::{Holder, LockStep};
 use self::members::PlannedChange;
 use self::network::{Links, Packet};
 pub use self::novelty::ReachedStates;
@@ -66,6 +69,17 @@ const RUNNING: u64 = 0x7275_6e6e_696e_6721;
 /// Index of a simulated host. Twins are one replica on two hosts.
 type Host = usize;
 
+/// The part of the simulation that gets the results of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    /// Only the checker.
+    Check,
+    /// The planned change with this index.
+    Command(usize),
+    /// A contender for the lock.
+    Lock(LockStep),
+}
+
 /// A task that the simulation runs at its time.
 enum Task {
     DeliverToReplica { from: ReplicaId, to: Host, packet: Rc<Packet> },
@@ -75,6 +89,7 @@ enum Task {
     TickByzantine { host: Host },
     TickClient { client: usize },
     SubmitRequest { client: usize },
+    SubmitLockStep { client: usize, step: LockStep },
     RunHostileClient { hostile: usize },
     FinishSync { host: Host, process: u64 },
     WriteStates { host: Host, process: u64 },
@@ -151,6 +166,7 @@ pub struct World {
     rejects: BTreeMap<Reject, u64>,
     /// Leases that a client renewed when their end was reported.
     renewed: BTreeSet<u64>,
+    holder: Option<Holder>,
     messages: u64,
     steps: u64,
     digest: u64,
@@ -190,6 +206,7 @@ impl World {
             reached: ReachedStates::new(),
             rejects: BTreeMap::new(),
             renewed: BTreeSet::new(),
+            holder: None,
             messages: 0,
             steps: 0,
             digest: 0,
@@ -234,6 +251,12 @@ impl World {
         }
         for client in 0..self.plan.clients {
             self.add_client(usize::try_from(client).unwrap_or(0), random.fork());
+        }
+        if self.plan.has_lock {
+            for client in 0..self.clients.len() {
+                let task = Task::SubmitLockStep { client, step: LockStep::Enter };
+                self.schedule_at(Instant(random.below(500_000)), task);
+            }
         }
         for (nth, attack) in self.plan.hostile.clone().into_iter().enumerate() {
             self.coverage.count(&format!("hostile client {attack:?}"));
@@ -309,6 +332,7 @@ impl World {
             Task::TickByzantine { host } => self.tick_byzantine(host),
             Task::TickClient { client } => self.tick_client(client),
             Task::SubmitRequest { client } => self.submit_request(client),
+            Task::SubmitLockStep { client, step } => self.submit_lock_step(client, step),
             Task::RunHostileClient { hostile } => self.run_hostile_client(hostile),
             Task::FinishSync { host, process } => self.finish_sync(host, process),
             Task::WriteStates { host, process } => self.write_states(host, process),

@@ -50,7 +50,7 @@ const FAULTS: &[&str] = &[
     "unsynced records lost",
 ];
 
-const RUNS: &[&str] = &["a fault that moved", "a new epoch"];
+const RUNS: &[&str] = &["a fault that moved", "a new epoch", "a lock that changed its holder"];
 
 const EVENTS: &[&str] = &[
     "Entered",
