@@ -11,13 +11,23 @@ use crate::wire::{Blob, List};
 
 /// Draws an operation on a few keys with a prefix. `latest` is about the latest revision.
 pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
-    let mut draw = Draw { random, prefix, latest };
+    let mut draw = Draw { random, prefix, latest, leases: &[0, 0, 5, 6, 7] };
     match draw.random.below(26) {
         24.. => KvOperation::Watch(draw.watch()),
         20.. => KvOperation::Lease(draw.lease()),
         0 => KvOperation::Compact(draw.revision()),
         1 => KvOperation::Revision,
         2..=10 => KvOperation::Do(draw.action()),
+        _ => KvOperation::Txn(draw.blocks()),
+    }
+}
+
+/// Draws an operation for which a client needs only rights to keys.
+pub fn draw_without_leases(random: &mut Random, prefix: &str) -> KvOperation {
+    let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0] };
+    match draw.random.below(8) {
+        0 => KvOperation::Watch(draw.watch()),
+        1..=4 => KvOperation::Do(draw.action()),
         _ => KvOperation::Txn(draw.blocks()),
     }
 }
@@ -41,6 +51,8 @@ struct Draw<'a> {
     random: &'a mut Random,
     prefix: &'a str,
     latest: u64,
+    /// The leases that writes name; 0 is none.
+    leases: &'a [u64],
 }
 
 impl Draw<'_> {
@@ -101,7 +113,7 @@ impl Draw<'_> {
             _ => Action::Put(Put {
                 key: self.key(),
                 value: Some(self.value()).filter(|_| self.is_likely()),
-                lease: [Some(0), Some(0), None, Some(5), Some(6), Some(7)][self.index(6)],
+                lease: self.leases.get(self.index(self.leases.len() as u64 + 1)).copied(),
                 returns_previous: self.is_likely(),
             }),
         }

@@ -1,11 +1,12 @@
-//! Model of the clients: who may send requests, and which keys they may write (CM).
+//! Model of the clients: who may send requests, and which keys they may use (CM).
 //!
-//! In simulations, only hostile clients are changed, and these only write single keys.
+//! In simulations, only hostile clients are changed. They use no leases.
 
+use super::store::is_within;
 use crate::crypto::PublicKey;
 use crate::message::{Genesis, Request};
-use crate::service::kv::{Action, KvOperation, Put};
-use crate::service::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, Rights};
+use crate::service::kv::{Action, KvOperation};
+use crate::service::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Rights};
 use crate::types::{ClientId, Timestamp};
 use crate::wire::Blob;
 use std::collections::BTreeMap;
@@ -54,7 +55,7 @@ impl Clients {
     /// Returns why a client may not execute an operation.
     pub fn refusal(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Blob> {
         let record = &self.records[client.0 as usize];
-        self.forbidden(record, operation).or_else(|| {
+        forbidden(record, operation).or_else(|| {
             let rate = u64::from(record.rights.max_rate?);
             let name = String::from_utf8_lossy(&record.name);
             let paid = self.paid.entry(client).or_default();
@@ -67,20 +68,6 @@ impl Clients {
             let text = format!("{name} may execute {rate} operations per second: wait {wait} ms");
             Some(Blob::from(text.as_str()))
         })
-    }
-
-    fn forbidden(&self, record: &ClientRecord, operation: &[u8]) -> Option<Blob> {
-        let Ok(KvOperation::Do(Action::Put(Put { key, .. }))) = KvOperation::from_bytes(operation)
-        else {
-            return None;
-        };
-        let may_write = record.rights.keys.iter().any(|right| {
-            let ends = right.keys.until.as_ref();
-            right.write && right.keys.from <= key && ends.is_none_or(|until| key < *until)
-        });
-        let name = String::from_utf8_lossy(&record.name);
-        let text = format!("{name} has no right to write the key \"{}\"", key.escape_ascii());
-        (!may_write).then(|| Blob::from(text.as_str()))
     }
 
     /// Makes a change. Returns the changed client.
@@ -125,4 +112,66 @@ impl Clients {
         };
         Ok(id)
     }
+}
+
+/// How an operation uses keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+/// Names the first keys of an operation to which the client has no right (CM-4).
+fn forbidden(record: &ClientRecord, operation: &[u8]) -> Option<Blob> {
+    let operation = KvOperation::from_bytes(operation).ok()?;
+    operation.check().ok()?;
+    let mut needed = accesses(&operation).into_iter();
+    let (keys, access) =
+        needed.find(|(keys, access)| !is_allowed(&record.rights, keys, *access))?;
+    let name = String::from_utf8_lossy(&record.name);
+    let verb = if access == Access::Write { "write" } else { "read" };
+    let more = if keys == KeyRange::single(&keys.from) { "" } else { " and later ones" };
+    let key = keys.from.escape_ascii();
+    Some(format!("{name} has no right to {verb} the key \"{key}\"{more}").as_str().into())
+}
+
+/// Whether rights cover a range. A gap would begin with the range, or at the end of a right.
+fn is_allowed(rights: &Rights, keys: &KeyRange, access: Access) -> bool {
+    let granted = rights.keys.iter().filter(|right| match access {
+        Access::Read => right.read,
+        Access::Write => right.write,
+    });
+    let ends = granted.clone().filter_map(|right| right.keys.until.as_ref());
+    let mut gaps = ends.chain([&keys.from]).filter(|key| is_within(keys, key));
+    gaps.all(|key| granted.clone().any(|right| is_within(&right.keys, key)))
+}
+
+/// The keys that an operation may use, in both branches of a transaction.
+fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
+    match operation {
+        KvOperation::Do(action) => accesses_of_action(action),
+        KvOperation::Txn(blocks) => {
+            let compares = blocks.iter().flat_map(|block| &block.compares);
+            let actions = blocks.iter().flat_map(|block| block.then.iter().chain(&block.otherwise));
+            let compared = compares.map(|compare| (compare.keys.clone(), Access::Read));
+            compared.chain(actions.flat_map(accesses_of_action)).collect()
+        }
+        KvOperation::Watch(watch) => vec![(watch.keys.clone(), Access::Read)],
+        KvOperation::Compact(_) => vec![(KeyRange::all(), Access::Write)],
+        KvOperation::Revision | KvOperation::Size | KvOperation::Lease(_) => Vec::new(),
+    }
+}
+
+fn accesses_of_action(action: &Action) -> Vec<(KeyRange, Access)> {
+    let (keys, is_blind) = match action {
+        Action::Nested(_) => return Vec::new(),
+        Action::Range(range) => return vec![(range.keys.clone(), Access::Read)],
+        Action::Delete(delete) => (delete.keys.clone(), !delete.returns_previous),
+        Action::Put(put) => {
+            let replaces_all = put.value.is_some() && put.lease.is_some();
+            (KeyRange::single(&put.key), replaces_all && !put.returns_previous)
+        }
+    };
+    let read = (!is_blind).then(|| (keys.clone(), Access::Read));
+    [(keys, Access::Write)].into_iter().chain(read).collect()
 }

@@ -36,7 +36,7 @@ pub struct StateSummary {
     pub time: Timestamp,
     /// Hash chain of the executed batches.
     pub chain: Digest,
-    /// Acknowledged number and highest executed number of each client.
+    /// Acknowledged number and highest executed number of each client of the genesis.
     pub sessions: Vec<(u64, u64)>,
 }
 
@@ -124,6 +124,7 @@ impl Replay {
             sessions: self
                 .sessions
                 .iter()
+                .take(before.sessions.len())
                 .map(|session| (session.floor, session.highest))
                 .collect(),
         };
@@ -152,9 +153,10 @@ impl Replay {
         let client = request.client;
         let Ok(index) = usize::try_from(client.0) else { return };
         let is_signed = self.members.clients().is_signed(request, time);
-        if !is_signed || index >= self.sessions.len() || request.operations.is_empty() {
+        if !is_signed || request.operations.is_empty() {
             return;
         }
+        self.sessions.resize_with(self.sessions.len().max(index + 1), Session::default);
         if !self.is_in_order(index, request) {
             for number in numbers(request) {
                 self.refused.insert((client, number, self.executed));

@@ -371,7 +371,7 @@ fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
     operation.check().map(|()| operation)
 }
 
-fn is_within(keys: &KeyRange, key: &Blob) -> bool {
+pub(super) fn is_within(keys: &KeyRange, key: &Blob) -> bool {
     *key >= keys.from && keys.until.as_ref().is_none_or(|until| key < until)
 }
 

@@ -1,6 +1,6 @@
 //! Planned changes of the members and parameters (EP-10).
 
-use super::{Instant, Plan, ReplicaId};
+use super::{ClientAttack, Instant, Plan, ReplicaId};
 use crate::sim::random::Random;
 use std::collections::BTreeSet;
 
@@ -25,13 +25,13 @@ pub enum MemberChange {
 /// A change of a hostile client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ClientEdit {
-    /// Adds another client, which is idle.
+    /// Adds another client. The hostile one has its key, and also sends in its name.
     Add,
     /// Revokes the client, which goes on sending requests.
     Revoke,
-    /// Replaces its keys. It goes on with the former ones, which remain valid for a while.
+    /// Replaces its keys. It then signs with the new ones or the former ones, which expire.
     ReplaceKeys,
-    /// Allows it to write only a key that it never uses.
+    /// Allows it to read some keys and to write others.
     Restrict,
     /// Limits the rate of its operations.
     Slow,
@@ -68,7 +68,7 @@ impl MemberChange {
 const CHANGING: u64 = 333;
 
 /// Runs with hostile clients in which one of them is changed, per thousand.
-const CHANGING_CLIENTS: u64 = 500;
+const CHANGING_CLIENTS: u64 = 750;
 
 /// Maximum replicas of a cluster with changes; larger ones take long to simulate.
 const MAX_CHANGING_CLUSTER: u16 = 10;
@@ -134,15 +134,16 @@ fn draw_client_changes(seed: u64, plan: &Plan, before: Instant) -> Vec<(Instant,
     if plan.hostile.is_empty() || !random.in_thousand(CHANGING_CLIENTS) {
         return Vec::new();
     }
-    let edits = [
-        ClientEdit::Add,
-        ClientEdit::Revoke,
-        ClientEdit::ReplaceKeys,
-        ClientEdit::Restrict,
-        ClientEdit::Slow,
-    ];
     let hostile = random.below(plan.hostile.len() as u64);
     let hostile = usize::try_from(hostile).unwrap_or(0);
+    // Large operations count as several (CM-8). The model knows the rate of single writes only.
+    let limit = if plan.hostile[hostile] == ClientAttack::ProbesRights {
+        ClientEdit::Restrict
+    } else {
+        ClientEdit::Slow
+    };
+    let edits =
+        [ClientEdit::Add, ClientEdit::Revoke, ClientEdit::ReplaceKeys, ClientEdit::Restrict, limit];
     let mut draw = |_| {
         let edit = random.pick(&edits).copied()?;
         Some((Instant(random.below(before.0)), MemberChange::Client(edit, hostile)))

@@ -5,8 +5,8 @@
 //! one that is behind.
 
 use super::{
-    CRASH_POINTS, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS, Numbers, Phase, Plan,
-    ReplicaSet, Rule, Trigger, Views,
+    CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS, Numbers,
+    Phase, Plan, ReplicaSet, Rule, Trigger, Views,
 };
 use crate::byzantine::behaviours;
 use crate::sim::random::Random;
@@ -36,7 +36,7 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     plan.is_busy = random.in_thousand(800);
     // With fast retries, backups learn of requests and suspect a primary that ignores them.
     plan.retry_interval = Span::milliseconds(random.between(10, 100));
-    plan.hostile.clear();
+    plan.hostile = Vec::from_iter(random.in_thousand(300).then_some(ClientAttack::ProbesRights));
     plan.byzantine_behaviours.clear();
     plan.twins = None;
     plan.faults.clear();

@@ -61,10 +61,12 @@ pub enum ClientAttack {
     Unlisted,
     /// Tries to revoke another client, without the right to do so.
     Revokes,
+    /// Sends random transactions, ranges and watches, within and beyond its rights.
+    ProbesRights,
 }
 
 /// All attacks.
-pub const CLIENT_ATTACKS: [ClientAttack; 9] = [
+pub const CLIENT_ATTACKS: [ClientAttack; 10] = [
     ClientAttack::Repeats,
     ClientAttack::RepeatsForever,
     ClientAttack::ReusesNumbers,
@@ -74,6 +76,7 @@ pub const CLIENT_ATTACKS: [ClientAttack; 9] = [
     ClientAttack::UsesLastNumbers,
     ClientAttack::Unlisted,
     ClientAttack::Revokes,
+    ClientAttack::ProbesRights,
 ];
 
 /// Breaks the assumption of at most `f` faulty replicas. The checker must notice it.

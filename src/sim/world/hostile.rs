@@ -8,7 +8,8 @@ use crate::crypto::Signer;
 use crate::message::{Change, ClientMessage, Command, Request, Signed, SignedCommand};
 use crate::service::ClientChange;
 use crate::service::kv::KvOperation;
-use crate::sim::plan::ClientAttack;
+use crate::sim::operations;
+use crate::sim::plan::{ClientAttack, ClientEdit};
 use crate::sim::random::Random;
 use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Span};
 use crate::wire::{Blob, List};
@@ -24,7 +25,8 @@ const FLOOD: u64 = 40;
 pub(super) struct Hostile {
     id: ClientId,
     attack: ClientAttack,
-    signer: Box<dyn Signer>,
+    /// All keys that it ever got, each with the client in whose name it signs.
+    keys: Vec<(ClientId, Box<dyn Signer>)>,
     random: Random,
     left: u64,
     number: u64,
@@ -44,15 +46,27 @@ impl World {
             ClientAttack::RepeatsForever => u64::MAX,
             _ => MAX_ATTACKS,
         };
-        let signer = self.plan.signatures.signer(key);
+        let keys = vec![(id, self.plan.signatures.signer(key))];
         let pause = Span::milliseconds(random.below(2_000));
-        self.hostile.push(Hostile { id, attack, signer, random, left, number: 1 });
+        self.hostile.push(Hostile { id, attack, keys, random, left, number: 1 });
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
     }
 
     /// Returns the index of a hostile client among all clients of the genesis.
     pub(super) fn index_of_hostile(&self, nth: usize) -> usize {
         if self.plan.hostile_first { nth } else { self.clients.len() + nth }
+    }
+
+    /// Gives a hostile client the key that a change has listed, if any.
+    pub(super) fn follow_edit(&mut self, nth: usize, edit: ClientEdit, key: usize) {
+        let hostile = &mut self.hostile[nth];
+        let id = match edit {
+            ClientEdit::ReplaceKeys => hostile.id,
+            // This is the number of the first added client. Keys of later ones have no effect for it.
+            ClientEdit::Add => ClientId(u32::try_from(self.genesis.clients.len()).unwrap_or(0)),
+            ClientEdit::Revoke | ClientEdit::Restrict | ClientEdit::Slow => return,
+        };
+        hostile.keys.push((id, self.plan.signatures.signer(key)));
     }
 
     pub(super) fn run_hostile_client(&mut self, nth: usize) {
@@ -119,6 +133,10 @@ impl World {
                 };
                 self.send_hostile_request(nth, number, acknowledged, "last", &all);
             }
+            ClientAttack::ProbesRights => {
+                self.send_hostile_request(nth, number, number - 1, "", &all);
+                self.hostile[nth].number += 1;
+            }
             ClientAttack::Unlisted | ClientAttack::Revokes => {
                 self.send_hostile_request(nth, number, 0, "mine", &all);
                 self.hostile[nth].number += 1;
@@ -136,26 +154,29 @@ impl World {
         value: &str,
         to: &[ReplicaId],
     ) {
-        let hostile = &self.hostile[nth];
+        let hostile = &mut self.hostile[nth];
         let operation = match hostile.attack {
+            ClientAttack::ProbesRights => {
+                operations::draw_without_leases(&mut hostile.random, "h/").to_bytes().into()
+            }
             ClientAttack::Revokes => revocation(ClientId(u32::from(hostile.id.0 == 0))),
             _ => KvOperation::put(format!("hostile{nth}").as_bytes(), value.as_bytes())
                 .to_bytes()
                 .into(),
         };
+        let &(id, ref signer) = hostile.random.pick(&hostile.keys).expect("the first key stays");
         let body = Request {
-            client: hostile.id,
-            key: hostile.signer.key(),
+            client: id,
+            key: signer.key(),
             session: SessionId(nth as u64),
             first: RequestNumber(first),
             acknowledged: RequestNumber(acknowledged),
             operations: vec![operation].into(),
         };
-        let id = hostile.id;
         if hostile.attack != ClientAttack::Unlisted {
             self.checker.record_request(&body);
         }
-        let request = Signed::sign(body, &self.genesis.cluster(), hostile.signer.as_ref());
+        let request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
         let message = Rc::new(ClientMessage::Request(request));
         to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
     }

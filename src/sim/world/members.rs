@@ -149,8 +149,14 @@ impl World {
                 ClientChange::ReplaceKeys(id, signing, tls, Span::milliseconds(300))
             }
             ClientEdit::Restrict => {
-                let keys = KeyRange::single(b"elsewhere");
-                let keys = vec![Right { keys, read: true, write: true }].into();
+                let right =
+                    |prefix, read, write| Right { keys: KeyRange::prefix(prefix), read, write };
+                let keys = vec![
+                    right(b"h/a", true, index.is_multiple_of(2)),
+                    right(b"h/b", true, true),
+                    right(b"h/c", false, true),
+                ]
+                .into();
                 ClientChange::SetRights(id, Rights { keys, ..Rights::default() })
             }
             ClientEdit::Slow => {
@@ -204,6 +210,10 @@ impl World {
         };
         self.coverage.count(&format!("command {}", change.name()));
         let is_immediate = matches!(change, MemberChange::Client(..));
+        if let MemberChange::Client(edit, hostile) = change {
+            self.coverage.count_once("run a changed client");
+            self.follow_edit(hostile, edit, FIRST_CLIENT_KEY + 2 * index);
+        }
         let ending = overview.filter(|overview| overview.is_ending && !is_immediate);
         let ending = ending.map(|overview| overview.configuration.epoch);
         self.changes[index].progress = match (admitted, ending) {

@@ -50,7 +50,8 @@ const FAULTS: &[&str] = &[
     "unsynced records lost",
 ];
 
-const RUNS: &[&str] = &["a fault that moved", "a new epoch", "a lock that changed its holder"];
+const RUNS: &[&str] =
+    &["a fault that moved", "a new epoch", "a changed client", "a lock that changed its holder"];
 
 const EVENTS: &[&str] = &[
     "Entered",
