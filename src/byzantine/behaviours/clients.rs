@@ -6,7 +6,7 @@ use crate::service::Refusal;
 use crate::service::kv::{KvRefusal, KvResult, Outcome};
 use crate::service::tree::Proof;
 use crate::types::{ClientId, RequestNumber, Span};
-use crate::wire::{self, Blob};
+use crate::wire::Blob;
 
 /// Sends wrong results to clients.
 pub(super) struct WrongResults {
@@ -130,7 +130,11 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
         }
         Outcome::Leases(all) => all.0.clear(),
         Outcome::Events { events, through } => match events.0.first_mut() {
-            Some(event) if !is_short => event.item = None,
+            Some(event) if !is_short => match sender.random.below(3) {
+                0 => event.item = None,
+                1 => events.0.extend_from_within(..1),
+                _ => events.0.reverse(),
+            },
             _ => {
                 events.0.pop();
                 *through += 1;
@@ -172,7 +176,7 @@ impl Behaviour for Prover {
                     time,
                 })
             }
-            3.. => altered(sender, &proof).map(|proof| ToClient::Proved {
+            3.. => forgery::flip_bit(sender, &proof).map(|proof| ToClient::Proved {
                 number,
                 epoch,
                 certificate,
@@ -189,14 +193,6 @@ impl Behaviour for Prover {
         }
         answer.into_iter().collect()
     }
-}
-
-/// Changes one byte of a proof. None if the result cannot be decoded.
-fn altered(sender: &mut ByzantineReplica, proof: &Proof) -> Option<Proof> {
-    let mut bytes = wire::encode(proof);
-    let place = usize::try_from(sender.random.below(bytes.len() as u64)).ok()?;
-    *bytes.get_mut(place)? ^= 1 << sender.random.below(8);
-    wire::decode(&bytes, wire::MAX_BYTES).ok()
 }
 
 /// Never answers clients.

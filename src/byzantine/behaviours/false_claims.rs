@@ -1,11 +1,13 @@
-//! False claims about other replicas and clients: lost disks, requests and evidence.
+//! False claims about other replicas and clients: lost disks, leases, requests and evidence.
 
 use super::ByzantineReplica;
 use crate::message::{
-    Batch, Commit, Evidence, Item, NextKey, PeerMessage, PrePrepare, Prepare, Signed,
+    Batch, Commit, Evidence, Item, NextKey, PeerMessage, PrePrepare, Prepare, Signed, TimerReport,
 };
-use crate::types::{Digest, ReplicaId};
+use crate::service::kv::{KvOperation, LeaseOperation};
+use crate::types::{Digest, ReplicaId, Seq};
 use crate::wire::{Blob, List};
+use std::collections::BTreeMap;
 
 /// A random other replica.
 fn random_other_replica(sender: &mut ByzantineReplica) -> ReplicaId {
@@ -61,6 +63,41 @@ fn lost_disk(sender: &mut ByzantineReplica, replica: ReplicaId) -> Option<Signed
     let key = announced.unwrap_or(unknown);
     let identity = sender.epoch.member(replica)?.identity;
     Some(sender.sign(NextKey { replica, identity, replaces, key, disk_was_lost: true }))
+}
+
+/// Sends with each status a report that all recently started timers have ended.
+pub(super) fn end_leases(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let (PeerMessage::Status(_), Some(own)) = (&message, sender.epoch.member(sender.id)) else {
+        return vec![message];
+    };
+    let started: BTreeMap<u64, Seq> =
+        sender.received.iter().chain(&sender.sent).flat_map(started_timers).collect();
+    if started.is_empty() {
+        return vec![message];
+    }
+    let ended = started.into_iter().collect();
+    let report = TimerReport { replica: sender.id, identity: own.identity, ended };
+    vec![PeerMessage::TimerReport(sender.sign(report)), message]
+}
+
+/// The leases that a proposal grants or renews, each with the number of the proposal.
+fn started_timers(message: &PeerMessage) -> Vec<(u64, Seq)> {
+    let PeerMessage::Propose(proposal, Some(batch)) = message else { return Vec::new() };
+    let operations = batch.items().iter().flat_map(|item| match item {
+        Item::Request(request) => &request.body.operations[..],
+        Item::NextKey(_) | Item::TimerReport(_) => &[],
+    });
+    let started = operations.filter_map(|operation| match KvOperation::from_bytes(operation) {
+        Ok(KvOperation::Lease(LeaseOperation::Grant(id, _) | LeaseOperation::KeepAlive(id))) => {
+            Some((id, proposal.body.seq))
+        }
+        _ => None,
+    });
+    started.collect()
 }
 
 /// Forwards a forged request before some of the true ones.

@@ -216,3 +216,14 @@ pub(super) fn invalidate_checkpoint(
     let members = with_invalid_members(sender, certificate.checkpoints(), own);
     checkpoint((seq, digest), members)
 }
+
+/// Changes one bit of a value's encoding. None if the result cannot be decoded.
+pub(super) fn flip_bit<T: bincode::Encode + bincode::Decode<()>>(
+    sender: &mut ByzantineReplica,
+    value: &T,
+) -> Option<T> {
+    let mut bytes = wire::encode(value);
+    let place = usize::try_from(sender.random.below(bytes.len() as u64)).ok()?;
+    *bytes.get_mut(place)? ^= 1 << sender.random.below(8);
+    wire::decode(&bytes, wire::MAX_BYTES).ok()
+}

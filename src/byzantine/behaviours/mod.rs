@@ -155,6 +155,11 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             Stateless(false_claims::end_epochs)
         ),
         role!(
+            "lease-ender",
+            "reports the end of each lease right after its renewal",
+            Stateless(false_claims::end_leases)
+        ),
+        role!(
             "request-forger",
             "forwards requests that their clients never signed",
             Stateless(false_claims::forge_relayed_request)

@@ -8,9 +8,9 @@ use crate::message::batch::NULL;
 use crate::message::{
     Batch, Body, CheckpointCertificate, CommitCertificate, Endorsement, Evidence, Fetch, NewView,
     NextKey, PeerMessage, PrePrepare, PreparedCertificate, Signed, StartAnswer, Status,
-    TimerReport, ViewChange,
+    TimerReport, ToClient, ViewChange,
 };
-use crate::types::{Digest, ReplicaId, Seq, Timestamp, View};
+use crate::types::{ClientId, Digest, ReplicaId, Seq, Timestamp, View};
 use crate::wire::{self, List};
 use std::collections::BTreeMap;
 
@@ -94,6 +94,25 @@ impl Behaviour for Mutator {
         self.last_change =
             sender.random.in_thousand(SAME_FOR_ALL).then(|| (message, other.clone()));
         vec![other]
+    }
+
+    /// Changes one bit of an answer, and signs it again.
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        let is_changed = sender.random.in_thousand(CHANGED);
+        vec![match is_changed.then(|| forgery::flip_bit(sender, &message)).flatten() {
+            Some(ToClient::Receipt(epoch, signed)) => {
+                ToClient::Receipt(epoch, sender.sign(signed.body))
+            }
+            Some(ToClient::Confirmed(epoch, signed)) => {
+                ToClient::Confirmed(epoch, sender.sign(signed.body))
+            }
+            other => other.unwrap_or(message),
+        }]
     }
 }
 
