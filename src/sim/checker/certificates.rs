@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Checker {
     /// Whether a quorum of an epoch may have signed, if all byzantine members did.
     pub(super) fn may_be_quorum(&self, epoch: Epoch, signers: &BTreeSet<ReplicaId>) -> bool {
-        let signers = signers.union(&self.faulty);
+        let byzantine = self.faulty.difference(signers);
+        let signers = byzantine.filter(|id| self.may_sign_anything(**id, epoch)).chain(signers);
         signers.filter(|id| self.is_member(epoch, **id)).count() >= self.quorum(epoch)
     }
 
@@ -37,7 +38,7 @@ impl Checker {
             if !self.is_member(claim.content.0, *by) {
                 return Err(format!("{by:?} is no member"));
             }
-            let may_lie = self.faulty.contains(by);
+            let may_lie = self.may_sign_anything(*by, claim.content.0);
             if !may_lie && !self.ledger.has_signed(*by, &claim.content) {
                 return Err(format!("{by:?} did not sign it"));
             }

@@ -433,10 +433,10 @@ impl Checker {
             && (certificate.seq().0, certificate.result()) == (seq, result)
             && receipt.result == done.result;
         let members: BTreeSet<ReplicaId> = certificate.voters().collect();
-        let may_lie = |id: &ReplicaId| self.faulty.contains(id);
+        let epoch = Epoch(receipt.links.len() as u64);
+        let may_lie = |id: &ReplicaId| self.may_sign_anything(*id, epoch);
         let said =
             |id: &ReplicaId| self.receipts.contains(&(*id, client, number, seq, operation, result));
-        let epoch = Epoch(receipt.links.len() as u64);
         let are_enough = members.len() >= self.quorum(epoch)
             && members.iter().all(|id| self.is_member(epoch, *id) && (may_lie(id) || said(id)));
         if !says_so || !are_enough {

@@ -151,6 +151,8 @@ pub struct Checker {
     honest: BTreeSet<ReplicaId>,
     /// Replicas that are or were byzantine: they may have signed anything.
     faulty: BTreeSet<ReplicaId>,
+    /// Repaired ones among them, with the first epoch that lists their new key (M-4).
+    repaired: BTreeMap<ReplicaId, Epoch>,
     /// Replicas that lost data, with the first epoch whose votes are checked again. None until that
     /// epoch begins.
     exempted: BTreeMap<ReplicaId, Option<Epoch>>,
@@ -227,6 +229,7 @@ impl Checker {
             cluster,
             scheme,
             honest,
+            repaired: BTreeMap::new(),
             exempted: BTreeMap::new(),
             ledger: Ledger::default(),
             epochs: Epochs::default(),
@@ -291,6 +294,7 @@ impl Checker {
     pub fn mark_byzantine(&mut self, id: ReplicaId) {
         self.honest.remove(&id);
         self.faulty.insert(id);
+        self.repaired.remove(&id);
         self.exempt(id);
         self.observations.remove(&id);
         self.primaries.forget(id);
@@ -310,10 +314,16 @@ impl Checker {
     /// Checks a replica's votes again from this epoch on.
     pub fn end_exemption(&mut self, id: ReplicaId, epoch: Epoch) {
         self.exempted.insert(id, Some(epoch));
+        self.repaired.entry(id).or_insert(epoch);
         self.shown_evidence.remove(&id);
         // While it waited for the epoch, the replica answered no reads.
         let executed = self.executed.get(&id).map_or(0, |seq| seq.0);
         self.highest_executed.insert(id, executed);
+    }
+
+    /// Whether a replica may have signed anything with its voting key of an epoch.
+    fn may_sign_anything(&self, id: ReplicaId, epoch: Epoch) -> bool {
+        self.faulty.contains(&id) && self.repaired.get(&id).is_none_or(|since| epoch < *since)
     }
 
     /// Whether the replica's disk may have lost data that the present epoch needs.

@@ -123,7 +123,7 @@ impl Checker {
         let primary = self.primary(self.epoch_of(id), left);
         let asked =
             self.ledger.view_change_authors_from(self.epoch_of(id), left + 1).contains(&primary);
-        if !asked && !self.faulty.contains(&primary) {
+        if !asked && !self.may_sign_anything(primary, self.epoch_of(id)) {
             self.fail(
                 Invariant::Certificates,
                 format!("{id:?} followed {primary:?} to v{to}, which did not ask to leave"),
