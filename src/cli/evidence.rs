@@ -4,7 +4,7 @@
 
 use super::access::{CommonArgs, OUTPUT_HELP, Output, on_runtime, print, print_json};
 use super::{Exit, Failure};
-use crate::client::epochs::verifier_after;
+use crate::client::links::verifier_after;
 use crate::client::{NoResponse, Responses, Survey, is_refused};
 use crate::config::ClusterFile;
 use crate::crypto::{Ed25519, Signature};

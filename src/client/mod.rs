@@ -67,7 +67,8 @@
 
 mod confirmation;
 pub mod driver;
-pub(crate) mod epochs;
+mod epochs;
+pub(crate) mod links;
 pub mod outcome;
 mod output;
 pub mod proved;

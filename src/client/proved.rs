@@ -8,7 +8,7 @@
 //! The certificate was signed in one epoch. The links from epoch 0 prove the keys of that epoch
 //! (EP-9).
 
-use super::epochs::verifier_after;
+use super::links::verifier_after;
 use crate::crypto::Scheme;
 use crate::message::{CheckpointCertificate, Link, Reject, Verified, Verifier};
 use crate::replica::executor::{Agreed, PROTOCOL};

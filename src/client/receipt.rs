@@ -9,7 +9,7 @@
 //! at this place in the order, with this result. It does not prove the time, nor that nothing
 //! changed later. The result may say that the service refused the operation.
 
-use super::epochs::verifier_after;
+use super::links::verifier_after;
 use crate::crypto::Scheme;
 use crate::message::{Link, ReceiptCertificate, Reject, Request, Signed, Verifier};
 use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq};

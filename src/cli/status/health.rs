@@ -1,7 +1,7 @@
 //! Derives the health of the cluster from the status reports of its replicas. No I/O.
 
 use super::diagnosis::diagnose;
-use crate::client::epochs::verifier_after;
+use crate::client::links::verifier_after;
 use crate::client::{NoResponse, Responses};
 use crate::crypto::Ed25519;
 use crate::message::{CheckpointCertificate, Link, Verifier};

@@ -5,7 +5,7 @@
 //! numbers. Each response is the claim of a single replica.
 
 use super::Access;
-use crate::client::epochs::verifier_after;
+use crate::client::links::verifier_after;
 use crate::crypto::Ed25519;
 use crate::message::{ActiveEpoch, Member, Verifier};
 use crate::net::endpoint::BadEndpoint;
