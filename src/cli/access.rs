@@ -1,6 +1,6 @@
 //! Options and output formats shared by the client commands.
 
-use super::status::span;
+use super::duration::span;
 use super::{Exit, Failure, files};
 use crate::client::Freshness;
 use crate::client::{

@@ -20,6 +20,7 @@ pub mod completions;
 pub mod config_check;
 pub mod del;
 mod descendants;
+mod duration;
 pub mod evidence;
 mod files;
 #[cfg(feature = "gateway")]

@@ -1,7 +1,8 @@
 //! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
 //! No I/O; it relies on what the replicas report.
 
-use super::health::{Row, span};
+use super::row::Row;
+use crate::cli::duration::span;
 use crate::node::Status;
 use crate::types::Committee;
 

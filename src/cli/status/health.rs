@@ -1,6 +1,8 @@
 //! Derives the health of the cluster from the status reports of its replicas. No I/O.
 
 use super::diagnosis::diagnose;
+use super::row::Row;
+use crate::cli::duration::span;
 use crate::client::links::verifier_after;
 use crate::client::{NoResponse, Responses};
 use crate::crypto::Ed25519;
@@ -64,23 +66,6 @@ impl Availability {
 /// Advice if no replica answers at all.
 const OLD_FILE_ADVICE: &str = "if replicas were replaced or moved, this cluster.toml may be too old: \
                                'quorate member export' writes another one where the cluster answers";
-
-/// One replica in the report.
-pub(super) struct Row {
-    pub(super) id: ReplicaId,
-    /// The status that the replica reports, or why there is no answer.
-    pub(super) answer: Result<Status, NoResponse>,
-    /// Checkpoint number proved by the reported certificate, or why the certificate is invalid.
-    pub(super) verified: Result<u64, String>,
-    /// Why the replica does not participate; `None` if it does.
-    pub(super) problem: Option<String>,
-    /// The last view change that the replica requested, with its reason.
-    pub(super) view_change: Option<String>,
-    /// Sequence numbers behind a correct replica; `None` if too few replicas answer to tell.
-    pub(super) lag: Option<u64>,
-    /// Time since any replica received a message from this one, in milliseconds.
-    pub(super) last_seen_ago_ms: Option<u64>,
-}
 
 /// Health of the cluster.
 pub(super) struct Health {
@@ -387,16 +372,6 @@ fn disk_advice(error: &str) -> &'static str {
             "its disk is read-only; mount it writable, and the replica continues by itself"
         }
         _ => "it has stopped; its log has the reason",
-    }
-}
-
-/// Formats milliseconds for people.
-pub(in crate::cli) fn span(ms: u64) -> String {
-    match ms {
-        ms if ms < 1_000 => format!("{ms} ms"),
-        ms if ms < 60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
-        ms if ms < 3_600_000 => format!("{} min", ms / 60_000),
-        ms => format!("{} h", ms / 3_600_000),
     }
 }
 

@@ -2,8 +2,10 @@
 
 mod diagnosis;
 mod health;
+mod row;
 
 use super::access::{CommonArgs, Output, Reader, on_runtime, print, print_to_reader};
+use super::duration::span;
 use super::evidence::parse_record;
 use super::{Exit, Failure};
 use crate::client::{Responses, Survey, is_refused};
@@ -13,8 +15,9 @@ use crate::node::Status;
 use crate::types::ReplicaId;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use health::{Health, Row};
-pub(super) use health::{problem, span};
+use health::Health;
+pub(super) use health::problem;
+use row::Row;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
