@@ -5,7 +5,7 @@
 //! the system does even if the parent process is killed.
 
 use super::admin;
-use crate::config::init::CONFIG;
+use crate::config::paths::CONFIG;
 use crate::config::{ConfigError, Layout, ReplicaConfig};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! Writes the files of a new cluster, with new keys.
 
 use super::cluster::{ClientEntry, ReplicaEntry, is_host};
+use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, KeyError, keys, template};
 use crate::crypto::{ClusterId, PublicKey, SecretKey};
 use crate::message::Admins;
@@ -39,12 +40,6 @@ pub enum Ports {
     /// The ports of each replica: for replicas and clients, and for operators.
     Given(Vec<(u16, u16)>),
 }
-
-/// Folder of the configuration files.
-pub(crate) const CONFIG: &str = "config";
-
-/// Folder of the private keys.
-const KEYS: &str = "keys";
 
 /// Difference between a replica's admin port and its other port.
 const ADMIN_PORT_OFFSET: u16 = MAX_REPLICAS;
@@ -156,13 +151,6 @@ impl NewParty {
         write_new(&config, text)?;
         Ok(config)
     }
-}
-
-/// Paths of a party's configuration and its two keys.
-pub(super) fn paths(directory: &Path, stem: &str) -> [PathBuf; 3] {
-    let keys = directory.join(KEYS);
-    let config = directory.join(CONFIG).join(format!("{stem}.toml"));
-    [config, keys.join(format!("{stem}.key")), keys.join(format!("{stem}-tls.key"))]
 }
 
 /// Makes new keys, and writes the files of a cluster, its replicas and its clients. Writes nothing

@@ -3,6 +3,7 @@
 //! A key file is refused if another user could read or replace it. The configuration can switch
 //! this check off, for files that are safe by other means.
 
+use super::paths::paths;
 use super::regular;
 use crate::crypto::{PublicKey, SecretKey};
 use crate::net::{Directory, Identity, Party};
@@ -130,7 +131,7 @@ pub struct ReplicaKeys {
 impl KeyFiles {
     /// The keys of a client, in the folder of a cluster that [`super::init()`] made.
     pub fn of_client(directory: &Path, id: u32) -> KeyFiles {
-        let [_, key, tls_key] = super::init::paths(directory, &format!("client-{id}"));
+        let [_, key, tls_key] = paths(directory, &format!("client-{id}"));
         KeyFiles { key, tls_key, skip_permission_check: false }
     }
 

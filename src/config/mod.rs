@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod init;
 pub mod keys;
 mod parse;
+pub(crate) mod paths;
 pub(crate) mod regular;
 pub mod replica;
 mod template;

@@ -1,0 +1,16 @@
+//! The places of configuration files and keys in the directory of a cluster.
+
+use std::path::{Path, PathBuf};
+
+/// Folder of the configuration files.
+pub(crate) const CONFIG: &str = "config";
+
+/// Folder of the private keys.
+pub(super) const KEYS: &str = "keys";
+
+/// Paths of a party's configuration and its two keys.
+pub(super) fn paths(directory: &Path, stem: &str) -> [PathBuf; 3] {
+    let keys = directory.join(KEYS);
+    let config = directory.join(CONFIG).join(format!("{stem}.toml"));
+    [config, keys.join(format!("{stem}.key")), keys.join(format!("{stem}-tls.key"))]
+}
