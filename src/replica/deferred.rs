@@ -4,7 +4,7 @@
 //! The replica does not compute them itself. A [`DeferredAnswer`] holds snapshots of all the data
 //! that it needs, so any thread can compute it later.
 
-use super::effects::{Outgoing, To};
+use super::outgoing::{Outgoing, To};
 use crate::message::{Author, PeerMessage, ToClient};
 use crate::types::{ClientId, Epoch, ReplicaId};
 use std::fmt;

@@ -6,6 +6,8 @@
 //! opens, and the event loop gets that from a successful sync. Effects of several inputs can be
 //! merged, so that they share one sync.
 
+pub use super::outgoing::{Outgoing, To};
+
 use super::deferred::DeferredAnswer;
 use crate::crypto::VotingSecret;
 use crate::message::{
@@ -58,26 +60,6 @@ pub enum Input {
     Checked(Checked),
     /// [`super::Replica::next_deadline`] has passed.
     Tick,
-}
-
-/// The recipient of a message between replicas.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum To {
-    /// Every other replica that has not left ([`super::Replica::departed`]).
-    Everyone,
-    /// One replica.
-    Peer(ReplicaId),
-}
-
-/// A message to send. The network may lose or reorder it (M-6).
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outgoing {
-    /// To one or all other replicas in this epoch.
-    Peer(To, Epoch, Box<PeerMessage>),
-    /// To a client, if it is connected.
-    Client(ClientId, ToClient),
-    /// To this replica itself, as [`Input::Reserved`], once the reservation is on disk.
-    Reserved(View, Seq),
 }
 
 /// An entry of the write-ahead log.

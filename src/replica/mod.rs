@@ -39,7 +39,7 @@
 //! | `vote_guard` | the signed votes, to prevent conflicting ones |
 //! | `executor`, `next_epoch` | the replicated state |
 //!
-//! `slot`, `tally`, `effects` and `settings` have their data types.
+//! `slot`, `tally`, `effects`, `outgoing` and `settings` have their data types.
 
 mod agreed_timers;
 mod batching_delay;
@@ -56,6 +56,7 @@ mod fairness;
 mod fetches;
 pub mod next_epoch;
 mod normal_case;
+mod outgoing;
 mod peers;
 pub mod pool;
 mod progress;

@@ -1,0 +1,24 @@
+//! Messages that the replica sends, and their recipients.
+
+use crate::message::{PeerMessage, ToClient};
+use crate::types::{ClientId, Epoch, ReplicaId, Seq, View};
+
+/// The recipient of a message between replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum To {
+    /// Every other replica that has not left ([`super::Replica::departed`]).
+    Everyone,
+    /// One replica.
+    Peer(ReplicaId),
+}
+
+/// A message to send. The network may lose or reorder it (M-6).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outgoing {
+    /// To one or all other replicas in this epoch.
+    Peer(To, Epoch, Box<PeerMessage>),
+    /// To a client, if it is connected.
+    Client(ClientId, ToClient),
+    /// To this replica itself, as [`super::Input::Reserved`], once the reservation is on disk.
+    Reserved(View, Seq),
+}
