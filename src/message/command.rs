@@ -2,8 +2,11 @@
 //!
 //! A command is an operation in the request of any listed client. The service never sees it.
 
+pub use super::admins::MAX_ADMINS;
+
+use super::admins::Admins;
 use super::bodies::Request;
-use super::epoch::{Admins, Configuration, Contact, Member};
+use super::epoch::{Configuration, Contact, Member};
 use super::genesis::Parameters;
 use crate::crypto::{ClusterId, PublicKey, Signature, Signer, Tag, statement};
 use crate::service::{ClientChange, ClientRefusal};
@@ -19,9 +22,6 @@ const TAG: Tag = *b"quorate1 admin__";
 
 /// Maximum changes in a request.
 pub const MAX_CHANGES: usize = 16;
-
-/// Maximum administrators of a cluster.
-pub const MAX_ADMINS: usize = 16;
 
 /// Maximum bytes of a replica's address.
 pub const MAX_ADDRESS_BYTES: usize = 255;

@@ -4,8 +4,9 @@
 //! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`Link`]
 //! from one epoch to the next. All links since the genesis form the **chain**.
 
+pub use super::admins::Admins;
+
 use super::certificate::CheckpointCertificate;
-use super::command::MAX_ADMINS;
 use super::genesis::{CheckedGenesis, Parameters};
 use super::verified::Verified;
 use crate::crypto::{ClusterId, PublicKey};
@@ -15,7 +16,6 @@ use crate::service::tree::Proof;
 use crate::types::{Committee, Digest, Epoch, ReplicaId, Seq};
 use crate::wire::{self, Blob, List};
 use bincode::{Decode, Encode};
-use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -50,29 +50,6 @@ impl Member {
     /// How to reach the member.
     pub fn contact(&self) -> Contact<'_> {
         Contact { id: self.id, identity: self.identity, address: &self.address }
-    }
-}
-
-/// The administrators, who sign commands (EP-10).
-#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
-pub struct Admins {
-    /// Their keys.
-    pub keys: List<PublicKey>,
-    /// How many of them must sign a command.
-    pub needed: u16,
-}
-
-impl Admins {
-    /// Whether the keys are valid and distinct, and enough to sign a command.
-    pub fn are_valid(&self) -> bool {
-        let distinct: BTreeSet<&PublicKey> = self.keys.iter().collect();
-        let are_listed = self.keys.iter().all(|key| key.listed().is_ok());
-        let is_enough = (1..=self.keys.len()).contains(&usize::from(self.needed));
-        let is_empty = self.keys.is_empty() && self.needed == 0;
-        are_listed
-            && distinct.len() == self.keys.len()
-            && self.keys.len() <= MAX_ADMINS
-            && (is_enough || is_empty)
     }
 }
 
@@ -270,5 +247,12 @@ impl CheckedLink {
     /// The certificate of the checkpoint with which the epoch begins.
     pub fn certificate(&self) -> Verified<CheckpointCertificate> {
         Verified::new(self.link.certificate.clone())
+    }
+}
+
+impl Verified<CheckpointCertificate> {
+    /// The certificate of a link that was verified with the chain.
+    pub fn of_link(link: &Link) -> Verified<CheckpointCertificate> {
+        Verified::new(link.certificate.clone())
     }
 }

@@ -4,6 +4,7 @@
 
 use super::bodies::{Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
 use super::epoch::Link;
+use super::verified::Verified;
 use crate::types::ReplicaId;
 use crate::wire::List;
 use bincode::{Decode, Encode};
@@ -84,3 +85,26 @@ impl Evidence {
         }
     }
 }
+
+/// Implements the detection of conflicts between two verified bodies (EV-1).
+macro_rules! conflict {
+    ($($body:ty => $variant:ident($wrap:expr)),* $(,)?) => {$(
+        impl Verified<Signed<$body>> {
+            /// Evidence against the author, if this body conflicts with an earlier one.
+            pub fn conflict(&self, earlier: &Verified<Signed<$body>>) -> Option<Verified<Evidence>> {
+                let wrap = $wrap;
+                let evidence = Evidence::$variant(wrap((**earlier).clone()), wrap((**self).clone()));
+                evidence.is_conflict().then_some(Verified::new(evidence))
+            }
+        }
+    )*};
+}
+
+conflict!(
+    PrePrepare => PrePrepare(std::convert::identity),
+    Prepare => Prepare(std::convert::identity),
+    Commit => Commit(std::convert::identity),
+    Checkpoint => Checkpoint(std::convert::identity),
+    ViewChange => ViewChange(Box::new),
+    NewView => NewView(Box::new),
+);

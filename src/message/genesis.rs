@@ -2,7 +2,7 @@
 //!
 //! All nodes have the same genesis. Its digest is the id of the cluster.
 
-use super::epoch::Admins;
+use super::admins::Admins;
 use crate::crypto::{BadKey, ClusterId, PublicKey};
 use crate::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
 use crate::wire::{self, List};

@@ -27,12 +27,12 @@
 //! Each case is a contradiction. So every decided batch is genuine. The argument does not depend
 //! on timing, or on which replicas check.
 
+use super::admins::MAX_COMMAND_SIGNATURES;
 use super::batch::{Batch, Item};
 use super::bodies::{PrePrepare, Prepare, Signed};
 use super::command::SignedCommand;
 use super::reject::Reject;
 use super::verified::Verified;
-use super::verify::MAX_COMMAND_SIGNATURES;
 use crate::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
 use std::collections::BTreeSet;
 

@@ -7,6 +7,7 @@
 //! The [`Verifier`] turns received messages into ones with [`Verified`] parts. The replica accepts no
 //! others.
 
+mod admins;
 pub mod batch;
 pub mod bodies;
 pub mod certificate;

@@ -1,9 +1,7 @@
 //! [`Verified`]: the type of messages that passed verification.
 
-use super::bodies::{Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
+use super::bodies::{Body, NewView, PrePrepare, Prepare, Signed, ViewChange};
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
-use super::epoch::Link;
-use super::evidence::Evidence;
 use crate::crypto::{ClusterId, Signer};
 use std::ops::Deref;
 
@@ -36,13 +34,6 @@ impl<T> Deref for Verified<T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.0
-    }
-}
-
-impl Verified<CheckpointCertificate> {
-    /// The certificate of a link that was verified with the chain.
-    pub fn of_link(link: &Link) -> Verified<CheckpointCertificate> {
-        Verified(link.certificate.clone())
     }
 }
 
@@ -87,26 +78,3 @@ impl Verified<PreparedCertificate> {
         })
     }
 }
-
-/// Implements the detection of conflicts between two verified bodies (EV-1).
-macro_rules! conflict {
-    ($($body:ty => $variant:ident($wrap:expr)),* $(,)?) => {$(
-        impl Verified<Signed<$body>> {
-            /// Evidence against the author, if this body conflicts with an earlier one.
-            pub fn conflict(&self, earlier: &Verified<Signed<$body>>) -> Option<Verified<Evidence>> {
-                let wrap = $wrap;
-                let evidence = Evidence::$variant(wrap(earlier.0.clone()), wrap(self.0.clone()));
-                evidence.is_conflict().then_some(Verified(evidence))
-            }
-        }
-    )*};
-}
-
-conflict!(
-    PrePrepare => PrePrepare(std::convert::identity),
-    Prepare => Prepare(std::convert::identity),
-    Commit => Commit(std::convert::identity),
-    Checkpoint => Checkpoint(std::convert::identity),
-    ViewChange => ViewChange(Box::new),
-    NewView => NewView(Box::new),
-);

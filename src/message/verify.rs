@@ -4,6 +4,7 @@
 //! need state are checked by the replica. The verifier collects all signatures of a message, including those in
 //! certificates, removes duplicates, and verifies them together.
 
+use super::admins::MAX_COMMAND_SIGNATURES;
 use super::batch::{Batch, Item, NULL};
 use super::bodies::{
     Author, Body, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey, PrePrepare, Prepare,
@@ -12,7 +13,7 @@ use super::bodies::{
 use super::certificate::{
     CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate, ReceiptCertificate,
 };
-use super::command::{MAX_ADMINS, MAX_CHANGES, SignedCommand};
+use super::command::{MAX_CHANGES, SignedCommand};
 use super::epoch::{ActiveEpoch, CheckedLink, Link};
 use super::evidence::Evidence;
 use super::genesis::CheckedGenesis;
@@ -32,9 +33,6 @@ use std::sync::Arc;
 
 /// Maximum signed messages in a start answer: one of each kind.
 const MAX_SIGNATURES: usize = 6;
-
-/// Maximum signatures of administrators in a request: of all present and of all new ones.
-pub(super) const MAX_COMMAND_SIGNATURES: usize = 2 * MAX_ADMINS;
 
 /// Maximum links in a message.
 pub const MAX_LINKS: usize = 16;
