@@ -1,7 +1,7 @@
 //! The clients of the cluster. They are part of the replicated state, so that all replicas agree on who
 //! may send requests (CM-1).
 
-use super::data::{SYSTEM, key_in};
+use super::namespace::{SYSTEM, key_in};
 use super::rights::{MAX_RANGES, Rights, Touched};
 use super::session::Session;
 use super::tree::{KeyRange, Tree};

@@ -4,6 +4,7 @@
 //! service. Services see only their own keys, without that byte: through [`Data`] when they apply
 //! an operation, and through [`View`] when they answer a query.
 
+use super::namespace::{DATA, key_in};
 use super::timers;
 use super::tree::{Entry, KeyRange, Tree};
 use crate::types::{Seq, Span};
@@ -11,28 +12,11 @@ use crate::wire::Blob;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// The first byte of system keys.
-pub(super) const SYSTEM: u8 = 0x00;
-
-/// The first byte of session keys.
-pub(super) const SESSIONS: u8 = 0x01;
-
-/// The first byte of the service's keys.
-const DATA: u8 = 0x02;
-
 /// Bytes of a written or compared value that take as long as another entry.
 const BYTES_PER_ENTRY: u64 = 1 << 10;
 
 /// Maximum bytes of a service's key. The tree's limit also covers the first byte.
 pub const MAX_KEY_BYTES: usize = 1_023;
-
-/// A key of the tree: the first byte of its owner, and the concatenated parts.
-pub(super) fn key_in(namespace: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
-    key.push(namespace);
-    parts.iter().for_each(|part| key.extend_from_slice(part));
-    key
-}
 
 /// The key of the tree for a key of the service.
 pub fn data_key(key: &[u8]) -> Vec<u8> {
@@ -241,6 +225,7 @@ impl<'a> Data<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::namespace::{SESSIONS, SYSTEM};
 
     fn keys(view: &View<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
         view.range(range).map(|(key, _)| key.to_vec()).collect()

@@ -22,8 +22,9 @@ mod evaluate;
 mod history;
 mod lease;
 mod operation;
+mod records;
 
-pub use history::{Summary, entry_key};
+pub use history::entry_key;
 pub use lease::MIN_TTL;
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
@@ -31,6 +32,7 @@ pub use operation::{
     MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_SKIPPED, MAX_VALUE_BYTES, Outcome, Put, Range,
     Relation, Sort, Target, Watch,
 };
+pub use records::Summary;
 
 use super::rights::Touched;
 use super::tree::KeyRange;

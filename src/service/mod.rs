@@ -11,6 +11,8 @@
 pub mod clients;
 pub mod data;
 pub mod kv;
+mod limits;
+mod namespace;
 pub mod reader;
 pub mod rights;
 pub mod session;

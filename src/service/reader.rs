@@ -2,8 +2,8 @@
 
 use super::clients;
 use super::data::{View, data_range};
+use super::limits::{Limits, Refusal};
 use super::session::{Kept, Session};
-use super::state::{Limits, Refusal};
 use super::tree::{KeyRange, Tree};
 use super::{Answer, Service};
 use crate::types::{ClientId, RequestNumber, Seq};

@@ -16,7 +16,7 @@
 //! keeps the tree of each earlier checkpoint a valid earlier state for transfers. Acknowledged
 //! replies are removed from the tree at once.
 
-use super::data::{SESSIONS, key_in};
+use super::namespace::{SESSIONS, key_in};
 use super::tree::{Entry, KeyRange, Tree};
 use crate::types::{ClientId, Digest, RequestNumber, Seq, Span, Timestamp};
 use crate::wire::{self, Blob, MAX_BYTES};

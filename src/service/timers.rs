@@ -3,7 +3,7 @@
 //! The state has an entry for each running timer. When enough replicas have reported its end, the timer
 //! is removed, and the service acts on it.
 
-use super::data::{SYSTEM, key_in};
+use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use crate::types::{Epoch, ReplicaId, Seq, Span};
 use crate::wire::{self, List, MAX_BYTES};

@@ -1,11 +1,12 @@
 //! Evaluates an operation. Nothing is written until all of it has succeeded.
 
-use super::history::{self, Record, Stop, Summary};
+use super::history::{self, Stop};
 use super::lease;
 use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvRefusal,
     MAX_PAGE_BYTES, MAX_VALUE_BYTES, Outcome, Put, Range, Relation, Sort, Target,
 };
+use super::records::{self, Record, Summary};
 use crate::service::data::View;
 use crate::service::tree::KeyRange;
 use crate::service::{Context, Space};
@@ -369,7 +370,7 @@ impl<'a> Evaluation<'a> {
             return Err(KvRefusal::Full { limit: data });
         }
         let own = bytes.get(&context.client).copied().unwrap_or(0);
-        let total = || history::usage(self.view, context.client).bytes.saturating_add_signed(own);
+        let total = || records::usage(self.view, context.client).bytes.saturating_add_signed(own);
         if let Some(limit) = client.filter(|limit| own > 0 && total() > *limit) {
             return Err(KvRefusal::Quota { limit });
         }

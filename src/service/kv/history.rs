@@ -7,7 +7,7 @@
 //! | `02 key` | the record of a deleted key, while the history has its deletion |
 //! | `03 revision(8) index(4) key` | a change: the record that it replaced; empty if there was none |
 //! | `04`, `05` | leases: see `lease` |
-//! | `06 client(4)` | the [`Usage`] of a client |
+//! | `06 client(4)` | the [`Usage`](super::records::Usage) of a client |
 //! | `07` | the [`Marks`] of the history |
 //!
 //! Numbers in keys are big-endian. A record names the place of its key's last change in the history. So
@@ -15,7 +15,9 @@
 
 use super::lease;
 use super::operation::{Event, Item, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Outcome, Watch};
+use super::records::{Record, SUMMARY, Summary, add_usage};
 use crate::service::data::{Data, View, data_key};
+use crate::service::namespace::key_in;
 use crate::service::tree::KeyRange;
 use crate::service::{Context, Entry};
 use crate::types::ClientId;
@@ -23,11 +25,9 @@ use crate::wire::{self, Blob};
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
-const SUMMARY: u8 = 0x00;
 const PRESENT: u8 = 0x01;
 const DELETED: u8 = 0x02;
 const CHANGES: u8 = 0x03;
-const CLIENTS: u8 = 0x06;
 const MARKS: u8 = 0x07;
 
 /// Bytes that an entry of the state takes besides its key and value.
@@ -45,23 +45,6 @@ pub(super) const MAX_WORK: u64 = 200_000;
 /// Maximum changes of a key between the latest revision and the one that is read.
 const MAX_CHAIN: usize = 10_000;
 
-/// The state of the whole store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Summary {
-    /// The latest revision. Each operation that changes keys raises it by one.
-    pub revision: u64,
-    /// The lowest revision that can be read; 0 if no history was deleted.
-    pub first: u64,
-    /// The bytes of all present keys.
-    pub data_bytes: u64,
-    /// The bytes of the history.
-    pub history_bytes: u64,
-    /// The number of leases.
-    pub leases: u64,
-    /// Bytes added to the history since the last of its [`Marks`].
-    unmarked_bytes: u64,
-}
-
 /// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Marks {
@@ -74,108 +57,6 @@ impl Marks {
         let stored = view.get(&[MARKS]);
         stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
     }
-}
-
-impl Summary {
-    /// Reads the summary.
-    pub fn of(view: &View<'_>) -> Summary {
-        let stored = view.get(&[SUMMARY]);
-        let summary = stored.and_then(|entry| wire::decode(&entry.value, wire::MAX_BYTES).ok());
-        summary.unwrap_or(Summary {
-            revision: 1,
-            first: 0,
-            data_bytes: 0,
-            history_bytes: 0,
-            leases: 0,
-            unmarked_bytes: 0,
-        })
-    }
-
-    fn add_history(&mut self, bytes: u64) {
-        self.history_bytes += bytes;
-        self.unmarked_bytes += bytes;
-    }
-
-    /// The size of the store, for its users.
-    pub(super) fn size(&self) -> Outcome {
-        let Summary { first, data_bytes, history_bytes, leases, .. } = *self;
-        Outcome::Size { first, data_bytes, history_bytes, leases }
-    }
-
-    /// Requires that a revision exists, and that its history was not deleted.
-    pub(super) fn require(&self, revision: u64) -> Result<(), KvRefusal> {
-        if revision < self.first {
-            return Err(KvRefusal::Compacted);
-        }
-        if revision > self.revision {
-            return Err(KvRefusal::Future);
-        }
-        Ok(())
-    }
-}
-
-/// A key's value and history. In the state, its fields have fixed places, and the value follows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
-    /// The revision at which the key was created.
-    pub created: u64,
-    /// The revision of the last change.
-    pub modified: u64,
-    /// The index of the last change within its revision.
-    pub index: u32,
-    /// The number of changes since the key was created; 0 if the key was deleted.
-    pub version: u64,
-    /// The lease with which the key ends.
-    pub lease: u64,
-    /// The client that wrote the key last.
-    pub owner: ClientId,
-    /// The value.
-    pub value: &'a [u8],
-}
-
-/// Bytes of a record before its value.
-const RECORD_BYTES: usize = 40;
-
-impl<'a> Record<'a> {
-    /// Decodes a record of the state. A damaged one is read as some other record: the replica must notice
-    /// the damage at the next checkpoint, and not stop before.
-    pub(super) fn from_bytes(bytes: &'a [u8]) -> Record<'a> {
-        let (head, value) = bytes.split_at_checked(RECORD_BYTES).unwrap_or((&[0; 40], bytes));
-        let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
-        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
-        Record {
-            created: number(0),
-            modified: number(8),
-            version: number(16),
-            lease: number(24),
-            index: short(32),
-            owner: ClientId(short(36)),
-            value,
-        }
-    }
-
-    pub(super) fn to_bytes(self) -> Blob {
-        let mut bytes = Vec::with_capacity(RECORD_BYTES + self.value.len());
-        for number in [self.created, self.modified, self.version, self.lease] {
-            bytes.extend(number.to_le_bytes());
-        }
-        bytes.extend(self.index.to_le_bytes());
-        bytes.extend(self.owner.0.to_le_bytes());
-        bytes.extend(self.value);
-        bytes.into()
-    }
-
-    /// The record with its key.
-    pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
-        let value = if has_value { self.value.into() } else { Blob::default() };
-        let Record { created, modified, version, lease, .. } = *self;
-        Item { key: key.into(), value, created, modified, version, lease }
-    }
-}
-
-/// A key of the state: its region and the concatenated parts.
-pub(super) fn key_in(region: u8, parts: &[&[u8]]) -> Vec<u8> {
-    [&[region], &parts.concat()[..]].concat()
 }
 
 /// The key of the state's tree for a present key. Proofs show its entry.
@@ -444,36 +325,6 @@ fn data_bytes(key: &[u8], value: &[u8]) -> u64 {
 pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> u64 {
     let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, &[]) };
     data_bytes(key, record.value) + of_lease
-}
-
-/// The usage of a client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Usage {
-    /// The bytes of the keys that it wrote last.
-    pub(super) bytes: u64,
-    /// Its leases.
-    pub(super) leases: u64,
-}
-
-/// The usage of a client.
-pub(super) fn usage(view: &View<'_>, client: ClientId) -> Usage {
-    let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
-    stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
-}
-
-/// Changes the usage of a client.
-pub(super) fn add_usage(data: &mut Data<'_>, client: ClientId, bytes: i64, leases: i64) {
-    let before = usage(&data.view(), client);
-    let usage = Usage {
-        bytes: before.bytes.saturating_add_signed(bytes),
-        leases: before.leases.saturating_add_signed(leases),
-    };
-    let key = key_in(CLIENTS, &[&client.0.to_be_bytes()]);
-    if usage == Usage::default() {
-        data.remove(&key);
-    } else {
-        data.put(&key, wire::encode(&usage));
-    }
 }
 
 /// Changes a key, and keeps the previous record in the history.

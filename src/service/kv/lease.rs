@@ -7,10 +7,11 @@
 //!
 //! A lease is an agreed timer with the same number.
 
-use super::history::{self, Record, Summary, key_in};
 use super::operation::{KvRefusal, LeaseOperation, MAX_PAGE_BYTES, Outcome};
+use super::records::{self, Record, Summary};
 use crate::service::Context;
 use crate::service::data::{Data, View};
+use crate::service::namespace::key_in;
 use crate::service::tree::KeyRange;
 use crate::types::{ClientId, Span, Timestamp};
 use crate::wire::{self, Blob};
@@ -161,7 +162,7 @@ fn first_keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
 pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
     summary.leases = summary.leases.saturating_sub(1);
     if let Some(Lease { client, .. }) = find(&data.view(), lease) {
-        history::add_usage(data, client, 0, -1);
+        records::add_usage(data, client, 0, -1);
     }
     data.remove(&key_in(LEASES, &[&lease.to_be_bytes()]));
     data.stop_timer(lease);
@@ -179,13 +180,13 @@ pub(super) fn execute(
             if id == 0 || find(&data.view(), id).is_some() {
                 return Err(KvRefusal::LeaseExists { lease: id });
             }
-            let own = history::usage(&data.view(), context.client).leases;
+            let own = records::usage(&data.view(), context.client).leases;
             // So a few clients cannot use up all leases.
             let free = MAX_LEASES.saturating_sub(summary.leases);
             if own >= free.min(MAX_LEASES_EACH) {
                 return Err(KvRefusal::TooMuch);
             }
-            history::add_usage(data, context.client, 0, 1);
+            records::add_usage(data, context.client, 0, 1);
             summary.leases += 1;
             let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
             let (client, is_shared) = (context.client, context.may_do_everything);

@@ -1,6 +1,6 @@
 //! Tests of each rule, and a comparison of the state with a simple model.
 
-use super::super::data::SESSIONS;
+use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
 use crate::service::View;
