@@ -240,6 +240,27 @@ impl RateLimit {
     }
 }
 
+/// Estimates a latency by a moving average. Each new sample has a weight of one quarter.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Latency(Span);
+
+impl Latency {
+    /// Starts an estimate with its first sample.
+    pub fn new(first: Span) -> Latency {
+        Latency(first)
+    }
+
+    /// Adds a sample.
+    pub fn record(&mut self, sample: Span) {
+        self.0 = Span((self.average().0 * 3 + sample.0) / 4);
+    }
+
+    /// The present estimate.
+    pub fn average(self) -> Span {
+        self.0
+    }
+}
+
 /// A SHA-256 digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct Digest(pub [u8; 32]);

@@ -7,7 +7,7 @@
 //! the primary alone gets for the others.
 
 use super::settings::Settings;
-use crate::types::{Instant, Span};
+use crate::types::{Instant, Latency, Span};
 
 /// Minimum bytes of a large bundle. Large bundles are not sent to all replicas at once.
 const LARGE_BYTES: u64 = 64 << 10;
@@ -26,12 +26,12 @@ const BROADCAST_FACTOR: u64 = 2;
 #[derive(Default)]
 pub(super) struct RetryPolicy {
     /// Latency of large bundles.
-    large: Span,
+    large: Latency,
     /// Latency of small bundles.
-    small: Span,
+    small: Latency,
     /// Latency of small bundles that went to all replicas at once. A primary that delays only
     /// the other ones gains no time by that.
-    broadcast: Span,
+    broadcast: Latency,
     /// When a request last went to all replicas at once.
     last_broadcast: Option<Instant>,
 }
@@ -42,9 +42,12 @@ impl RetryPolicy {
     /// Time before that does not count, or a primary that answers only after a retry would get
     /// more time for the next request.
     pub(super) fn record_latency(&mut self, bytes: u64, was_broadcast: bool, latency: Span) {
-        let update = |average: &mut Span| {
-            *average =
-                if *average == Span(0) { latency } else { Span((average.0 * 3 + latency.0) / 4) };
+        let update = |estimate: &mut Latency| {
+            if estimate.average() == Span::ZERO {
+                *estimate = Latency::new(latency);
+            } else {
+                estimate.record(latency);
+            }
         };
         update(if bytes >= LARGE_BYTES { &mut self.large } else { &mut self.small });
         if was_broadcast {
@@ -58,7 +61,11 @@ impl RetryPolicy {
     /// limited, so a primary that always answers just in time gains little.
     pub(super) fn retry_delay(&self, bytes: u64, settings: &Settings) -> Span {
         // Broadcasts stop when answers are fast again, so their latency may be out of date.
-        let usual = if bytes >= LARGE_BYTES { self.large } else { self.broadcast.min(self.small) };
+        let usual = if bytes >= LARGE_BYTES {
+            self.large.average()
+        } else {
+            self.broadcast.average().min(self.small.average())
+        };
         let limit =
             settings.retry_interval.times(MAX_RETRY_FACTOR).min(settings.max_retry_interval);
         usual.times(2).min(limit).max(settings.retry_interval)
@@ -74,7 +81,7 @@ impl RetryPolicy {
     ) -> bool {
         let next = |last: Instant| last.plus(settings.retry_interval.times(BROADCAST_FACTOR));
         let is_due = self.last_broadcast.is_none_or(|last| next(last) <= now);
-        let is_slow = self.small.times(SLOW_DIVISOR) >= settings.retry_interval;
+        let is_slow = self.small.average().times(SLOW_DIVISOR) >= settings.retry_interval;
         let broadcasts = is_due && is_slow && bytes < LARGE_BYTES;
         if broadcasts {
             self.last_broadcast = Some(now);

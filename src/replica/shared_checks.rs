@@ -14,7 +14,7 @@ use super::fetches::Missing;
 use super::slot::{BatchState, UnacceptedProposal};
 use super::{Replica, Settings};
 use crate::message::{Batch, Checked, Genuine, PrePrepare, Reject, Signed, Unchecked, Verified};
-use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
+use crate::types::{Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View};
 use std::collections::BTreeMap;
 
 /// A silent checker is ignored for this many times the timeout that it missed.
@@ -40,7 +40,7 @@ pub(super) struct Checkers {
     distrusted: BTreeMap<ReplicaId, Instant>,
     /// The average time of each from the arrival of a batch to its vote. A faulty one could always vote just
     /// before the timeout.
-    usual: BTreeMap<ReplicaId, Span>,
+    usual: BTreeMap<ReplicaId, Latency>,
 }
 
 impl Checkers {
@@ -55,11 +55,11 @@ impl Checkers {
 
     /// Records how long a checker took. Returns whether it is slow.
     fn record(&mut self, checker: ReplicaId, taken: Span) -> bool {
-        let usual = self.usual.entry(checker).or_insert(taken);
-        *usual = Span((usual.0 * 3 + taken.0) / 4);
-        let usual = *usual;
+        let usual = self.usual.entry(checker).or_insert(Latency::new(taken));
+        usual.record(taken);
+        let usual = usual.average();
         let others = self.usual.iter().filter(|(other, _)| **other != checker);
-        let fastest = others.map(|(_, usual)| *usual).min();
+        let fastest = others.map(|(_, usual)| usual.average()).min();
         fastest.is_some_and(|fastest| usual > fastest.times(SLOW_FACTOR).max(FAST))
     }
 }
