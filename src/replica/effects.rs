@@ -231,17 +231,10 @@ pub enum ViewChangeReason {
 #[derive(Default)]
 #[must_use = "records that are not written and messages that are not sent are lost"]
 pub struct Effects {
-    records: Vec<Record>,
-    immediate: Vec<Outgoing>,
-    after_sync: Vec<Outgoing>,
+    parts: Parts,
     deferred: Vec<DeferredAnswer>,
-    checks: Vec<Unchecked>,
     /// Bytes of results in the messages to clients.
     answer_bytes: usize,
-    saves: Vec<Save>,
-    compaction: Option<Compaction>,
-    notices: Vec<Notice>,
-    links: Vec<(Epoch, Arc<Link>)>,
     /// The epoch of the messages.
     epoch: Epoch,
 }
@@ -285,6 +278,7 @@ impl<T> Unsynced<T> {
 }
 
 /// The parts of [`Effects`], for the code that carries them out.
+#[derive(Default)]
 pub struct Parts {
     /// Old records to delete, before the new ones are appended.
     pub compaction: Option<Compaction>,
@@ -315,37 +309,37 @@ impl Effects {
     /// Begins an epoch with an empty log. The records so far belong to the epoch before. Its voting
     /// key is erased with them, so they are not needed even if their votes were sent.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch, compaction: Compaction) {
-        self.records.clear();
-        self.compaction = Some(compaction);
+        self.parts.records.clear();
+        self.parts.compaction = Some(compaction);
         self.epoch = epoch;
     }
 
     /// Writes the link with which an epoch begins to disk.
     pub(super) fn add_link(&mut self, epoch: Epoch, link: Arc<Link>) {
-        self.links.push((epoch, link));
+        self.parts.links.push((epoch, link));
     }
 
     /// Adds the effects of a later input.
     pub fn merge(&mut self, later: Effects) {
         self.epoch = later.epoch;
-        self.links.extend(later.links);
-        match later.compaction {
+        self.parts.links.extend(later.parts.links);
+        match later.parts.compaction {
             Some(compaction) => {
                 if compaction.begins_epoch {
-                    self.records.clear();
+                    self.parts.records.clear();
                 }
-                self.records.extend(later.records);
+                self.parts.records.extend(later.parts.records);
                 self.compact(compaction);
             }
-            None => later.records.into_iter().for_each(|record| self.record(record)),
+            None => later.parts.records.into_iter().for_each(|record| self.record(record)),
         }
-        self.immediate.extend(later.immediate);
-        self.after_sync.extend(later.after_sync);
+        self.parts.immediate.extend(later.parts.immediate);
+        self.parts.after_sync.merge(later.parts.after_sync);
         self.deferred.extend(later.deferred);
-        self.checks.extend(later.checks);
+        self.parts.checks.extend(later.parts.checks);
         self.answer_bytes += later.answer_bytes;
-        self.saves.extend(later.saves);
-        self.notices.extend(later.notices);
+        self.parts.saves.extend(later.parts.saves);
+        self.parts.notices.extend(later.parts.notices);
     }
 
     /// Returns the bytes of results in the messages to clients, without deferred answers.
@@ -361,76 +355,67 @@ impl Effects {
     /// Computes the deferred answers and adds them to the messages.
     pub fn make_deferred_answers(&mut self) {
         let deferred = std::mem::take(&mut self.deferred);
-        self.after_sync.extend(deferred.into_iter().flat_map(|answer| answer.make()));
+        self.parts.after_sync.0.extend(deferred.into_iter().flat_map(|answer| answer.make()));
     }
 
     /// Splits the effects into their parts, after computing the remaining deferred answers.
     pub fn into_parts(mut self) -> Parts {
         self.make_deferred_answers();
-        Parts {
-            records: self.records,
-            immediate: self.immediate,
-            after_sync: Unsynced(self.after_sync),
-            checks: self.checks,
-            saves: self.saves,
-            compaction: self.compaction,
-            notices: self.notices,
-            links: self.links,
-        }
+        self.parts
     }
 
     /// Takes the batches to check, so that the caller can check them first.
     pub fn take_checks(&mut self) -> Vec<Unchecked> {
-        std::mem::take(&mut self.checks)
+        std::mem::take(&mut self.parts.checks)
     }
 
     /// Returns the events to report.
     pub fn notices(&self) -> &[Notice] {
-        &self.notices
+        &self.parts.notices
     }
 
     /// Returns the records to write.
     pub fn records(&self) -> &[Record] {
-        &self.records
+        &self.parts.records
     }
 
     /// Returns all messages for inspection only, without deferred answers.
     pub fn messages(&self) -> impl Iterator<Item = &Outgoing> {
-        self.immediate.iter().chain(&self.after_sync)
+        self.parts.immediate.iter().chain(&self.parts.after_sync.0)
     }
 
     /// Appends a record to the log. If a compaction replaces the log, a record without a number
     /// must also be in the head of the new one.
     pub(super) fn record(&mut self, record: Record) {
-        if let Some(compaction) = &mut self.compaction
+        if let Some(compaction) = &mut self.parts.compaction
             && record.seq().is_none()
         {
             compaction.head.push(record.clone());
         }
-        self.records.push(record);
+        self.parts.records.push(record);
     }
 
     /// Sends a message after the sync of all records so far.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
-        self.after_sync.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
+        self.parts.after_sync.0.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
     }
 
     /// Sends a message without waiting for a sync. Only for messages that rest on no new record:
     /// fetches, statuses, certificates, and votes in a reserved range.
     pub(super) fn send_now(&mut self, to: To, message: PeerMessage) {
-        self.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
+        self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
     }
 
     /// Sends links to replicas that are still in an earlier epoch.
     pub(super) fn send_links(&mut self, to: To, epoch: Epoch, links: Vec<Link>) {
         let message = PeerMessage::Links(links.into());
-        self.after_sync.push(Outgoing::Peer(to, epoch, Box::new(message)));
+        self.parts.after_sync.0.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
     /// Sends a message to a client after the sync.
     pub(super) fn reply(&mut self, client: ClientId, message: ToClient) {
         self.answer_bytes += message.result_bytes();
-        self.after_sync.push(Outgoing::Client(client, message));
+        self.parts.after_sync.0.push(Outgoing::Client(client, message));
     }
 
     /// Adds an answer that the caller computes later.
@@ -440,25 +425,25 @@ impl Effects {
 
     /// Returns a message to this replica itself after the sync.
     pub(super) fn send_to_self(&mut self, own: Outgoing) {
-        self.after_sync.push(own);
+        self.parts.after_sync.0.push(own);
     }
 
     pub(super) fn check(&mut self, batch: Unchecked) {
-        self.checks.push(batch);
+        self.parts.checks.push(batch);
     }
 
     pub(super) fn save(&mut self, seq: Seq, digest: Digest, tree: Tree) {
-        self.saves.push(Save { seq, digest, tree });
+        self.parts.saves.push(Save { seq, digest, tree });
     }
 
     pub(super) fn compact(&mut self, mut compaction: Compaction) {
         compaction.begins_epoch |=
-            self.compaction.as_ref().is_some_and(|before| before.begins_epoch);
-        self.compaction = Some(compaction);
+            self.parts.compaction.as_ref().is_some_and(|before| before.begins_epoch);
+        self.parts.compaction = Some(compaction);
     }
 
     pub(super) fn notice(&mut self, notice: Notice) {
-        self.notices.push(notice);
+        self.parts.notices.push(notice);
     }
 }
 
