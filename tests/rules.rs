@@ -55,6 +55,16 @@ const IMPURE_NAMES: [&str; 17] = [
 const MAY_IMPORT_SERVICE: [&str; 3] =
     ["message/command.rs", "message/epoch.rs", "message/travel.rs"];
 
+/// Imports between sibling files that may close a circle: the importing file, and the imported one.
+const MAY_CLOSE_CIRCLE: [(&str, &str); 3] = [
+    // Certificates consist of signed bodies, and the body of a view-change contains certificates.
+    ("message/bodies", "message/certificate"),
+    // Verified votes make a verified certificate, and its parts are verified votes again.
+    ("message/certificate", "message/verified"),
+    // A simulated replica has a membership, and a change of the members adds replicas.
+    ("sim/world/members", "sim/world/replicas"),
+];
+
 /// A violation of a rule.
 #[derive(PartialEq, Eq, Debug)]
 struct Violation {
@@ -242,6 +252,25 @@ fn imports(code: &str) -> Vec<(usize, &str)> {
     found
 }
 
+/// The siblings that a file imports, and those of the folders above it, as pairs of paths.
+fn sibling_imports(file: &str, code: &str) -> Vec<(String, String)> {
+    let mut own = file.trim_end_matches(".rs").trim_end_matches("/mod");
+    let mut relative = String::new();
+    let mut found = Vec::new();
+    while let Some((parent, own_name)) = own.rsplit_once('/') {
+        relative.push_str("super::");
+        let absolute = format!("crate::{}::", parent.replace('/', "::"));
+        let paths = code.match_indices(&relative).chain(code.match_indices(&absolute));
+        let names = paths
+            .filter(|(at, _)| !code[..*at].ends_with("::"))
+            .flat_map(|(at, prefix)| names_after(code, at + prefix.len()))
+            .filter(|name| ![own_name, "super"].contains(name));
+        found.extend(names.map(|name| (own.to_owned(), format!("{parent}/{name}"))));
+        own = parent;
+    }
+    found
+}
+
 /// Removes modules that import none of the others, until none is left or the rest has circles.
 fn circles(mut modules: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTreeSet<String>> {
     loop {
@@ -349,6 +378,30 @@ fn modules_have_no_circular_imports() {
     assert_eq!(circles(modules), BTreeMap::new());
 }
 
+/// A folder counts as one file among its siblings. Names that a parent re-exports are not followed.
+#[test]
+fn sibling_files_have_no_circular_imports() {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    let mut siblings: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for path in &files {
+        let file = path.strip_prefix(&root).expect("below it").to_string_lossy().replace('\\', "/");
+        if is_tests(&file) {
+            continue;
+        }
+        let code = code_of(&fs::read_to_string(path).expect("a readable source"));
+        for (from, to) in sibling_imports(&file, &code) {
+            siblings.entry(from).or_default().insert(to);
+        }
+    }
+    for (from, to) in MAY_CLOSE_CIRCLE {
+        let exists = siblings.get_mut(from).is_some_and(|imports| imports.remove(to));
+        assert!(exists, "{from} does not import {to}: remove the exception");
+    }
+    assert_eq!(circles(siblings), BTreeMap::new(), "move the shared items to a third file");
+}
+
 /// Remove an exception if it is no longer needed.
 #[test]
 fn import_exceptions_for_service_are_needed() {
@@ -404,6 +457,14 @@ mod checker {
         );
         let shown = violations("message/bad.rs", bad)[0].to_string();
         assert_eq!(shown, "src/message/bad.rs:2: message must not import replica");
+    }
+
+    #[test]
+    fn siblings_are_found_by_relative_and_absolute_paths() {
+        let code = "use super::{d, e::E}; use super::super::f; use crate::a::b::g; use crate::h;";
+        let expected = [("a/b/c", "a/b/d"), ("a/b/c", "a/b/e"), ("a/b/c", "a/b/g"), ("a/b", "a/f")];
+        let expected = expected.map(|(from, to)| (from.to_owned(), to.to_owned()));
+        assert_eq!(sibling_imports("a/b/c.rs", code), expected);
     }
 
     #[test]
