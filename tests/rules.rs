@@ -1,5 +1,5 @@
 //! Checks imports between modules, and that pure modules use no clock, randomness or I/O. Unit
-//! tests are exempt.
+//! tests are exempt. Also checks the length of the rules of the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -64,6 +64,9 @@ const MAY_CLOSE_CIRCLE: [(&str, &str); 3] = [
     // A simulated replica has a membership, and a change of the members adds replicas.
     ("sim/world/members", "sim/world/replicas"),
 ];
+
+/// Maximum words of a rule in `docs/protocol.md`, without its number.
+const MAX_RULE_WORDS: usize = 60;
 
 /// A violation of a rule.
 #[derive(PartialEq, Eq, Debug)]
@@ -425,6 +428,19 @@ fn feature_for_testing_is_named_only_where_test_tooling_begins() {
     files.retain(has_feature);
     files.sort();
     assert_eq!(files, [root.join("cli/mod.rs"), root.join("lib.rs")]);
+}
+
+#[test]
+fn protocol_rules_are_short_and_have_distinct_numbers() {
+    let mut numbers = BTreeSet::new();
+    for item in include_str!("../docs/protocol.md").split("\n- **").skip(1) {
+        let (number, rest) = item.split_once("**").expect("a number in bold");
+        let rule = rest.split_once("\n\n").map_or(rest, |(rule, _)| rule);
+        let words = rule.split_whitespace().count();
+        assert!(words <= MAX_RULE_WORDS, "{number} has {words} words: split it");
+        assert!(numbers.insert(number), "two rules have the number {number}");
+    }
+    assert!(!numbers.is_empty(), "no rules were found");
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The confirmation of the present members (EP-14).
+//! The confirmation of the present members (EP-14, EP-19).
 //!
 //! Replicas that left the cluster may have become faulty since then. So a session counts answers only
 //! if a quorum of the latest members that it knows has confirmed its epoch within the last minute.

@@ -141,7 +141,7 @@ pub struct Answer {
     pub how: ReadSource,
 }
 
-/// The answers of a quorum or more, each of one replica (RD-9).
+/// The answers of a quorum or more, each of one replica (RD-10).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answers {
     /// The results, in the service's encoding.

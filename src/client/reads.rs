@@ -51,7 +51,7 @@ pub enum Query {
     /// The next change (RD-8). The replicas answer when there is one. Otherwise the read fails after some
     /// seconds.
     Change,
-    /// The state of each replica: the different answers of a quorum (RD-9).
+    /// The state of each replica: the different answers of a quorum (RD-10).
     Each,
 }
 

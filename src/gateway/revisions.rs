@@ -1,7 +1,7 @@
 //! The latest revision of the store, for linearizable reads.
 //!
 //! A read takes place at the latest revision when it was received. To learn that revision, the gateway asks
-//! all replicas (RD-9). One question at a time serves all reads that waited when it was sent.
+//! all replicas (RD-10). One question at a time serves all reads that waited when it was sent.
 
 use super::errors;
 use crate::client::{Error, KeyValueClient};

@@ -11,7 +11,7 @@ pub const MAX_ADMINS: usize = 16;
 /// Maximum signatures of administrators in a request: of all present and of all new ones.
 pub(super) const MAX_COMMAND_SIGNATURES: usize = 2 * MAX_ADMINS;
 
-/// The administrators, who sign commands (EP-10).
+/// The administrators, who sign commands (EP-18).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct Admins {
     /// Their keys.

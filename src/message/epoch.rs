@@ -53,7 +53,7 @@ impl Member {
     }
 }
 
-/// The members and rules of an epoch.
+/// The members and rules of an epoch (EP-17).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Configuration {
     /// The number of the epoch.

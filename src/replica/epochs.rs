@@ -99,7 +99,7 @@ impl VotingKeys {
 }
 
 impl Replica {
-    /// The last number of this epoch, once it is known (EP-5).
+    /// The last number of this epoch, once it is known (EP-16).
     pub(super) fn epoch_end(&self) -> Option<Seq> {
         let configuration = self.executor.configuration();
         if configuration.epoch > self.epoch.number() {
@@ -120,7 +120,7 @@ impl Replica {
 
     // Announcing the key of the next epoch.
 
-    /// Returns the key that this replica must replace by an announcement now, if any (EP-3).
+    /// Returns the key that this replica must replace by an announcement now, if any (EP-3, EP-20).
     ///
     /// It announces its next key after the first checkpoint of an epoch, so that an idle cluster stays
     /// idle. If the epoch ends earlier, it does so then.

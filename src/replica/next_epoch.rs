@@ -1,4 +1,5 @@
-//! The agreed plan for the next epoch (EP-3 to EP-7, EP-10 to EP-12). It is part of the replicated state.
+//! The agreed plan for the next epoch (EP-3 to EP-7, EP-10 to EP-12, EP-16 to EP-18).
+//! It is part of the replicated state.
 //!
 //! Each member announces its next voting key in advance. An epoch ends when a replica has lost its
 //! disk, when a new one joins, or when administrators change anything else. The end is the first
@@ -436,7 +437,7 @@ impl NextEpoch {
 
     // The end of the epoch.
 
-    /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-5).
+    /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
     ///
     /// It waits a while for the keys of all members. A member without a new key keeps its present one
     /// in the next epoch, so it could still sign in this one. Without a quorum of new keys, too few members

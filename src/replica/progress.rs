@@ -58,7 +58,7 @@ pub(super) struct ProgressMonitor {
     /// and repeated requests do not count: a primary could propose them forever.
     last_operation: Instant,
     /// How many times this replica has fallen behind since the last operation. A faulty primary can cause that
-    /// again and again (VC-3).
+    /// again and again (VC-17).
     lags: u64,
     /// Whether it is still behind.
     pub(super) is_lagging: bool,

@@ -246,7 +246,7 @@ pub trait Service: Send + Sync {
     }
 
     /// Whether an operation renews something that ends otherwise, such as a lease. It may then exceed the
-    /// client's maximum rate for a while (CM-8).
+    /// client's maximum rate for a while (CM-9).
     fn is_renewal(&self, _operation: &[u8]) -> bool {
         false
     }

@@ -58,7 +58,7 @@ pub(super) struct SessionRecord {
     /// The bytes of the stored results.
     pub(super) kept_bytes: u64,
     /// Until when the executed operations are enough: those of a client with a maximum rate, and those
-    /// that read or changed many entries (CM-8).
+    /// that read or changed many entries (CM-9).
     pub(super) paid_until: Timestamp,
 }
 

@@ -128,7 +128,7 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     assert!(!matches!(result, KvResult::Done { outcome: Outcome::Lease { .. }, .. }), "{result:?}");
 }
 
-/// VC-1, EP-5: a faulty primary withholds the key of replica 2 for the next epoch.
+/// VC-1, EP-16: a faulty primary withholds the key of replica 2 for the next epoch.
 #[test]
 fn reports_of_timers_do_not_excuse_a_withheld_key() {
     let mut solo = Solo::new(1);

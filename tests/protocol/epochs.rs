@@ -15,7 +15,7 @@ use quorate::replica::{
 use quorate::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
 use quorate::wire::{Blob, List};
 
-/// How long an epoch waits for the keys of all members, with the default tolerance of the time (EP-5).
+/// How long an epoch waits for the keys of all members, with the default tolerance of the time (EP-16).
 const KEY_WAIT: Span = Span::seconds(140);
 
 /// EP-1.
@@ -64,7 +64,7 @@ fn log_holds_no_secret_of_former_epoch() {
     assert_eq!(secrets(&solo.disk), [second, third]);
 }
 
-/// EP-3: an idle cluster stays idle, so the first checkpoint comes first.
+/// EP-20: an idle cluster stays idle, so the first checkpoint comes first.
 #[test]
 fn replica_announces_next_key_after_first_checkpoint() {
     let mut solo = Solo::new(1);
@@ -149,7 +149,7 @@ fn replica_without_announcement_keeps_its_key() {
     assert_eq!(solo.commit_from(2, 0, 41, digest).reject(), None);
 }
 
-/// EP-5: if replicas 1 and 2 are down, the next epoch could not begin.
+/// EP-16: if replicas 1 and 2 are down, the next epoch could not begin.
 #[test]
 fn epoch_waits_for_a_quorum_of_its_next_members() {
     let mut solo = Solo::new(1);
@@ -161,7 +161,7 @@ fn epoch_waits_for_a_quorum_of_its_next_members() {
     assert_eq!(solo.replica().agreed().next_epoch.end(), Some(Seq(40)));
 }
 
-/// EP-5: a faulty primary moves the agreed time by the tolerance, back at first and then ahead.
+/// EP-16: a faulty primary moves the agreed time by the tolerance, back at first and then ahead.
 #[test]
 fn faulty_clock_does_not_shorten_the_wait_for_keys() {
     let mut solo = Solo::new(1);
@@ -187,7 +187,7 @@ fn replica_replaces_key_that_next_epoch_does_not_list() {
     assert!(after[0] == before[0] && after[1] != before[1]);
 }
 
-/// EP-5.
+/// EP-16.
 #[test]
 fn epoch_ends_at_first_checkpoint_one_window_after_lost_disk() {
     for (r, z) in [(1, 40), (8, 40), (9, 48)] {
@@ -200,7 +200,7 @@ fn epoch_ends_at_first_checkpoint_one_window_after_lost_disk() {
     }
 }
 
-/// EP-5: the window would go further.
+/// EP-16: the window would go further.
 #[test]
 fn no_number_above_end_of_epoch_is_accepted() {
     let mut solo = Solo::new(2);
@@ -215,7 +215,7 @@ fn no_number_above_end_of_epoch_is_accepted() {
     assert_eq!(solo.decide(0, 41, &above).reject(), too_high);
 }
 
-/// EP-5: no client sends a request.
+/// EP-16: no client sends a request.
 #[test]
 fn empty_batches_end_epoch_of_idle_cluster() {
     let mut world = World::new(4);
@@ -595,7 +595,7 @@ fn replicas_that_left_epoch_cannot_rewrite_it() {
 
 // Helpers.
 
-/// EP-5: the primary moves the agreed time by twice the tolerance in two batches, so the epoch does not
+/// EP-16: the primary moves the agreed time by twice the tolerance in two batches, so the epoch does not
 /// wait for the keys of the others.
 #[test]
 fn primary_cannot_skip_the_wait_for_keys() {
@@ -703,7 +703,7 @@ fn replica_without_disk_in_later_epoch_does_not_flood_its_peers() {
     assert!(world.is_voting(R2));
 }
 
-/// EP-4, EP-5: the same as `primary_cannot_skip_the_wait_for_keys`, with a whole cluster. All correct replicas run
+/// EP-4, EP-16: the same as `primary_cannot_skip_the_wait_for_keys`, with a whole cluster. All correct replicas run
 /// and hear each other, but none gets a new key in epoch 1. So none has left epoch 0.
 #[test]
 fn faulty_primary_cannot_keep_running_replicas_in_old_epoch() {
@@ -722,7 +722,7 @@ fn faulty_primary_cannot_keep_running_replicas_in_old_epoch() {
     assert!(is_safe, "epoch {}, kept their keys: {kept:?}", world.epoch.number());
 }
 
-/// EP-5: while the epoch waits for keys, one empty batch in each pause is enough.
+/// EP-16: while the epoch waits for keys, one empty batch in each pause is enough.
 #[test]
 fn waiting_for_keys_takes_few_numbers() {
     let mut world = World::new(7);

@@ -142,7 +142,7 @@ fn replica_outside_view_does_not_excuse_primary() {
     assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
 }
 
-/// VC-3: a faulty primary lets this replica fall behind again and again, and never executes the waiting
+/// VC-17: a faulty primary lets this replica fall behind again and again, and never executes the waiting
 /// request.
 #[test]
 fn repeated_gaps_do_not_excuse_primary() {
