@@ -95,7 +95,7 @@ with_replicas() {
 
 with_values() {
     write "" "## Size of values" "" "\`quorate bench --value-bytes B ${load[*]}\`. The bytes written are those that" \
-        "the system counts for the processes. If its page cache uses large pages, this is many times what reaches" \
+        "the system counts for the processes. If its page cache uses large pages, this is many times the bytes that reach" \
         "the disk." ""
     row bytes "requests/s" "MB/s" "p50 ms" "p99 ms" "CPU µs, total" "bytes sent, total" "bytes written, total"
     row --- --- --- --- --- --- --- ---
