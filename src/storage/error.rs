@@ -101,7 +101,7 @@ pub enum StorageError {
     /// An earlier error stopped all writing.
     #[error("writing stopped after an earlier error: {0}")]
     Stopped(String),
-    /// A file does not contain what was written.
+    /// A file does not contain the written data.
     #[error("{} is damaged at byte {offset}: {what}; {RECOVER}", path.display())]
     Damaged {
         /// The file.

@@ -173,7 +173,7 @@ pub(super) fn checksum(name: &Name, segment: u64, offset: u64, fields: [u32; 3])
     hasher.finalize()
 }
 
-/// Completes a frame whose body is written behind space for the head. Returns the chain of the next
+/// Completes a frame with its body written behind space for the head. Returns the chain of the next
 /// frame.
 pub(super) fn seal(frame: &mut Vec<u8>, place: Place, chain: u32) -> u32 {
     frame.push(END);

@@ -359,7 +359,7 @@ impl Log {
         Ok((Durable::after_sync(), synced?))
     }
 
-    /// Applies a compaction whose record is durable.
+    /// Applies a compaction once its record is durable.
     fn apply_compaction(&mut self) -> Result<Option<Seq>, StorageError> {
         let Unsynced { below, segment, .. } = std::mem::take(&mut self.unsynced);
         if let (Some(below), Some(segment)) = (below, segment) {
@@ -523,7 +523,7 @@ impl Active {
     }
 }
 
-/// Creates a segment from the spare one. It gets its name after its header is durable.
+/// Creates a segment from the preallocated one. It gets its name after its header is durable.
 fn create_segment(
     files: &dyn FileSystem,
     directory: &Path,
@@ -531,14 +531,14 @@ fn create_segment(
     header: Header,
     bytes: u64,
 ) -> Result<Active, StorageError> {
-    let spare = preallocator.provide(bytes)?;
+    let preallocated = preallocator.provide(bytes)?;
     let path = segment_path(directory, header.number);
     let failed = |error: io::Error| StorageError::from_io("creating", &path, error);
     let failed_fatally = |error: io::Error| StorageError::fatal("syncing", &path, error);
-    let file = files.open(spare).map_err(failed)?;
+    let file = files.open(preallocated).map_err(failed)?;
     file.write_at(0, &header.encode()).map_err(failed)?;
     file.sync().map_err(failed_fatally)?;
-    files.rename(spare, &path).map_err(failed)?;
+    files.rename(preallocated, &path).map_err(failed)?;
     files.sync_directory(directory).map_err(failed_fatally)?;
     preallocator.mark_used();
     let (offset, chain) = (HEADER_BYTES, header.first_chain());

@@ -10,7 +10,7 @@
 //! - `links/`: the **links** between epochs.
 //!
 //! Damaged data is refused with an error that names the file, the position and the fix. Only a
-//! record whose write a crash interrupted is cut off.
+//! record torn by a crash is cut off.
 //!
 //! This module must not interpret records beyond their number, decide which data is obsolete, retry
 //! a failed sync, or delete data that an operator may need.

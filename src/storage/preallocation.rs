@@ -18,18 +18,18 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// has just begun a segment may be busy, e.g. with the first votes of an epoch.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// Keeps one spare segment ready.
+/// Keeps one preallocated segment ready.
 pub(super) struct Preallocator {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
-    /// Bytes of the spare segment, if it exists.
+    /// Bytes of the preallocated segment, if it exists.
     ready: Option<u64>,
     /// Whether the thread is creating a segment.
     is_requested: bool,
     allocator: Option<Allocator>,
 }
 
-/// The thread that creates spare segments.
+/// The thread that creates preallocated segments.
 struct Allocator {
     requests: Sender<u64>,
     /// Ends the delay, if the log waits for the segment.
@@ -50,7 +50,7 @@ impl Preallocator {
         Preallocator { files, path, ready: None, is_requested: false, allocator }
     }
 
-    /// Starts creating a spare segment, unless there is one.
+    /// Starts creating a preallocated segment, unless there is one.
     pub(super) fn prepare(&mut self, bytes: u64) {
         if self.ready.is_some() || self.is_requested {
             return;
@@ -61,7 +61,7 @@ impl Preallocator {
         }
     }
 
-    /// Returns the path of a spare segment with at least this many bytes.
+    /// Returns the path of a preallocated segment with at least this many bytes.
     ///
     /// Creates one if necessary. Further calls return the same file until
     /// [`mark_used`](Preallocator::mark_used).
@@ -81,7 +81,7 @@ impl Preallocator {
         Ok(&self.path)
     }
 
-    /// Notes that the spare segment was renamed.
+    /// Notes that the preallocated segment was renamed.
     pub(super) fn mark_used(&mut self) {
         self.ready = None;
     }

@@ -10,7 +10,7 @@
 //! Everything else is *damage*:
 //!
 //! - an invalid frame with a valid frame or another segment behind it;
-//! - an invalid last frame whose sectors were all written;
+//! - an invalid last frame with all its sectors written;
 //! - a valid frame that does not follow the previous one.
 //!
 //! A file that is too short is read as if it ended in zeros.

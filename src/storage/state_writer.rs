@@ -179,7 +179,7 @@ impl Queue {
 /// Pauses during the writing of a state.
 ///
 /// All replicas take checkpoints at the same numbers, so at the same time. If they share processors
-/// and write without pauses, the next batches wait on all of them. The pauses do not spare the
+/// and write without pauses, the next batches wait on all of them. The pauses do not relieve the
 /// disk: most data goes there at the commit.
 struct Throttle<'a> {
     queue: &'a Queue,
@@ -226,7 +226,7 @@ struct Writer {
     on_saved: OnSaved,
     /// Whether the disk was full at the last attempt.
     is_full: bool,
-    /// Whether it told that a state cannot be written. It tells when one is written again.
+    /// Whether a failed write was reported. The next successful write is then reported, too.
     has_reported: bool,
     /// How long it last took to open the database again.
     reopened_in: Duration,

@@ -30,7 +30,7 @@ fn open_file(file: Box<dyn Handle>, cache_bytes: usize) -> Result<Database, Data
     Builder::new().set_cache_size(cache_bytes).create_with_backend(FinalSyncErrors(file))
 }
 
-/// A database file whose failed syncs are final.
+/// A database file that treats a failed sync as final.
 ///
 /// A second sync might report success although data was lost. The data directory is locked, so the
 /// file needs no lock.

@@ -1,6 +1,6 @@
 //! Stores the position up to which the log was synced.
 //!
-//! Without it, a lost synced frame at the log's end looks like one whose write a crash interrupted.
+//! Without it, a lost synced frame at the log's end looks like one torn by a crash.
 //! The position is written after each sync of the log, but not synced itself. So it is cheap and
 //! never ahead of the log, and it may be behind after a power failure.
 

@@ -19,7 +19,7 @@ fn sample() -> Sample {
     sample_of(0)
 }
 
-/// Creates the log whose random id follows from the seed.
+/// Creates a log with a random id that follows from the seed.
 fn sample_of(seed: u64) -> Sample {
     let files = Files::new(seed);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
@@ -89,7 +89,7 @@ fn wrong_byte_in_log_is_refused_or_harmless() {
                 match sample.found(&path, bytes) {
                     // The free space behind the last frame is ignored.
                     Ok(found) if is_last && at >= end => assert_eq!(found, all),
-                    // A frame whose last byte is zero looks like a torn one.
+                    // A frame that ends with a zero byte looks like a torn one.
                     Ok(found) if is_last && at >= begin && wrong == 0 => assert_eq!(found, all - 1),
                     Ok(_) => panic!("{} at {at} went unnoticed", path.display()),
                     Err(StorageError::Damaged { path: named, .. }) => assert_eq!(named, path),
@@ -248,8 +248,8 @@ fn segment_of_another_log_is_refused() {
     let (sample, other) = (sample(), sample_of(1));
     for path in sample.files.paths() {
         let found = sample.found(&path, bytes(&other.files, &path));
-        let is_spare = path.ends_with("spare");
-        assert_eq!(found.is_ok(), is_spare, "{}", path.display());
+        let is_preallocated = path.ends_with("spare");
+        assert_eq!(found.is_ok(), is_preallocated, "{}", path.display());
     }
 }
 

@@ -161,7 +161,7 @@ fn kill_between_transactions_leaves_complete_states() {
             jobs.push(Job::Forget(Seq(seq - 1)));
         }
         carry_out(&mut states, &jobs);
-        // A copy of the open file is what a kill leaves.
+        // A kill leaves the same bytes as a copy of the open file.
         fs::copy(&path, &copy).expect("room for a copy");
         let stable = seq - seq % 3;
         let found = reopened(&copy, stable.saturating_sub(1));
@@ -387,7 +387,7 @@ fn hundred_thousand_keys_survive_restart() {
     assert_eq!(found.len(), tree.len());
     assert!(
         found.count_shared_nodes(&loaded.states[&Seq(1)]) > 90_000,
-        "states share what they can"
+        "states share unchanged nodes"
     );
     let entry: Option<&Entry> = found.get(&name(0));
     assert_eq!(entry.map(|entry| entry.changed), Some(Seq(2)));
