@@ -63,7 +63,7 @@ fn vectors() -> BTreeMap<String, Vec<u8>> {
     vectors.add("cluster-id", &samples.genesis().cluster());
     vectors.add("batch", &samples.batch());
     vectors.add("batch-digest", &samples.batch().digest());
-    vectors.add("batch-fill-up", &Batch::new(Timestamp(77), vec![]));
+    vectors.add("batch-empty", &Batch::new(Timestamp(77), vec![]));
     vectors.add("certificate-prepared", &samples.prepared());
     vectors.add("certificate-commit", &samples.cluster.any_committed(2, 9, digest("batch")));
     vectors.add("certificate-checkpoint", &samples.stable());
