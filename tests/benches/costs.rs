@@ -1,18 +1,21 @@
-//! Maximum cost of each kind of message: processor time and bytes of answers. Prints the table of
-//! `docs/threat-model.md`.
+//! Maximum cost of each kind of message: processor time, memory and bytes of answers. Prints the
+//! table of `docs/threat-model.md`.
 #![allow(missing_docs)]
 
 #[path = "../world/mod.rs"]
 mod world;
 
 use quorate::crypto::Listed;
+use quorate::message::bodies::MAX_REPORTED_TIMERS;
+use quorate::message::verify::MAX_LINKS;
 use quorate::message::{
-    Batch, ClientMessage, Evidence, Fetch, Item, NewView, Parameters, PeerMessage, Received,
-    Request, Signed, SlotStatus, Status, UnverifiedMessage, Verifier, ViewChange,
+    Batch, CheckedPeer, ClientMessage, Evidence, Fetch, Held, Item, NewView, Parameters,
+    PeerMessage, Received, Request, Signed, SlotStatus, StartAnswer, Status, UnverifiedMessage,
+    Verifier, ViewChange,
 };
 use quorate::replica::{Durable, Input, Outgoing, Settings, To};
 use quorate::service::kv::KvOperation;
-use quorate::service::tree::Path;
+use quorate::service::tree::{Part, Path, Tree, TreeDownload};
 use quorate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View};
 use quorate::wire::{self, List};
 use std::sync::Arc;
@@ -62,6 +65,8 @@ impl Cost {
 struct Bench {
     world: World,
     verifier: Verifier<Listed>,
+    /// The digest of the state to which the measured part belongs.
+    fetched_state: Digest,
 }
 
 impl Bench {
@@ -70,6 +75,30 @@ impl Bench {
             From::Peer => self.verifier.decode_peer(&kind.frame).ok(),
             From::Client => self.verifier.decode_client(&kind.frame).ok(),
         }
+    }
+
+    /// Checks a part as a state transfer does. The replica has no transfer, and would drop the part.
+    fn accept_part(&self, path: &Path, part: Part) -> Duration {
+        let mut download = TreeDownload::new(self.fetched_state, Tree::new());
+        let began = Instant::now();
+        download.accept(path, part).expect("a part of that state");
+        began.elapsed()
+    }
+
+    /// Returns the cost of a message, and the peak bytes that one round allocates besides the frame.
+    fn measure(&mut self, kind: &Kind) -> (Cost, u64) {
+        let (mut costs, mut peak_bytes) = (Vec::with_capacity(ROUNDS), 0);
+        for _ in 0..ROUNDS {
+            let allocated = allocation_counter::measure(|| costs.push(self.cost(kind)));
+            peak_bytes = allocated.bytes_max.max(peak_bytes);
+        }
+        // The first measurement may include work that later ones skip.
+        let (first, rest) = costs.split_first().expect("several");
+        let best = rest.iter().min_by_key(|cost| cost.sum()).expect("several");
+        let has_more_work = first.handling > 4 * best.handling.max(Duration::from_micros(20));
+        let cost = if has_more_work { first } else { best };
+        let answer_bytes = costs.iter().map(|cost| cost.answer_bytes).max().expect("several");
+        (Cost { answer_bytes, ..*cost }, peak_bytes)
     }
 
     fn cost(&mut self, kind: &Kind) -> Cost {
@@ -84,7 +113,12 @@ impl Bench {
         let (_, judged) = self.verifier.verify_messages(vec![((), decoded)]).remove(0);
         cost.judging = began.elapsed();
         let input = match judged.expect("a valid signature") {
-            Received::Peer(epoch, message) => Input::Peer { from: ReplicaId(3), epoch, message },
+            Received::Peer(epoch, message) => {
+                if let CheckedPeer::Part(_, path, part) = *message {
+                    return Cost { handling: self.accept_part(&path, part), ..cost };
+                }
+                Input::Peer { from: ReplicaId(3), epoch, message }
+            }
             Received::Client(message) => Input::Client { from: ClientId(1), message },
         };
         self.world.now = self.world.now.plus(Span::seconds(1));
@@ -123,7 +157,9 @@ fn view_change(world: &World, replica: u16, view: u64) -> Signed<ViewChange> {
     let stable = world.replica(1).stable_certificate().map(|certificate| (**certificate).clone());
     let base = world.replica(1).stable().0;
     let backups: Vec<u16> = (1..4).filter(|id| *id != (replica + 1) % 3 + 1).collect();
-    let certificate = |seq: u64| world.prepared(0, seq, Digest::of(&seq.to_le_bytes()), &backups);
+    // Equal signatures are checked once, so each view has other digests.
+    let digest = |seq: u64| Digest::of_parts(&[&view.to_le_bytes(), &seq.to_le_bytes()]);
+    let certificate = |seq: u64| world.prepared(0, seq, digest(seq), &backups);
     let window = world.genesis.parameters.window;
     let prepared = (base + 1..=base + window).map(certificate).collect();
     world.view_change_with(replica, view, stable, prepared)
@@ -163,7 +199,53 @@ fn large_reads(world: &World) -> Signed<Request> {
     world.request(1, 1, 0, &[&get, &get, &get])
 }
 
-fn kinds(world: &World) -> Vec<Kind> {
+/// A start answer in which all six signed messages are full new-views.
+fn start_answer(world: &World) -> PeerMessage {
+    let held = (1..=6).map(|view| Held::NewView(new_view(world, view, [0, 1, 2]))).collect();
+    let answer = StartAnswer { nonce: Nonce(7), view: View(0), highest: None, stable: None, held };
+    PeerMessage::StartAnswer(Box::new(answer))
+}
+
+/// The longest chain of links that fits in a message.
+fn links(world: &World) -> PeerMessage {
+    let mut cluster = world.cluster.clone();
+    let link = |epoch: u64| {
+        let (next, link) = cluster.next_epoch(epoch * world.genesis.parameters.window);
+        cluster = next;
+        link
+    };
+    PeerMessage::Links((1..=MAX_LINKS as u64).map(link).collect())
+}
+
+/// A state with short keys and empty values: its parts have the most nodes for their size.
+fn dense_state() -> Tree {
+    let mut state = Tree::new();
+    for key in 0..100_000u32 {
+        state.put(&key.to_be_bytes(), wire::Blob::default(), Seq(1));
+    }
+    state
+}
+
+/// Messages of peers that change neither the view nor the replicated state.
+fn reports_and_answers(world: &World, fetched_state: &Tree) -> Vec<Kind> {
+    let ended: Vec<_> = (1..=MAX_REPORTED_TIMERS as u64).map(|timer| (timer, Seq(1))).collect();
+    let report = |ended: &[(u64, Seq)]| PeerMessage::TimerReport(world.timer_report(3, ended));
+    let stable = world.replica(1).stable_certificate().expect("a stable checkpoint");
+    let request = world.request(2, 1, 0, &vec![&[][..]; 256]);
+    let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![Item::Request(request); 1_900]);
+    let part = fetched_state.part(&Path::root(), 4 << 20).expect("the root");
+    vec![
+        Kind::peer("next key", &PeerMessage::NextKey(world.next_key(3, 1))),
+        Kind::peer("timer report", &report(&ended[..1])),
+        Kind::peer("timer report, 256 timers", &report(&ended)),
+        Kind::peer("stable checkpoint", &PeerMessage::Stable((**stable).clone())),
+        Kind::peer("start answer", &start_answer(world)),
+        Kind::peer("part of a state", &PeerMessage::Part(stable.seq(), Path::root(), part)),
+        Kind::peer("batch of empty operations, unrequested", &PeerMessage::Batch(batch)),
+    ]
+}
+
+fn kinds(world: &World, fetched_state: &Tree) -> Vec<Kind> {
     let stable = world.replica(1).stable();
     let next = world.replica(1).executed().0 + 1;
     let vote = world.prepare(3, 0, next, Digest::default());
@@ -173,6 +255,8 @@ fn kinds(world: &World) -> Vec<Kind> {
         .collect();
     let batch = Batch::new(world.now_at(ReplicaId(1)).wall, items);
     let proposal = world.pre_prepare(0, next, batch.digest());
+    let committed = world.committed(0, next, batch.digest(), &[0, 2, 3]);
+    let decided = PeerMessage::Decided(committed, Some(batch.clone()));
     let status = Status {
         view: View(0),
         active: true,
@@ -187,7 +271,7 @@ fn kinds(world: &World) -> Vec<Kind> {
     let list = KvOperation::list_prefix(b"", 1_000).to_bytes();
     let get = KvOperation::get(b"large").to_bytes();
     let fetch = |fetch: Fetch| PeerMessage::Fetch(fetch);
-    vec![
+    let mut kinds = vec![
         Kind::peer("vote", &PeerMessage::Prepare(vote)),
         Kind::peer("proposal of 512 requests", &PeerMessage::Propose(proposal, Some(batch))),
         Kind::peer("relayed request", &PeerMessage::Relay(empty(1))),
@@ -206,34 +290,40 @@ fn kinds(world: &World) -> Vec<Kind> {
         Kind::client("proof of a list", &ClientMessage::Prove(number, list.into())),
         Kind::client("receipt", &ClientMessage::Receipt(number)),
         Kind::client("session", &ClientMessage::Session(Nonce(7))),
-        // The new-view ends the view, so it comes after all other handled messages.
+        Kind::client("confirmation", &ClientMessage::Confirm(Nonce(7))),
+    ];
+    kinds.extend(reports_and_answers(world, fetched_state));
+    // These messages change the state, the view and the epoch, so their order matters.
+    kinds.extend([
+        Kind::peer("decided batch of 512 requests", &decided),
         Kind::peer("new view", &PeerMessage::NewView(new_view(world, 2, [0, 2, 3]))),
+        Kind::peer("16 links", &links(world)),
+        Kind::client("query for links", &ClientMessage::Links(Epoch::FIRST)),
         // The last message, because its many allocations slow down later ones.
         Kind::peer("relayed request, too many operations", &PeerMessage::Relay(empty(500_000))),
-    ]
+    ]);
+    kinds
 }
 
 fn main() {
     let world = filled();
     let rule = Listed::new(&world.genesis.replicas, &world.genesis.clients);
     let verifier = Verifier::new(Arc::clone(&world.genesis), rule);
-    let kinds = kinds(&world);
-    let mut bench = Bench { world, verifier };
-    println!("| message | bytes | decode | judge | loop | answer | answer bytes |");
-    println!("| --- | --- | --- | --- | --- | --- | --- |");
+    let state = dense_state();
+    let fetched_state = state.digest();
+    let kinds = kinds(&world, &state);
+    let mut bench = Bench { world, verifier, fetched_state };
+    println!(
+        "| message | bytes | decode | judge | loop | answer | answer bytes \
+         | CPU ns per byte | answer bytes per byte | peak memory per byte |"
+    );
+    println!("|{}", " --- |".repeat(10));
     for kind in &kinds {
-        let costs: Vec<Cost> = (0..ROUNDS).map(|_| bench.cost(kind)).collect();
-        // The first measurement may include work that later ones skip.
-        let (first, rest) = costs.split_first().expect("several");
-        let best = rest.iter().min_by_key(|cost| cost.sum()).expect("several");
-        let cost = if first.handling > 4 * best.handling.max(Duration::from_micros(20)) {
-            first
-        } else {
-            best
-        };
+        let (cost, peak_bytes) = bench.measure(kind);
+        let bytes = kind.frame.len() as f64;
         let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
         println!(
-            "| {} | {} | {:.0} | {:.0} | {:.0} | {:.0} | {} |",
+            "| {} | {} | {:.0} | {:.0} | {:.0} | {:.0} | {} | {:.0} | {:.1} | {:.1} |",
             kind.name,
             kind.frame.len(),
             micros(cost.decoding),
@@ -241,6 +331,9 @@ fn main() {
             micros(cost.handling),
             micros(cost.answering),
             cost.answer_bytes,
+            cost.sum().as_nanos() as f64 / bytes,
+            cost.answer_bytes as f64 / bytes,
+            peak_bytes as f64 / bytes,
         );
     }
 }
