@@ -80,7 +80,7 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// Number of items in memory, by kind.
     pub memory: MemoryStatus,
-    /// Numbers about the service's data, by name.
+    /// Numbers about the service's data, by name, and the number of waiting `watches`.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
 }
@@ -245,6 +245,7 @@ impl Status {
                 .reader()
                 .statistics()
                 .into_iter()
+                .chain([("watches", replica.waiting_watches() as u64)])
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),
         }

@@ -157,6 +157,11 @@ impl Reads {
 }
 
 impl Replica {
+    /// Returns the number of queries that wait for a change of the data.
+    pub fn waiting_watches(&self) -> usize {
+        self.reads.watches.len()
+    }
+
     /// Answers a query about the latest state, or keeps it until its barrier is executed.
     pub(super) fn on_query(&mut self, from: ClientId, query: Query) -> Result<(), Reject> {
         let (barrier, executed) = (self.reads.barrier(), self.executed());

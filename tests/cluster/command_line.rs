@@ -125,6 +125,11 @@ fn changes_are_watched_and_locks_and_leases_end() {
     let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
     let mut line = || lines.next().expect("a change").expect("text");
     assert_eq!((line(), line()), ("2 put a/1 x".to_owned(), "3 del a/1".to_owned()));
+    until_found("the status counts the watch", || {
+        let status: serde_json::Value =
+            serde_json::from_str(&run(&["status", "-o", "json"]).1).ok()?;
+        status["service"]["watches"].as_u64().filter(|watches| *watches > 0)
+    });
 
     let (code, lease) = run(&["lease", "grant", "60s"]);
     assert_eq!(code, Some(0));
