@@ -30,7 +30,7 @@ const MAX_REVOCATION: Duration = Duration::from_secs(3);
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate watch settings/
-  quorate watch settings/ --after 1200 -o json
+  quorate watch settings/ --from 1200 -o json
 
 Exit codes: 0 the reader closed the output, 1 refused, or the history was deleted, 2 usage, 6 not
 authorised, 7 local configuration or keys")]
@@ -38,9 +38,9 @@ pub struct Watch {
     /// Prefix of the keys [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
-    /// Print the changes after this revision [default: from now on]
-    #[arg(long, value_name = "REVISION")]
-    after: Option<u64>,
+    /// Begin with the changes of this revision [default: from now on]
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    from: Option<u64>,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -151,8 +151,8 @@ impl Watch {
 
     async fn print_changes(&self, client: &KeyValueClient) -> Result<Result<(), Failure>, Error> {
         let keys = KeyRange::prefix(&bytes(&self.prefix));
-        let mut changes = match self.after {
-            Some(after) => client.watch_after(keys, after),
+        let mut changes = match self.from {
+            Some(from) => client.watch_after(keys, from - 1),
             None => client.watch(keys).await?,
         };
         loop {

@@ -118,7 +118,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(run(&["del", "a/1"]).0, Some(0));
     let config = cluster.layout.clients[1].display().to_string();
     let mut watch = quorate()
-        .args(["watch", "a/", "--after", "1", "--config", &config])
+        .args(["watch", "a/", "--from", "2", "--config", &config])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary starts");
@@ -202,6 +202,7 @@ fn rejects_options_that_do_not_apply() {
     let refused = [
         &["get", "key", "--max-age", "5s"][..],
         &["list", "--read", "ordered", "--max-age", "5s"],
+        &["watch", "--from", "0"],
         &["status", "--watch", "--every", "0s"],
     ];
     refused.iter().for_each(|arguments| assert_usage(arguments));
