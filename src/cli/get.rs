@@ -4,6 +4,7 @@ use super::access::{
     Age, CommonArgs, Key, Output, ReadFrom, json_bytes, json_how, print_age, print_json,
     print_value,
 };
+use super::list::List;
 use super::{Exit, Failure, files};
 use crate::client::proved::SavedProof;
 use crate::client::{GetResult, KeyValueClient, ReadResult, ReadSource};
@@ -22,6 +23,7 @@ use std::path::PathBuf;
   quorate get --config demo/config/client-0.toml greeting --read proved -o json
   quorate get --config demo/config/client-0.toml greeting --read proved --max-age 1m
   quorate get --config demo/config/client-0.toml greeting --revision 12
+  quorate get --config demo/config/client-0.toml users/ --prefix --revision 12 -o json
   quorate get --config demo/config/client-0.toml picture > picture.png
   quorate get --config demo/config/client-0.toml greeting --receipt greeting.receipt
   quorate get --config demo/config/client-0.toml --key-hex 00ff -o json
@@ -31,6 +33,9 @@ configuration or keys")]
 pub struct Get {
     #[command(flatten)]
     key: Key,
+    /// Print all keys that begin with the key, in the format of 'quorate list'
+    #[arg(long, conflicts_with = "receipt")]
+    prefix: bool,
     /// Source and freshness of the value [default: quorum; ordered with --receipt]
     #[arg(long, value_enum)]
     read: Option<ReadFrom>,
@@ -48,8 +53,12 @@ pub struct Get {
 
 impl Get {
     /// Runs the command.
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(self) -> Result<(), Failure> {
         let key = self.key.bytes();
+        if self.prefix {
+            let read = self.read.unwrap_or(ReadFrom::Quorum);
+            return List::of_prefix(key, read, self.age, self.revision, self.common).run();
+        }
         let (got, saved) = self.read(&key)?;
         let (key_text, key_hex) = json_bytes(&key);
         if self.common.output() == Output::Json {

@@ -57,6 +57,18 @@ pub struct List {
 }
 
 impl List {
+    /// The command that lists all keys with a prefix.
+    pub(super) fn of_prefix(
+        prefix: Vec<u8>,
+        read: ReadFrom,
+        age: Age,
+        revision: u64,
+        common: CommonArgs,
+    ) -> List {
+        let (prefix, prefix_hex, limit) = (OsString::new(), Some(Hex(prefix)), u32::MAX);
+        List { prefix, prefix_hex, from: None, from_hex: None, limit, read, age, revision, common }
+    }
+
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let how = self.age.how(self.read)?;

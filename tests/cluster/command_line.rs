@@ -101,6 +101,10 @@ fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted(
     let (_, listed) = run(&["list", "--revision", "2", "-o", "json"]);
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("one object");
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(2));
+    let (_, got) = run(&["get", "lead", "--prefix", "--revision", "2", "-o", "json"]);
+    let got: serde_json::Value = serde_json::from_str(&got).expect("one object");
+    assert_eq!(got["items"], serde_json::json!([listed["items"][1]]));
+    assert!(run(&["get", "lead", "--prefix"]).1.contains("host-2"));
     assert_eq!(run(&["compact", "3"]), (Some(0), "the history begins at 3\n".to_owned()));
     assert_eq!(run(&["get", "leader", "--revision", "2"]).0, Some(1));
     assert_eq!(run(&["compact", "9"]).0, Some(1), "it does not exist yet");
@@ -203,6 +207,7 @@ fn rejects_options_that_do_not_apply() {
         &["get", "key", "--max-age", "5s"][..],
         &["list", "--read", "ordered", "--max-age", "5s"],
         &["watch", "--from", "0"],
+        &["get", "key", "--prefix", "--receipt", "file"],
         &["status", "--watch", "--every", "0s"],
     ];
     refused.iter().for_each(|arguments| assert_usage(arguments));
