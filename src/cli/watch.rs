@@ -1,7 +1,7 @@
 //! `quorate watch`, `quorate lease`, `quorate lock` and `quorate holder`.
 
 use super::access::{
-    CommonArgs, Output, Reader, bytes, display_bytes, json_bytes, print_to_reader,
+    CommonArgs, Output, RETRY, Reader, bytes, display_bytes, json_bytes, print_to_reader,
 };
 use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
@@ -10,6 +10,7 @@ use crate::client::{Error, KeyValueClient, Lock as LockGuard};
 use crate::service::KeyRange;
 use crate::service::kv::{Event, Item, KvRefusal, LeaseOperation};
 use crate::types::Span;
+use crate::wire::Blob;
 use clap::{Args, Subcommand};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ pub struct Watch {
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate lease grant 30s
-  quorate lease renew 5f0c22a1
+  quorate lease keep-alive 5f0c22a1
   quorate lease revoke 5f0c22a1")]
 pub enum Lease {
     /// Create a lease, and print its number. It ends if it is not renewed for this time
@@ -63,8 +64,24 @@ pub enum Lease {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Renew a lease
-    Renew(OneLease),
+    /// Renew a lease until this command is stopped
+    ///
+    /// Prints a line for each renewal, and keeps trying during an outage of the cluster. Meanwhile, other
+    /// commands need the configuration of another client: this one is in use.
+    #[command(after_help = "Examples:
+  quorate lease keep-alive 5f0c22a1
+  quorate lease keep-alive 5f0c22a1 --once -o json
+
+Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another client, 2 usage, 3 no quorum
+(--once), 6 not authorised, 7 local configuration or keys")]
+    KeepAlive {
+        /// Renew the lease once, and exit
+        #[arg(long)]
+        once: bool,
+        /// The lease.
+        #[command(flatten)]
+        lease: OneLease,
+    },
     /// End a lease, and delete its keys
     Revoke(OneLease),
     /// Print the remaining time and the keys of a lease
@@ -214,11 +231,16 @@ impl Lease {
                 let ttl = Span(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX));
                 (common, LeaseOperation::Grant(id, ttl))
             }
-            Lease::Renew(OneLease { lease, common }) => (common, LeaseOperation::KeepAlive(*lease)),
+            Lease::KeepAlive { once: false, lease } => {
+                return lease.common.run(async |client| self.keep_alive(client, lease).await)?;
+            }
+            Lease::KeepAlive { once: true, lease } => {
+                (&lease.common, LeaseOperation::KeepAlive(lease.lease))
+            }
             Lease::Revoke(OneLease { lease, common }) => (common, LeaseOperation::Revoke(*lease)),
             Lease::Show(OneLease { lease, common }) => (common, LeaseOperation::Info(*lease)),
         };
-        let (ttl, remaining, keys) = common.run(async |client| client.lease(operation).await)?;
+        let answer = common.run(async |client| client.lease(operation).await)?;
         let (LeaseOperation::Grant(id, _)
         | LeaseOperation::KeepAlive(id)
         | LeaseOperation::Revoke(id)
@@ -226,6 +248,40 @@ impl Lease {
         else {
             return Ok(());
         };
+        self.print(common, id, answer)
+    }
+
+    /// Renews a lease three times in its time to live, until the cluster refuses.
+    async fn keep_alive(
+        &self,
+        client: &KeyValueClient,
+        OneLease { lease, common }: &OneLease,
+    ) -> Result<Result<(), Failure>, Error> {
+        loop {
+            let sent = tokio::time::Instant::now();
+            let interval = match client.lease(LeaseOperation::KeepAlive(*lease)).await {
+                Ok(answer @ (ttl, ..)) => {
+                    if let Err(failure) = self.print(common, *lease, answer) {
+                        return Ok(Err(failure));
+                    }
+                    Duration::from_micros(ttl.0 / 3)
+                }
+                Err(error) if error.is_outage() => {
+                    note!("quorate: cannot renew the lease, trying again: {error}");
+                    Duration::from_micros(RETRY.0)
+                }
+                Err(error) => return Err(error),
+            };
+            tokio::time::sleep_until(sent + interval).await;
+        }
+    }
+
+    fn print(
+        &self,
+        common: &CommonArgs,
+        id: u64,
+        (ttl, remaining, keys): (Span, Span, Vec<Blob>),
+    ) -> Result<(), Failure> {
         let keys: Vec<String> = keys.iter().map(|key| display_bytes(key)).collect();
         let text = match self {
             Lease::Show(_) => {

@@ -135,10 +135,11 @@ fn changes_are_watched_and_locks_and_leases_end() {
         status["service"]["watches"].as_u64().filter(|watches| *watches > 0)
     });
 
-    let (code, lease) = run(&["lease", "grant", "60s"]);
+    let (code, lease) = run(&["lease", "grant", "1h"]);
     assert_eq!(code, Some(0));
     assert_eq!(run(&["put", "a/2", "y", "--lease", lease.trim()]).0, Some(0));
     assert_eq!(line(), "4 put a/2 y");
+    assert_eq!(run(&["lease", "keep-alive", lease.trim(), "--once"]), (Some(0), lease.clone()));
     assert!(run(&["lease", "show", lease.trim()]).1.ends_with("a/2\n"));
     assert_eq!(run(&["lease", "revoke", lease.trim()]).0, Some(0));
     assert_eq!(line(), "5 del a/2");
@@ -393,6 +394,20 @@ fn command_without_cluster_has_its_own_exit_code() {
     let output =
         command.args(["get", "key", "--config", "/nowhere"]).output().expect("the replica starts");
     assert_eq!(output.status.code(), Some(7));
+}
+
+#[test]
+fn keep_alive_keeps_trying_during_outage() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut command = quorate();
+    command.args(["lease", "keep-alive", "7", "--timeout", "100ms", "--config"]);
+    command.arg(&cluster.layout.clients[0]).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the binary starts");
+    let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    let attempts = lines.filter(|line| line.contains("trying again")).take(2).count();
+    child.kill().expect("it runs");
+    child.wait().expect("it has ended");
+    assert_eq!(attempts, 2);
 }
 
 #[test]
