@@ -307,7 +307,7 @@ impl Holder {
         if self.follow {
             return self.common.run(async |client| self.follow(client, &name).await)?;
         }
-        let holder = self.common.run(async |client| client.holder(&name).await)?;
+        let holder = self.common.run(async |client| client.election(&name).leader().await)?;
         if holder.is_some() || self.common.output() == Output::Json {
             self.print(holder.as_ref())?;
         }
@@ -323,27 +323,11 @@ impl Holder {
         client: &KeyValueClient,
         name: &[u8],
     ) -> Result<Result<(), Failure>, Error> {
-        let keys = KeyRange::prefix(&[name, b"/"].concat());
-        let (mut changes, mut last) = (client.watch(keys.clone()).await?, None);
+        let mut leaders = client.election(name).observe().await?;
         loop {
-            let holder = match client.holder(name).await {
-                Err(error) if error.is_outage() => continue,
-                found => found?,
-            };
-            let token = holder.as_ref().map(|holder| holder.created);
-            if last != Some(token) {
-                match self.print(holder.as_ref()) {
-                    Ok(Reader::Open) => last = Some(token),
-                    Ok(Reader::Closed) => return Ok(Ok(())),
-                    Err(failure) => return Ok(Err(failure)),
-                }
-            }
-            match changes.next().await {
-                // The history is not needed.
-                Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
-                    changes = client.watch(keys.clone()).await?;
-                }
-                change => drop(change?),
+            match self.print(leaders.next().await?.as_ref()) {
+                Ok(Reader::Open) => {}
+                ended => return Ok(ended.map(drop)),
             }
         }
     }

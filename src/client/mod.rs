@@ -87,9 +87,9 @@ mod views;
 mod tests;
 
 pub use driver::{
-    Access, AnswerObserver, CasResult, Client, ConnectError, DisconnectedReplicas, Error,
-    GetResult, Items, KeyValueClient, Lease, ListResult, Lock, NoResponse, ReadMode, ReadResult,
-    Responses, Survey, Txn, TxnResult, Watch, Written, is_refused,
+    Access, AnswerObserver, CasResult, Client, ConnectError, DisconnectedReplicas, Election, Error,
+    GetResult, Items, KeyValueClient, Leaders, Lease, ListResult, Lock, NoResponse, ReadMode,
+    ReadResult, Responses, Survey, Txn, TxnResult, Watch, Written, is_refused,
 };
 pub use outcome::{
     Answer, Answers, Done, Freshness, OperationOutcome, Outcome, ReadFailure, ReadSource,

@@ -1,7 +1,7 @@
 //! Leases that are renewed in the background, and locks.
 
 use super::error::Error;
-use super::{KeyValueClient, ReadMode, Written};
+use super::{KeyValueClient, Written};
 use crate::service::KeyRange;
 use crate::service::kv::{
     Action, Block, Compare, Content, Field, Item, KvOperation, KvRefusal, LeaseOperation, Outcome,
@@ -215,24 +215,6 @@ impl KeyValueClient {
             }));
         }
         Ok(Place::Nowhere)
-    }
-
-    /// The entry of the client that holds a lock. Its value is that of [`KeyValueClient::lock`]. It was created
-    /// at the revision that is the fencing token.
-    ///
-    /// To learn of the next holder, [watch](KeyValueClient::watch) the keys with the prefix `NAME/`, and call
-    /// this again after each change.
-    pub async fn holder(&self, name: &[u8]) -> Result<Option<Item>, Error> {
-        // Other keys may have the same beginning.
-        for range in [Range { limit: 1, ..queue(name) }, queue(name)] {
-            let items = self.range(range, ReadMode::Quorum).await?.found.items;
-            let is_empty = items.is_empty();
-            let holder = items.into_iter().find(|item| is_in_queue(name, item));
-            if holder.is_some() || is_empty {
-                return Ok(holder);
-            }
-        }
-        Ok(None)
     }
 
     /// Waits until a key changes after a revision, or is deleted. May return earlier.

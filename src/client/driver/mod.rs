@@ -29,6 +29,7 @@
 
 mod bundling;
 mod callers;
+mod election;
 mod error;
 mod items;
 mod key_value;
@@ -38,6 +39,7 @@ mod survey;
 mod task;
 mod watch;
 
+pub use election::{Election, Leaders};
 pub use error::{ConnectError, DisconnectedReplicas, Error};
 pub use items::Items;
 pub use key_value::{
