@@ -21,6 +21,7 @@ pub mod config_check;
 pub mod del;
 mod descendants;
 mod duration;
+pub mod elect;
 pub mod evidence;
 mod files;
 #[cfg(feature = "gateway")]
@@ -80,7 +81,7 @@ enum Command {
     #[command(subcommand)]
     Lease(watch::Lease),
     Lock(watch::Lock),
-    Holder(watch::Holder),
+    Elect(elect::Elect),
     #[cfg(feature = "gateway")]
     Gateway(gateway::Serve),
     Status(status::ShowStatus),
@@ -226,7 +227,7 @@ pub fn run() -> ExitCode {
         Command::Watch(command) => command.run(),
         Command::Lease(command) => command.run(),
         Command::Lock(command) => command.run(),
-        Command::Holder(command) => command.run(),
+        Command::Elect(command) => command.run(),
         #[cfg(feature = "gateway")]
         Command::Gateway(command) => command.run(),
         Command::Status(command) => command.run(),

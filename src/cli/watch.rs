@@ -1,4 +1,4 @@
-//! `quorate watch`, `quorate lease`, `quorate lock` and `quorate holder`.
+//! `quorate watch`, `quorate lease` and `quorate lock`.
 
 use super::access::{
     CommonArgs, Output, RETRY, Reader, bytes, display_bytes, json_bytes, print_to_reader,
@@ -8,7 +8,7 @@ use super::signals::Stops;
 use super::{Exit, Failure};
 use crate::client::{Error, KeyValueClient, Lock as LockGuard};
 use crate::service::KeyRange;
-use crate::service::kv::{Event, Item, KvRefusal, LeaseOperation};
+use crate::service::kv::{Event, KvRefusal, LeaseOperation};
 use crate::types::Span;
 use crate::wire::Blob;
 use clap::{Args, Subcommand};
@@ -137,26 +137,6 @@ pub struct Lock {
     /// The command and its arguments
     #[arg(required = true, last = true)]
     command: Vec<OsString>,
-}
-
-/// Print who holds a lock
-///
-/// Prints the value that the holder has given with 'quorate lock --value'.
-#[derive(Args)]
-#[command(after_help = "Examples:
-  quorate holder leader
-  quorate holder leader --follow -o json
-
-Exit codes: 0 success, 1 nobody holds it, 2 usage, 3 no quorum, 6 not authorised, 7 local configuration or
-keys")]
-pub struct Holder {
-    /// Name of the lock
-    name: OsString,
-    /// Also print each later holder, until the command is stopped. An empty line means that nobody holds it
-    #[arg(long)]
-    follow: bool,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
 impl Watch {
@@ -300,51 +280,6 @@ impl Lease {
     }
 }
 
-impl Holder {
-    /// Runs the command.
-    pub fn run(&self) -> Result<(), Failure> {
-        let name = bytes(&self.name);
-        if self.follow {
-            return self.common.run(async |client| self.follow(client, &name).await)?;
-        }
-        let holder = self.common.run(async |client| client.election(&name).leader().await)?;
-        if holder.is_some() || self.common.output() == Output::Json {
-            self.print(holder.as_ref())?;
-        }
-        if holder.is_none() {
-            let message = format!("nobody holds the lock {}", display_bytes(&name));
-            return Err(Failure::new(Exit::Refused, message).beside_answer());
-        }
-        Ok(())
-    }
-
-    async fn follow(
-        &self,
-        client: &KeyValueClient,
-        name: &[u8],
-    ) -> Result<Result<(), Failure>, Error> {
-        let mut leaders = client.election(name).observe().await?;
-        loop {
-            match self.print(leaders.next().await?.as_ref()) {
-                Ok(Reader::Open) => {}
-                ended => return Ok(ended.map(drop)),
-            }
-        }
-    }
-
-    fn print(&self, holder: Option<&Item>) -> Result<Reader, Failure> {
-        let line = match self.common.output() {
-            Output::Table => holder.map(|holder| display_bytes(&holder.value)).unwrap_or_default(),
-            Output::Json => {
-                let (value, value_hex) = holder.map(|holder| json_bytes(&holder.value)).unzip();
-                let token = holder.map(|holder| holder.created);
-                json!({ "token": token, "value": value, "value_hex": value_hex }).to_string()
-            }
-        };
-        print_to_reader(format!("{line}\n").as_bytes())
-    }
-}
-
 impl Lock {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
@@ -353,7 +288,9 @@ impl Lock {
                 Ok(stops) => stops,
                 Err(failure) => return Ok(Err(failure)),
             };
-            let Some(lock) = self.wait(client, &mut stops).await? else {
+            let (name, value) = (bytes(&self.name), bytes(&self.value));
+            let Some(lock) = wait_for_lock(client, &name, &value, self.ttl, &mut stops).await?
+            else {
                 let message =
                     "stopped by a signal before the lock was free: the command did not run";
                 return Ok(Err(Failure::new(Exit::NoQuorum, message)));
@@ -371,41 +308,6 @@ impl Lock {
             code => {
                 let code = code.or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
                 std::process::exit(code)
-            }
-        }
-    }
-
-    /// Waits until this process has the lock. None if a signal comes before.
-    async fn wait(
-        &self,
-        client: &KeyValueClient,
-        stops: &mut Stops,
-    ) -> Result<Option<LockGuard>, Error> {
-        let (name, value) = (bytes(&self.name), bytes(&self.value));
-        let mut has_waited = false;
-        loop {
-            let lease = tokio::select! {
-                lease = client.grant(self.ttl) => lease,
-                () = stops.next() => return Ok(None),
-            };
-            let lease = match lease {
-                Err(error) if has_waited && error.is_outage() => continue,
-                lease => lease?,
-            };
-            has_waited = true;
-            let id = lease.id();
-            tokio::select! {
-                lock = LockGuard::acquire(lease, &name, &value) => match lock {
-                    // The lease has ended during an outage.
-                    Err(Error::Service(KvRefusal::NoLease { .. })) => {}
-                    lock => return lock.map(Some),
-                },
-                () = stops.next() => {
-                    // Others need not wait for this process. If it fails, the lease ends by itself.
-                    let revoked = client.lease(LeaseOperation::Revoke(id));
-                    let _ = tokio::time::timeout(MAX_REVOCATION, revoked).await;
-                    return Ok(None);
-                }
             }
         }
     }
@@ -456,5 +358,41 @@ impl Lock {
             );
         }
         Ok(status)
+    }
+}
+
+/// Waits until this process has the lock. None if a signal comes before.
+pub(super) async fn wait_for_lock(
+    client: &KeyValueClient,
+    name: &[u8],
+    value: &[u8],
+    ttl: Duration,
+    stops: &mut Stops,
+) -> Result<Option<LockGuard>, Error> {
+    let mut has_waited = false;
+    loop {
+        let lease = tokio::select! {
+            lease = client.grant(ttl) => lease,
+            () = stops.next() => return Ok(None),
+        };
+        let lease = match lease {
+            Err(error) if has_waited && error.is_outage() => continue,
+            lease => lease?,
+        };
+        has_waited = true;
+        let id = lease.id();
+        tokio::select! {
+            lock = LockGuard::acquire(lease, name, value) => match lock {
+                // The lease has ended during an outage.
+                Err(Error::Service(KvRefusal::NoLease { .. })) => {}
+                lock => return lock.map(Some),
+            },
+            () = stops.next() => {
+                // Others need not wait for this process. If it fails, the lease ends by itself.
+                let revoked = client.lease(LeaseOperation::Revoke(id));
+                let _ = tokio::time::timeout(MAX_REVOCATION, revoked).await;
+                return Ok(None);
+            }
+        }
     }
 }

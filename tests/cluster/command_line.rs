@@ -7,7 +7,7 @@ use quorate::client::Access;
 use quorate::config::ClientConfig;
 use quorate::message::Parameters;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 #[test]
@@ -156,11 +156,11 @@ fn changes_are_watched_and_locks_and_leases_end() {
     // Nothing that the command has started goes on without the lock.
     assert_eq!(shell("setsid sh -c 'sleep 2; echo late' & exit 0"), (Some(0), String::new()));
     assert_eq!(run(&["list", "backup"]).1.lines().count(), 1, "only the header");
-    assert_eq!(run(&["holder", "backup"]), (Some(1), String::new()));
+    assert_eq!(run(&["elect", "backup"]), (Some(1), String::new()));
     // Each process needs a client of its own.
     let third = cluster.layout.clients[2].display().to_string();
     let mut holders = quorate()
-        .args(["holder", "backup", "--follow", "-o", "json", "--config", &third])
+        .args(["elect", "backup", "--follow", "-o", "json", "--config", &third])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary starts");
@@ -191,7 +191,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
     let mut output = BufReader::new(lock.stdout.take().expect("a pipe"));
     output.read_line(&mut String::new()).expect("the command has started");
     assert_eq!(holder(), "host-1");
-    assert_eq!(run(&["holder", "backup"]), (Some(0), "host-1\n".to_owned()));
+    assert_eq!(run(&["elect", "backup"]), (Some(0), "host-1\n".to_owned()));
     let stopped = Command::new("kill").arg(lock.id().to_string()).status().expect("kill starts");
     assert!(stopped.success());
     assert_eq!(lock.wait().expect("it ends").code(), Some(128 + 15));
@@ -199,6 +199,44 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(holder(), serde_json::Value::Null);
     holders.kill().expect("it runs");
     holders.wait().expect("it has ended");
+}
+
+#[test]
+fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let run =
+        |arguments: &[&str]| String::from_utf8(processes.run(arguments).stdout).expect("text");
+    // Starts a command of another client, and waits for its first line or its end.
+    let start = |arguments: &[&str], rest: &[&str]| {
+        let mut command = quorate();
+        command.args(arguments).args(["--timeout", "5m", "--config"]);
+        command.arg(&cluster.layout.clients[1]).args(rest).stdout(Stdio::piped());
+        let (mut child, mut line) = (command.spawn().expect("the binary starts"), String::new());
+        BufReader::new(child.stdout.as_mut().expect("a pipe")).read_line(&mut line).expect("text");
+        (child, line)
+    };
+    let exit_code = |mut child: Child| {
+        until_found("the command ends", || child.try_wait().expect("a child")).code()
+    };
+    let (leader, elected) = start(&["elect", "a", "host-1", "--ttl", "1h", "-o", "json"], &[]);
+    assert!(elected.contains(r#""token":2"#), "{elected}");
+    assert_eq!(run(&["elect", "a", "-o", "json"]), elected);
+    Command::new("kill").arg(leader.id().to_string()).status().expect("kill starts");
+    assert_eq!(exit_code(leader), Some(0));
+    assert_eq!(processes.run(&["elect", "a"]).status.code(), Some(1), "the leader has resigned");
+
+    // On a slow machine, a lease may expire before it is revoked. The exit code is the same.
+    let revoke = |(child, _): (Child, String)| {
+        for lease in run(&["lease", "list"]).lines() {
+            run(&["lease", "revoke", lease]);
+        }
+        exit_code(child)
+    };
+    assert_eq!(revoke(start(&["elect", "a", "host-1"], &[])), Some(3));
+    assert_eq!(revoke(start(&["lock", "a"], &["--", "sh", "-c", "echo; sleep 1000"])), Some(3));
+    let lease = run(&["lease", "grant", "5s"]);
+    assert_eq!(revoke(start(&["lease", "keep-alive", lease.trim()], &[])), Some(1));
 }
 
 /// `--max-age` is for proved reads only, and `--every` needs a pause.
@@ -209,6 +247,7 @@ fn rejects_options_that_do_not_apply() {
         &["list", "--read", "ordered", "--max-age", "5s"],
         &["watch", "--from", "0"],
         &["get", "key", "--prefix", "--receipt", "file"],
+        &["elect", "name", "value", "--follow"],
         &["status", "--watch", "--every", "0s"],
     ];
     refused.iter().for_each(|arguments| assert_usage(arguments));
@@ -414,7 +453,7 @@ fn keep_alive_keeps_trying_during_outage() {
 fn each_help_page_has_examples() {
     let commands = "init config config-check demo node byzantine-node put get del txn list status \
                     evidence evidence-list evidence-show evidence-verify receipt receipt-verify \
-                    simulate bench completions";
+                    watch lease lock elect simulate bench completions";
     for words in std::iter::once("").chain(commands.split_whitespace()) {
         let words = match words {
             "byzantine-node" | "" => words.split_whitespace().collect(),

@@ -1,0 +1,109 @@
+//! `quorate elect`: campaigns in an election, or prints its leader.
+
+use super::access::{
+    CommonArgs, Output, Reader, bytes, display_bytes, failure, json_bytes, print_to_reader,
+};
+use super::signals::Stops;
+use super::watch::wait_for_lock;
+use super::{Exit, Failure};
+use crate::client::{Client, Error, KeyValueClient};
+use crate::service::kv::Item;
+use clap::Args;
+use serde_json::json;
+use std::ffi::OsString;
+use std::time::Duration;
+
+/// Campaign in an election, or print its leader
+///
+/// With a value, waits until this process leads, and prints its fencing token. The process leads until a
+/// signal stops it, and then resigns.
+///
+/// Without a value, prints the value of the leader. The holder of 'quorate lock NAME' is a leader, too.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate elect scheduler host-1 --ttl 15s
+  quorate elect scheduler
+  quorate elect scheduler --follow -o json
+
+Exit codes: 0 success, or a signal ended the campaign, 1 there is no leader, 2 usage, 3 the leadership was
+lost or the cluster cannot be reached, 6 not authorised, 7 local configuration or keys")]
+pub struct Elect {
+    /// Name of the election
+    name: OsString,
+    /// The value that others see while this process leads
+    value: Option<OsString>,
+    /// Another candidate leads this time after the process or its host has failed
+    #[arg(long, value_name = "TIME", default_value = "10s", requires = "value",
+          value_parser = humantime::parse_duration)]
+    ttl: Duration,
+    /// Also print each later leader, until the command is stopped. An empty line means that no client leads
+    #[arg(long, conflicts_with = "value")]
+    follow: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl Elect {
+    /// Runs the command.
+    pub fn run(&self) -> Result<(), Failure> {
+        let name = bytes(&self.name);
+        if let Some(value) = self.value.as_ref().map(bytes) {
+            return self.common.with_client(async |client| self.lead(client, &name, &value).await);
+        }
+        if self.follow {
+            return self.common.run(async |client| self.follow(client, &name).await)?;
+        }
+        let leader = self.common.run(async |client| client.election(&name).leader().await)?;
+        if leader.is_some() || self.common.output() == Output::Json {
+            self.print(leader.as_ref())?;
+        }
+        if leader.is_none() {
+            let message = format!("the election {} has no leader", display_bytes(&name));
+            return Err(Failure::new(Exit::Refused, message).beside_answer());
+        }
+        Ok(())
+    }
+
+    /// Campaigns, and leads until a signal comes or the lease is lost.
+    async fn lead(&self, client: &Client, name: &[u8], value: &[u8]) -> Result<(), Failure> {
+        let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::with_terminal()?);
+        let lock = wait_for_lock(&client, name, value, self.ttl, &mut stops).await;
+        let Some(lock) = lock.map_err(failure)? else { return Ok(()) };
+        let (token, (value, value_hex)) = (lock.token(), json_bytes(value));
+        let json = json!({ "token": token, "value": value, "value_hex": value_hex });
+        self.common.output().print(&format!("{token}\n"), &json)?;
+        let ended = tokio::select! {
+            () = stops.next() => lock.unlock().await.map_err(|error| {
+                format!("cannot resign, so the leadership ends with its lease: {error}")
+            }),
+            () = lock.lease().lost() => Err("the leadership was lost: another client may lead".into()),
+        };
+        ended.map_err(|message| Failure::new(Exit::NoQuorum, message).beside_answer())
+    }
+
+    async fn follow(
+        &self,
+        client: &KeyValueClient,
+        name: &[u8],
+    ) -> Result<Result<(), Failure>, Error> {
+        let mut leaders = client.election(name).observe().await?;
+        loop {
+            match self.print(leaders.next().await?.as_ref()) {
+                Ok(Reader::Open) => {}
+                ended => return Ok(ended.map(drop)),
+            }
+        }
+    }
+
+    fn print(&self, leader: Option<&Item>) -> Result<Reader, Failure> {
+        let line = match self.common.output() {
+            Output::Table => leader.map(|leader| display_bytes(&leader.value)).unwrap_or_default(),
+            Output::Json => {
+                let (value, value_hex) = leader.map(|leader| json_bytes(&leader.value)).unzip();
+                let token = leader.map(|leader| leader.created);
+                json!({ "token": token, "value": value, "value_hex": value_hex }).to_string()
+            }
+        };
+        print_to_reader(format!("{line}\n").as_bytes())
+    }
+}
