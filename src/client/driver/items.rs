@@ -20,6 +20,15 @@ type Part = Result<(u64, ListResult), Error>;
 /// the revision was deleted meanwhile.
 ///
 /// This is also a [`Stream`], for use with crates such as `futures`.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let mut users = client.items(quorate::service::KeyRange::prefix(b"users/"));
+/// while let Some(user) = users.next().await? {
+///     println!("{:?}: {:?}", user.key, user.value);
+/// }
+/// # Ok(()) }
+/// ```
 pub struct Items {
     client: KeyValueClient,
     /// The keys that were not read yet; none after the last part.

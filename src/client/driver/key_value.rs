@@ -434,6 +434,16 @@ fn decode(result: &[u8]) -> Result<(u64, Outcome), Error> {
 }
 
 /// A transaction that is being built. See [`KeyValueClient::txn`].
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// use quorate::service::kv::{Action, Compare};
+///
+/// let create = client.txn().when(Compare::absent(b"owner")).then(Action::put(b"owner", b"mary"));
+/// let result = create.otherwise(Action::get(b"owner")).commit().await?;
+/// println!("created: {}, {:?}", result.has_matched, result.outcomes);
+/// # Ok(()) }
+/// ```
 #[must_use = "a transaction has no effect before it is committed"]
 pub struct Txn<'a> {
     client: &'a KeyValueClient,

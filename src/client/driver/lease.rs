@@ -21,6 +21,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 ///
 /// Keys that are [attached](Lease::put) to the lease are deleted when it ends. When it is dropped, it is revoked
 /// in the background; if that fails, it ends by itself.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let lease = client.grant(std::time::Duration::from_secs(15)).await?;
+/// lease.put(b"hosts/7", b"10.0.0.7:8080").await?;
+/// lease.lost().await;
+/// println!("the key may be deleted now");
+/// # Ok(()) }
+/// ```
 pub struct Lease {
     client: KeyValueClient,
     id: u64,
@@ -149,6 +158,14 @@ async fn renew(
 }
 
 /// A lock that this client holds. See [`KeyValueClient::lock`].
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let lock = client.lock(b"backup", b"host-1", std::time::Duration::from_secs(15)).await?;
+/// println!("the fencing token is {}", lock.token());
+/// lock.unlock().await?;
+/// # Ok(()) }
+/// ```
 pub struct Lock {
     lease: Lease,
     key: Vec<u8>,

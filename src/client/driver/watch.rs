@@ -24,6 +24,16 @@ type Fetched = Result<(u64, Option<KvResult>), Error>;
 /// too long: read the keys again, and start another watch.
 ///
 /// A watch is also a [`Stream`], for use with crates such as `futures`.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let mut changes = client.watch(quorate::service::KeyRange::prefix(b"users/")).await?;
+/// loop {
+///     let event = changes.next().await?;
+///     println!("{:?} is now {:?}", event.key, event.item);
+/// }
+/// # }
+/// ```
 pub struct Watch {
     client: KeyValueClient,
     keys: KeyRange,
