@@ -443,6 +443,18 @@ fn protocol_rules_are_short_and_have_distinct_numbers() {
     assert!(!numbers.is_empty(), "no rules were found");
 }
 
+#[test]
+fn store_guide_shows_the_tested_recipes() {
+    let page = include_str!("../docs/store.md");
+    let mut recipes = Vec::new();
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/recipes"), &mut recipes);
+    assert!(!recipes.is_empty());
+    for path in recipes {
+        let code = fs::read_to_string(&path).expect("a readable file");
+        assert!(page.contains(&format!("```rust\n{code}```")), "copy {path:?} to docs/store.md");
+    }
+}
+
 #[cfg(test)]
 mod checker {
     use super::*;

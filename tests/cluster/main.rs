@@ -17,6 +17,7 @@ mod leases;
 mod members;
 mod multi_core;
 mod operators;
+mod recipes;
 mod stalls;
 mod support;
 mod timers;

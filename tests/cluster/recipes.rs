@@ -1,0 +1,69 @@
+//! Runs the recipes of docs/store.md. `tests/rules.rs` checks that the page shows their files verbatim.
+
+mod configuration;
+mod discovery;
+mod election;
+
+use crate::support::{Cluster, frequent_checkpoints, within};
+use quorate::client::KeyValueClient;
+use quorate::service::KeyRange;
+use quorate::service::kv::LeaseOperation;
+use std::time::Duration;
+
+/// No lease expires or is renewed during the test.
+const TTL: Duration = Duration::from_secs(3_600);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recipes_of_store_guide_work() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let (host, other) = (cluster.client(0).await, cluster.client(1).await);
+    within("configuration", settings_are_pushed(&host, &other)).await;
+    within("discovery", address_is_listed_until_lease_is_dropped(&host, &other)).await;
+    within("election", former_leader_is_fenced(&host, &other)).await;
+}
+
+async fn settings_are_pushed(host: &KeyValueClient, other: &KeyValueClient) {
+    other.put(b"settings/a", b"1").await.expect("written");
+    let (sender, mut applied) = tokio::sync::mpsc::unbounded_channel();
+    let apply = |key, value| sender.send((key, value)).expect("a receiver");
+    let changes = async {
+        assert_eq!(applied.recv().await, Some(("settings/a".into(), Some("1".into()))));
+        other.put(b"unrelated", b"x").await.expect("written");
+        other.put(b"settings/b", b"2").await.expect("written");
+        other.delete(b"settings/a").await.expect("deleted");
+        assert_eq!(applied.recv().await, Some(("settings/b".into(), Some("2".into()))));
+        assert_eq!(applied.recv().await, Some(("settings/a".into(), None)));
+    };
+    tokio::select! {
+        ended = configuration::follow_settings(host, apply) => panic!("{ended:?}"),
+        () = changes => {}
+    }
+}
+
+async fn address_is_listed_until_lease_is_dropped(host: &KeyValueClient, other: &KeyValueClient) {
+    let mut hosts = other.watch(KeyRange::prefix(b"hosts/")).await.expect("a revision");
+    let mut address = async || hosts.next().await.expect("a change").item.map(|item| item.value);
+    let lease = discovery::announce(host, "10.0.0.7:8080", TTL).await.expect("announced");
+    assert_eq!(address().await, Some("10.0.0.7:8080".into()));
+    drop(lease);
+    assert_eq!(address().await, None);
+}
+
+async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) {
+    let mut leaders = other.election(b"leader").observe().await.expect("a revision");
+    let mut leader =
+        async || leaders.next().await.expect("read").map(|item| (item.value, item.created));
+    assert_eq!(leader().await, None);
+    let first = election::lead(host, "host-1", TTL).await.expect("elected");
+    assert_eq!(leader().await, Some(("host-1".into(), first.token())));
+    assert!(election::publish(host, &first, b"1").await.expect("executed"));
+
+    // Like a paused process, the first leader does not notice the end of its lease.
+    other.lease(LeaseOperation::Revoke(first.lease().id())).await.expect("revoked");
+    let second = election::lead(other, "host-2", TTL).await.expect("elected");
+    assert_eq!(leader().await, Some(("host-2".into(), second.token())));
+    assert!(second.token() > first.token());
+    assert!(election::publish(other, &second, b"2").await.expect("executed"));
+    assert!(!election::publish(host, &first, b"stale").await.expect("executed"));
+    assert_eq!(host.get(b"plan").await.expect("read").found.expect("a plan").value, "2".into());
+}

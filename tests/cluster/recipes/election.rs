@@ -1,0 +1,16 @@
+use quorate::client::{Error, KeyValueClient, Lock};
+use quorate::service::KeyRange;
+use quorate::service::kv::{Action, Compare, Relation, Target};
+use std::time::Duration;
+
+/// Waits until this host leads. The host resigns by dropping the lock.
+pub async fn lead(client: &KeyValueClient, host: &str, ttl: Duration) -> Result<Lock, Error> {
+    client.election(b"leader").campaign(host.as_bytes(), ttl).await
+}
+
+/// Writes the plan only if this host still leads. Returns whether the plan was written.
+pub async fn publish(client: &KeyValueClient, lock: &Lock, plan: &[u8]) -> Result<bool, Error> {
+    let (keys, target) = (KeyRange::single(lock.key()), Target::Created(lock.token()));
+    let transaction = client.txn().when(Compare { keys, target, relation: Relation::Equal });
+    Ok(transaction.then(Action::put(b"plan", plan)).commit().await?.has_matched)
+}
