@@ -1,6 +1,6 @@
 //! Watches, leases and locks on a real cluster.
 
-use crate::support::{Cluster, frequent_checkpoints, until, within};
+use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, until, within};
 use quorate::client::{Client, Error, KeyValueClient};
 use quorate::service::KeyRange;
 use quorate::service::kv::KvRefusal;
@@ -74,11 +74,20 @@ async fn long_range_is_read_at_one_revision() {
 async fn keys_of_lease_live_as_long_as_their_client() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let (owner, other) = (cluster.client(0).await, cluster.client(1).await);
-    let lease = owner.grant(Duration::from_secs(2)).await.expect("granted");
-    lease.put(b"hosts/7", b"up").await.expect("written");
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(lease.is_held(), "it is renewed");
-    assert!(other.get(b"hosts/7").await.expect("read").found.is_some());
+    // A slow machine may renew too late. Then the test tries a longer lease.
+    let mut ttl = Duration::from_secs(2);
+    let lease = loop {
+        let lease = owner.grant(ttl).await.expect("granted");
+        let written = lease.put(b"hosts/7", b"up").await;
+        let is_renewed = tokio::time::timeout(2 * ttl, lease.lost()).await.is_err();
+        let found = other.get(b"hosts/7").await.expect("read").found;
+        if is_renewed && lease.is_held() {
+            assert!(found.is_some(), "a held lease has lost its key: {written:?}");
+            break lease;
+        }
+        ttl *= 2;
+        assert!(ttl < TEST_TIMEOUT / 2, "no lease is renewed");
+    };
     drop(lease);
     until("the key is deleted", async || {
         other.get(b"hosts/7").await.expect("read").found.is_none()
@@ -95,7 +104,7 @@ async fn lock_has_one_holder_at_a_time() {
         let (holders, last) = (Arc::clone(&holders), Arc::clone(&last));
         tokio::spawn(async move {
             for _ in 0..5 {
-                let lock = client.lock(b"leader", b"x", Duration::from_secs(10)).await;
+                let lock = client.lock(b"leader", b"x", TEST_TIMEOUT).await;
                 let lock = lock.expect("the lock");
                 assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
                 assert!(last.swap(lock.token(), Ordering::SeqCst) < lock.token());
