@@ -95,6 +95,38 @@ async fn keys_of_lease_live_as_long_as_their_client() {
     .await;
 }
 
+/// The client cannot know when the cluster has granted the lease, only that it was after the request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_time_counts_from_the_request() {
+    let mut cluster = Cluster::create_files(frequent_checkpoints());
+    let (client, ttl) = (cluster.client(0).await, Duration::from_secs(2));
+    let mut grant = std::pin::pin!(client.grant(ttl));
+    // The first wait makes the request, so the second one lies entirely after it.
+    for time in [Duration::ZERO, ttl] {
+        assert!(tokio::time::timeout(time, &mut grant).await.is_err(), "no replica runs");
+    }
+    for id in 0..4 {
+        cluster.start_replica(id).await;
+    }
+    assert!(!grant.await.expect("granted").is_held());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_with_deleted_key_does_not_get_the_lock() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let (holder, waiter) = (cluster.client(0).await, cluster.client(1).await);
+    let lock = holder.lock(b"a", b"", TEST_TIMEOUT).await.expect("the lock");
+    let mut queue = holder.watch_after(KeyRange::prefix(b"a/"), lock.token());
+    let release = async {
+        let entry = queue.next().await.expect("the key of the waiter");
+        holder.delete(&entry.key).await.expect("deleted");
+        lock.unlock().await.expect("released");
+    };
+    let both = async { tokio::join!(waiter.lock(b"a", b"", TEST_TIMEOUT), release) };
+    let token = within("the waiter gives up", both).await.0.map(|lock| lock.token());
+    assert!(matches!(token, Err(Error::Service(KvRefusal::NoLease { .. }))), "{token:?}");
+}
+
 /// Each holder must have a higher token, and no other holder beside it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_has_one_holder_at_a_time() {
