@@ -1,12 +1,18 @@
 //! Watches, leases and locks on a real cluster.
 
-use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, until, within};
-use quorate::client::{Client, Error, KeyValueClient};
+use crate::support::{
+    Cluster, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of, until, within,
+};
+use quorate::client::{Error, KeyValueClient, Watch};
+use quorate::cluster::{Processes, ports};
+use quorate::config::{InitOptions, Ports};
+use quorate::message::Parameters;
 use quorate::service::KeyRange;
 use quorate::service::kv::KvRefusal;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 /// One client writes in bursts, and replica 0, the first primary, stops in between.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,109 +159,136 @@ async fn lock_has_one_holder_at_a_time() {
     }
 }
 
-/// Replica 2 answers clients falsely.
-///
-/// `QUORATE_SOAK=SECONDS` runs a soak test: 1,000 watches, 100 tasks that take a lock in turns, and every ten
-/// seconds the primary stops for two seconds. The memory must not grow after the first quarter.
+/// The replica that forges events and other results.
+const DECEIVER: u16 = 2;
+
+/// `QUORATE_SOAK=SECONDS` runs a soak test: 1,000 watches, 100 locks with two contenders each, and the primary
+/// is killed every ten seconds. The memory of the replicas must not grow after the first quarter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lying_replica_forges_no_change_and_no_lock() {
     let soak = std::env::var("QUORATE_SOAK").ok().map(|text| text.parse().expect("seconds"));
-    let (seconds, watches_per_key, tasks) = soak.map_or((3, 3, 3), |seconds| (seconds, 100, 100));
-    let builder = quorate::cluster::Cluster::builder().clients(12);
-    let mut cluster = builder.byzantine(2, "client-liar").start().await.expect("a cluster");
-    let client = async |id| {
-        let access = cluster.access(id).expect("a client");
-        KeyValueClient::new(Client::connect(access).await.expect("a configuration"))
-    };
-    let writer = client(0).await;
-    let locker = client(1).await;
+    let (readers, watches_each, locks) = if soak.is_some() { (10, 100, 100) } else { (3, 10, 2) };
+    let ttl = if soak.is_some() { Duration::from_secs(30) } else { TEST_TIMEOUT };
+    // The history reaches its limit early, and still covers a view change.
+    let parameters = Parameters { history_bytes: 8 << 20, ..Parameters::default() };
+    let ports = Ports::Given(ports::free(4));
+    let options = InitOptions { ports, clients: 13, parameters, ..InitOptions::default() };
+    let cluster = Cluster::create_files_with(options);
+    let mut processes = replica_processes(&cluster);
+    processes.make_byzantine(DECEIVER, "client-deceiver");
+    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+
     // Replicas limit the processor time of each client. Watches must not use up that of the locks.
-    let mut readers = Vec::new();
-    for id in 2..2 + watches_per_key.min(10) {
-        readers.push(client(id).await);
-    }
-    let mut watches = Vec::new();
-    for index in 0..10 * watches_per_key {
-        let key = index % 10;
-        let keys = KeyRange::prefix(format!("{key}/").as_bytes());
-        let mut changes = readers[index / 10 % 10].watch(keys).await.expect("a revision");
-        watches.push(tokio::spawn(async move {
-            let mut next = key as u64;
-            while let Some(item) = changes.next().await.expect("a change").item {
-                assert_eq!(item.value[..], *next.to_string().as_bytes(), "watch {index}");
-                next += 10;
-            }
-            next
-        }));
-    }
-    let begin = Instant::now();
-    let end = begin + Duration::from_secs(seconds);
-    let holders = Arc::new(AtomicU64::new(0));
-    let locks: Vec<_> = (0..tasks)
-        .map(|_| {
-            let (client, holders) = (locker.clone(), Arc::clone(&holders));
-            tokio::spawn(async move {
-                while Instant::now() < end {
-                    let lock =
-                        client.lock(b"lock", b"", Duration::from_secs(10)).await.expect("a lock");
-                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
-                    tokio::task::yield_now().await;
-                    holders.fetch_sub(1, Ordering::SeqCst);
-                    lock.unlock().await.expect("released");
-                }
-            })
-        })
-        .collect();
-    let mut written = 0u64;
-    let (mut stopped, mut next_stop, mut early_memory) =
-        (None, begin + Duration::from_secs(10), None);
-    // The last change of each key is its deletion.
-    while written < 10 || Instant::now() < end {
-        if soak.is_some() && Instant::now() >= next_stop {
-            next_stop += match stopped.take() {
-                Some(id) => {
-                    cluster.start(id).await.expect("started");
-                    Duration::from_secs(8)
-                }
-                None => {
-                    let primary =
-                        cluster.status(3).or(cluster.status(0)).expect("a status").primary;
-                    // Replica 2 is the one that is faulty already.
-                    let id = if primary == 2 { 3 } else { primary };
-                    cluster.stop(id).await.expect("stopped");
-                    stopped = Some(id);
-                    Duration::from_secs(2)
-                }
-            };
-            if early_memory.is_none() && Instant::now() > begin + (end - begin) / 4 {
-                early_memory = Some(resident_memory());
-            }
+    let (mut watches, mut contenders) = (JoinSet::new(), JoinSet::new());
+    for id in 3..3 + readers {
+        let reader = cluster.client(id).await;
+        for key in (0..10).cycle().take(watches_each) {
+            let keys = KeyRange::prefix(format!("{key}/").as_bytes());
+            watches.spawn(check_numbers(reader.watch(keys).await.expect("a revision"), key));
         }
+    }
+    let is_over = Arc::new(AtomicBool::new(false));
+    let lockers = [cluster.client(1).await, cluster.client(2).await];
+    for lock in 0..locks {
+        contenders.spawn(contend(lockers.clone(), format!("lock-{lock}"), ttl, is_over.clone()));
+    }
+    let writer = tokio::spawn(write_numbers(cluster.client(0).await, is_over.clone()));
+    if let Some(seconds) = soak {
+        kill_primaries(&mut processes, Duration::from_secs(seconds)).await;
+    }
+    is_over.store(true, Ordering::SeqCst);
+    let written = within("all writes", writer).await.expect("no panic");
+    for next in within("all changes", watches.join_all()).await {
+        assert!((written..written + 10).contains(&next), "a watch ended before {next}");
+    }
+    let turns: u64 = within("all locks", contenders.join_all()).await.iter().sum();
+    println!("{written} writes, {turns} locks taken");
+    processes.require_alive(DECEIVER).expect("the replica runs");
+}
+
+/// Writes rising numbers to ten keys in turn, and finally deletes the keys. Returns the number of writes.
+async fn write_numbers(client: KeyValueClient, is_over: Arc<AtomicBool>) -> u64 {
+    let mut written = 0u64;
+    while written < 50 || !is_over.load(Ordering::SeqCst) {
         let key = format!("{}/x", written % 10);
-        writer.put(key.as_bytes(), written.to_string().as_bytes()).await.expect("written");
+        client.put(key.as_bytes(), written.to_string().as_bytes()).await.expect("written");
         written += 1;
     }
     for key in 0..10 {
-        writer.delete(format!("{key}/x").as_bytes()).await.expect("deleted");
+        client.delete(format!("{key}/x").as_bytes()).await.expect("deleted");
     }
-    for (index, watch) in watches.into_iter().enumerate() {
-        let next = within("all changes", watch).await.expect("no panic");
-        assert!((written..written + 10).contains(&next), "watch {index} ended before {next}");
-    }
-    for lock in locks {
-        within("a lock", lock).await.expect("no panic");
-    }
-    if soak.is_some() {
-        let (early, late) = (early_memory.expect("at least 20 seconds"), resident_memory());
-        println!("{written} writes; memory: {early} KiB, later {late} KiB");
-        assert!(late < early * 3 / 2, "memory grew from {early} to {late} KiB");
-    }
-    cluster.shutdown().await.expect("a regular end");
+    written
 }
 
-/// The memory of this process, in KiB.
-fn resident_memory() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a size");
+/// Expects every tenth number until the key is deleted. Returns the first number that did not come.
+async fn check_numbers(mut changes: Watch, mut next: u64) -> u64 {
+    while let Some(item) = changes.next().await.expect("a change").item {
+        assert_eq!(item.value[..], *next.to_string().as_bytes());
+        next += 10;
+    }
+    next
+}
+
+/// Lets two clients take one lock in turns. Returns the number of turns.
+async fn contend(
+    clients: [KeyValueClient; 2],
+    name: String,
+    ttl: Duration,
+    is_over: Arc<AtomicBool>,
+) -> u64 {
+    let (is_held, token) = (AtomicBool::new(false), AtomicU64::new(0));
+    let take_turns = async |client: KeyValueClient| {
+        let mut turns = 0;
+        while turns < 2 || !is_over.load(Ordering::SeqCst) {
+            let lock = client.lock(name.as_bytes(), b"", ttl).await.expect("the lock");
+            assert!(!is_held.swap(true, Ordering::SeqCst), "{name} has two holders");
+            assert!(token.swap(lock.token(), Ordering::SeqCst) < lock.token(), "token of {name}");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            is_held.store(false, Ordering::SeqCst);
+            lock.unlock().await.expect("released");
+            turns += 1;
+        }
+        turns
+    };
+    let [first, second] = clients;
+    let (first, second) = tokio::join!(take_turns(first), take_turns(second));
+    first + second
+}
+
+/// Kills the primary every ten seconds, and checks the memory of the largest replica.
+async fn kill_primaries(processes: &mut Processes, time: Duration) {
+    let (begin, mut memory) = (Instant::now(), Vec::new());
+    let mut rounds = tokio::time::interval(Duration::from_secs(10));
+    rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    rounds.tick().await;
+    while begin.elapsed() < time {
+        rounds.tick().await;
+        let sizes = processes.ids().filter_map(|id| processes.process(id)).map(resident_memory);
+        memory.push(sizes.max().expect("four replicas"));
+        let mut primary = status_of(processes, DECEIVER).await.primary;
+        if primary == DECEIVER {
+            // Restarts would hide a leak. So this process stays, and its successor is killed.
+            processes.pause(DECEIVER);
+            until("another primary", async || {
+                let status = status_of(processes, 3).await;
+                primary = status.primary;
+                status.active && primary != DECEIVER
+            })
+            .await;
+            processes.resume(DECEIVER);
+        }
+        processes.kill(primary);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        processes.start(primary).expect("the replica starts");
+    }
+    println!("{} kills; KiB of the largest replica before each: {memory:?}", memory.len());
+    let (early, late) = (memory[memory.len() / 4], memory[memory.len() - 1]);
+    assert!(late < early * 3 / 2, "memory grew from {early} to {late} KiB");
+}
+
+/// The memory of a process, in KiB.
+fn resident_memory(process: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("Linux");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it runs");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }

@@ -119,7 +119,8 @@ impl Cluster {
         Cluster::create_files_with(InitOptions { ports, clients, ..InitOptions::default() })
     }
 
-    fn create_files_with(options: InitOptions) -> Cluster {
+    /// Like [`Cluster::create_files`], with these options.
+    pub fn create_files_with(options: InitOptions) -> Cluster {
         let folder = tempfile::tempdir().expect("a folder");
         let options = InitOptions { directory: folder.path().join("cluster"), ..options };
         let layout = config::init(&options).expect("a new folder");
