@@ -97,6 +97,13 @@ impl Processes {
         Ok(Processes { program, layout, logs, admins, behaviours, children })
     }
 
+    /// Prepares a replica that joins later, from its configuration. It must have the next number.
+    pub fn add(&mut self, config: PathBuf) -> Result<(), ProcessError> {
+        self.admins.push(ReplicaConfig::load(&config)?.admin);
+        self.layout.replicas.push(config);
+        Ok(())
+    }
+
     /// Makes a replica byzantine, from its next start on.
     pub fn make_byzantine(&mut self, id: u16, behaviour: &str) {
         self.behaviours.insert(id, behaviour.to_owned());

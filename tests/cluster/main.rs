@@ -4,6 +4,7 @@
 
 mod attacks;
 mod byzantine_replicas;
+mod changes;
 mod clients;
 mod command_line;
 mod connections;

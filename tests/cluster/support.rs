@@ -269,6 +269,19 @@ impl ReplicaProcesses {
         command
     }
 
+    /// Runs a command of client 0 in the cluster's folder. It must succeed. Returns its JSON output.
+    pub fn json(&self, line: &str) -> serde_json::Value {
+        let output = self.expect(0, &format!("{line} -o json"));
+        serde_json::from_str(&output).expect("one object")
+    }
+
+    /// Runs a command of client 0 in the cluster's folder. See [`expect_exit`].
+    pub fn expect(&self, code: i32, line: &str) -> String {
+        let timeout = TEST_TIMEOUT.as_secs();
+        let line = format!("{line} --config config/client-0.toml --timeout {timeout}s");
+        expect_exit(self.layout(), code, &line)
+    }
+
     /// Runs a command of client 0 until it ends.
     pub fn run(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().expect("the binary starts")
@@ -280,6 +293,15 @@ pub fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.env_remove("QUORATE_CONFIG");
     command
+}
+
+/// Runs the binary in the cluster's folder, and requires an exit code. Returns the standard output
+/// after a success, else the error message.
+pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
+    let output = quorate().current_dir(&layout.directory).args(line.split_whitespace()).output();
+    let output = output.expect("the binary starts");
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr }).into_owned()
 }
 
 /// Starts these replicas in processes of their own.

@@ -12,7 +12,7 @@ use quorate::cluster::{Processes, admin};
 use quorate::random::Random;
 use quorate::service::kv::Item;
 use quorate::sim::history::{Action, Event, Judgement, judge};
-use quorate::types::Instant;
+use quorate::types::{Instant, Span};
 use quorate::wire::Blob;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,19 +59,7 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
             println!("{round} rounds, {answered} answers, {unknown:?} unknown, {took} s");
         }
     }
-    load.is_over.store(true, Ordering::Relaxed);
-    within("the last answers", tasks.join_all()).await;
-
-    let keys: Vec<String> = load.histories.lock().expect("no panic").keys().cloned().collect();
-    for key in &keys {
-        let asked = load.now();
-        let found = value(patient.get(key.as_bytes()).await.expect("read").found);
-        let answered = Some(load.now());
-        load.record(key.clone(), Event { action: Action::Get(Some(found)), asked, answered });
-    }
-    for (key, events) in &*load.histories.lock().expect("no panic") {
-        assert_ne!(judge(events), Judgement::Impossible, "seed {seed}, key {key}: {events:#?}");
-    }
+    let keys = load.finish(tasks, &patient).await;
     wait_until_equal(&processes, &patient).await;
     processes.terminate_all();
     let all: Vec<_> = (0..4).map(|id| stored_states(&cluster, id)).collect();
@@ -91,15 +79,14 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
     }
     let events = *load.answered.borrow();
     println!(
-        "{rounds} rounds, {events} answers on {} keys, {:?} unknown outcomes, in {:?}",
-        keys.len(),
+        "{rounds} rounds, {events} answers on {keys} keys, {:?} unknown outcomes, in {:?}",
         load.unknown,
         load.began.elapsed()
     );
 }
 
 /// The running clients, and the results that they got.
-struct Load {
+pub struct Load {
     began: std::time::Instant,
     submitted: AtomicU64,
     answered: watch::Sender<u64>,
@@ -109,7 +96,7 @@ struct Load {
 }
 
 impl Load {
-    fn new() -> Load {
+    pub fn new() -> Load {
         Load {
             began: std::time::Instant::now(),
             submitted: AtomicU64::new(0),
@@ -120,7 +107,7 @@ impl Load {
         }
     }
 
-    fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         Instant(u64::try_from(self.began.elapsed().as_micros()).expect("a short test"))
     }
 
@@ -129,15 +116,43 @@ impl Load {
     }
 
     /// Waits until this number of further operations has been answered.
-    async fn wait_for_answers(&self, count: u64) {
+    pub async fn wait_for_answers(&self, count: u64) {
         let mut answered = self.answered.subscribe();
         let goal = *answered.borrow() + count;
         let reached = within("answers", answered.wait_for(|answered| *answered >= goal)).await;
         reached.expect("the sender exists");
     }
 
+    /// Ends the clients, reads all keys, and requires linearizable histories. Returns the number of keys.
+    pub async fn finish(&self, tasks: JoinSet<()>, reader: &KeyValueClient) -> usize {
+        self.is_over.store(true, Ordering::Relaxed);
+        within("the last answers", tasks.join_all()).await;
+
+        let keys: Vec<String> = self.histories.lock().expect("no panic").keys().cloned().collect();
+        for key in &keys {
+            let asked = self.now();
+            let found = value(reader.get(key.as_bytes()).await.expect("read").found);
+            let answered = Some(self.now());
+            self.record(key.clone(), Event { action: Action::Get(Some(found)), asked, answered });
+        }
+        for (key, events) in &*self.histories.lock().expect("no panic") {
+            assert_ne!(judge(events), Judgement::Impossible, "key {key}: {events:#?}");
+        }
+        keys.len()
+    }
+
+    /// The longest time without an answer, among the pauses that ended in this period.
+    pub fn longest_pause(&self, period: &std::ops::Range<Instant>) -> Span {
+        let histories = self.histories.lock().expect("no panic");
+        let mut times: Vec<Instant> =
+            histories.values().flatten().filter_map(|event| event.answered).collect();
+        times.sort_unstable();
+        let pauses = times.windows(2).filter(|pair| period.contains(&pair[1]));
+        pauses.map(|pair| pair[1].since(pair[0])).max().unwrap_or(Span::ZERO)
+    }
+
     /// Submits random operations until the test is over.
-    async fn run_client(self: Arc<Load>, client: KeyValueClient, mut random: Random) {
+    pub async fn run_client(self: Arc<Load>, client: KeyValueClient, mut random: Random) {
         let mut seen: Option<Blob> = None;
         while !self.is_over.load(Ordering::Relaxed) {
             let number = self.submitted.fetch_add(1, Ordering::Relaxed);
