@@ -71,6 +71,27 @@ fn history_is_linearizable_through_plain_hand_overs() {
     run.finish();
 }
 
+#[test]
+#[ignore = "each epoch waits two minutes for the missing replica"]
+fn replica_votes_after_five_missed_epochs() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    wait_for_epoch(&processes, 0..4, 0);
+    processes.expect(0, "put epoch 0");
+    processes.kill(3);
+    for epoch in 1..=5 {
+        change(&processes, &format!("set batch_items={}", 500 + epoch));
+        wait_for_epoch(&processes, 0..3, epoch);
+        processes.expect(0, &format!("put epoch {epoch}"));
+    }
+    processes.start(3).expect("the replica starts");
+    wait_for_epoch(&processes, 0..4, 5);
+    // From now on, each quorum needs replica 3.
+    processes.kill(0);
+    processes.expect(0, "put other value");
+    assert_eq!(processes.expect(0, "get epoch"), "5");
+}
+
 /// A cluster under load, and the changes so far.
 struct Run {
     processes: ReplicaProcesses,
