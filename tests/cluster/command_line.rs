@@ -1,7 +1,7 @@
 //! The binary: its client commands, its exit codes, and nodes as processes.
 
 use crate::support::{
-    Cluster, connect, frequent_checkpoints, quorate, start_processes, until_found,
+    Cluster, connect, expect_exit, frequent_checkpoints, quorate, start_processes, until_found,
 };
 use quorate::client::Access;
 use quorate::config::ClientConfig;
@@ -300,6 +300,32 @@ fn dead_machine_is_replaced_in_three_commands() {
     assert_eq!(processes.run(&["get", "a"]).stdout, b"1");
     added.kill().expect("it runs");
     added.wait().expect("it has ended");
+}
+
+/// The commands of "Administrators" in docs/operations.md.
+#[test]
+fn change_needs_both_of_two_administrators() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let list = || processes.json("member list");
+    let in_epoch = |epoch: u64| {
+        until_found("the next epoch", || Some(list()).filter(|listed| listed["epoch"] == epoch))
+    };
+    let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key keys/admin-1.key");
+    let old = list()["admins"][0].as_str().expect("a key").to_owned();
+    let new = expect_exit(&cluster.layout, 0, "member key keys/admin-1.key");
+    let admins = format!("member admins {old} {new} --needed 2 {first}");
+    assert!(processes.expect(1, &admins).contains("new administrators must sign"));
+    processes.expect(0, &format!("{admins} {second}"));
+    assert_eq!(in_epoch(1)["admin_signatures"], 2);
+
+    processes.expect(0, &format!("member set window=64 {first} --save change"));
+    assert!(processes.expect(0, "member sign change").contains("window = 64"));
+    let sign = |code, key| processes.expect(code, &format!("member sign change {key}"));
+    assert!(sign(1, first).contains("2 administrators, and has 1"));
+    sign(0, second);
+    assert_eq!(in_epoch(2)["parameters"]["window"], 64);
+    assert!(sign(1, second).contains("in the meantime"), "a replay");
 }
 
 /// The commands of "Change the clients" in docs/operations.md.
