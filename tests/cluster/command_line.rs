@@ -368,6 +368,31 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!((&last["name"], &last["is_revoked"]), (&"billing".into(), &true.into()));
 }
 
+#[test]
+fn limited_client_is_refused_beyond_its_rights() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let manage =
+        |line: &str| processes.expect(0, &format!("client {line} --admin-key keys/admin-0.key"));
+    let billing = |code, line: &str| {
+        let line = format!("{line} --config billing/config/billing.toml --timeout 300s");
+        expect_exit(&cluster.layout, code, &line)
+    };
+    manage("add billing --dir billing --allow rw:b/ --max-bytes 1000");
+    // A replica that lags would refuse the new client.
+    let added = processes.json("put other value")["seq"].as_u64().expect("a number");
+    for id in processes.ids() {
+        let status = || quorate::cluster::admin::status(processes.admin(id)).ok();
+        until_found("a replica catches up", || status().filter(|status| status.executed >= added));
+    }
+    let value = "x".repeat(500);
+    billing(0, &format!("put b/1 {value}"));
+    assert!(billing(1, &format!("put b/2 {value}")).contains("would exceed 1000 bytes"));
+    manage("rights billing --allow rw:b/ --max-bytes 1");
+    billing(0, "del b/1");
+    assert!(billing(1, "watch other").contains("billing has no right to read"));
+}
+
 /// The client is restarted with its new files. Until then, it uses the former ones.
 #[test]
 fn client_gets_new_keys_under_load_without_failed_write() {
