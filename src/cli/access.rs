@@ -215,6 +215,7 @@ impl CommonArgs {
     /// Runs one request and saves its receipt to a new file, if one is named.
     ///
     /// The answer is returned even if the receipt fails: the operation was executed.
+    /// A refusal by the service has a receipt, too.
     pub fn run_with_receipt<T>(
         &self,
         file: Option<&Path>,
@@ -224,7 +225,7 @@ impl CommonArgs {
         files::require_new(file)?;
         let with_receipt = async |client: &KeyValueClient| {
             let client = client.clone().with_receipts();
-            let answer = request(&client).await?;
+            let answer = request(&client).await;
             Ok((answer, client.take_receipts().pop()))
         };
         let (answer, receipt) = self.run(with_receipt)?;
@@ -233,7 +234,10 @@ impl CommonArgs {
             Some(Err(error)) => Err(Failure::new(Exit::NoQuorum, error)),
             None => Ok(()),
         };
-        Ok((answer, saved.map_err(Failure::beside_answer)))
+        if let (Err(_), Err(unsaved)) = (&answer, &saved) {
+            note!("quorate: no receipt was saved: {}", unsaved.message);
+        }
+        Ok((answer.map_err(failure)?, saved.map_err(Failure::beside_answer)))
     }
 
     /// Loads the client's configuration.

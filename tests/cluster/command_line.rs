@@ -391,6 +391,11 @@ fn limited_client_is_refused_beyond_its_rights() {
     manage("rights billing --allow rw:b/ --max-bytes 1");
     billing(0, "del b/1");
     assert!(billing(1, "watch other").contains("billing has no right to read"));
+
+    billing(1, "put other 1 --receipt refusal");
+    let verify = "receipt verify refusal --cluster config/cluster.toml";
+    let offline = expect_exit(&cluster.layout, 0, verify);
+    assert!(offline.contains("refused: billing has no right to write"), "{offline}");
 }
 
 /// The client is restarted with its new files. Until then, it uses the former ones.
