@@ -187,6 +187,11 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 impl CommonArgs {
+    /// The default options for this configuration file.
+    pub fn of(config: &Path) -> CommonArgs {
+        CommonArgs { config: config.to_owned(), timeout: None, output: Output::Table }
+    }
+
     /// Connects to the cluster, calls `work` and closes the connections.
     pub fn with_client<T>(
         &self,

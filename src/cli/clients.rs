@@ -203,7 +203,7 @@ impl Command {
 }
 
 /// Asks for all clients.
-fn ask(common: &CommonArgs) -> Result<Vec<(ClientId, ClientRecord)>, Failure> {
+pub(super) fn ask(common: &CommonArgs) -> Result<Vec<(ClientId, ClientRecord)>, Failure> {
     common.with_client(async |client| client.clients().await.map_err(failure))
 }
 

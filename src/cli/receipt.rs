@@ -1,8 +1,8 @@
 //! `quorate receipt`: verifies receipts and proofs offline.
 
-use super::access::{OUTPUT_HELP, Output, json_bytes, quote_full, quote_truncated};
+use super::access::{CommonArgs, OUTPUT_HELP, Output, json_bytes, quote_full, quote_truncated};
 use super::evidence::verifier;
-use super::{Exit, Failure, files};
+use super::{Exit, Failure, clients, files};
 use crate::client::proved::SavedProof;
 use crate::client::receipt::{self, ProvedOperation, Receipt};
 use crate::crypto::Ed25519;
@@ -11,7 +11,7 @@ use crate::service::KeyRange;
 use crate::service::kv::{
     Action, Compare, KeyValue, KvOperation, KvResult, Outcome, Relation, Target,
 };
-use crate::types::ReplicaId;
+use crate::types::{ClientId, ReplicaId};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub enum Command {
     ///
     /// It needs only the cluster file and contacts no replica. The output truncates long keys and
     /// values, with a mark; -o json prints them in full. It shows the client's number, which no other
-    /// client ever gets: 'quorate client list' tells the name.
+    /// client ever gets. The name of a client that was added later needs --config.
     Verify(Verify),
 }
 
@@ -55,6 +55,9 @@ pub struct Verify {
     /// The cluster file, cluster.toml
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
+    /// Ask the cluster for the client's name, with this configuration of any client
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
     output: Output,
@@ -73,7 +76,7 @@ impl Verify {
             None => {
                 let receipt = Receipt::from_bytes(&bytes).map_err(|error| self.invalid(error))?;
                 let proven = receipt::verify(&verifier, &receipt);
-                self.print_receipt(&proven.map_err(|error| self.invalid(error))?)
+                self.print_receipt(&proven.map_err(|error| self.invalid(error))?, &verifier)
             }
         }
     }
@@ -82,12 +85,44 @@ impl Verify {
         Failure::new(Exit::NotVerified, format!("{}: {error}", self.file.display()))
     }
 
-    fn print_receipt(&self, proven: &ProvedOperation) -> Result<(), Failure> {
+    /// Finds the name of a client, and whether the cluster file proves it. Names never change.
+    fn find_name(
+        &self,
+        client: ClientId,
+        verifier: &Verifier<Ed25519>,
+    ) -> Result<Option<(String, bool)>, Failure> {
+        let genesis = verifier.epoch().genesis();
+        if (client.0 as usize) < genesis.clients.len() {
+            return Ok(Some((format!("client-{client}"), true)));
+        }
+        let Some(config) = &self.config else { return Ok(None) };
+        let common = CommonArgs::of(config);
+        if common.config()?.cluster.id() != genesis.cluster() {
+            let message = "--config belongs to another cluster: name a client of --cluster";
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        let found = clients::ask(&common)?.into_iter().find(|(id, _)| *id == client);
+        Ok(found.map(|(_, record)| (record.name.escape_ascii().to_string(), false)))
+    }
+
+    fn print_receipt(
+        &self,
+        proven: &ProvedOperation,
+        verifier: &Verifier<Ed25519>,
+    ) -> Result<(), Failure> {
+        let found = self.find_name(proven.client, verifier)?;
+        let name = match &found {
+            Some((name, true)) => name.clone(),
+            Some((name, false)) => format!("{name} (reported by the cluster, not by the receipt)"),
+            None => "not in the cluster file; --config asks the cluster".to_owned(),
+        };
         let signers: Vec<u16> = proven.voters.iter().map(|voter| voter.0).collect();
         let (operation, result) = (&proven.operation, &proven.result);
         let json = json!({
             "kind": "receipt",
             "client": proven.client.0,
+            "client_name": found.as_ref().map(|(name, _)| name),
+            "is_client_name_proved": matches!(found, Some((_, true))),
             "number": proven.number.0,
             "seq": proven.seq.0,
             "operation": describe_operation(operation, quote_full),
@@ -97,7 +132,7 @@ impl Verify {
             "signed_by": signers,
         });
         let text = format!(
-            "The receipt is valid.\nClient:     {}, request {}\nOperation:  {}\n\
+            "The receipt is valid.\nClient:     {}, request {}\nName:       {name}\nOperation:  {}\n\
              Executed:   sequence number {}\nResult:     {}\nSigned by:  replicas {}\n",
             proven.client,
             proven.number,

@@ -396,6 +396,15 @@ fn limited_client_is_refused_beyond_its_rights() {
     let verify = "receipt verify refusal --cluster config/cluster.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
     assert!(offline.contains("refused: billing has no right to write"), "{offline}");
+    assert!(offline.contains("Name:       not in the cluster file"), "{offline}");
+    let online = until_found("an answer within the default timeout", || {
+        let mut command = quorate();
+        command.current_dir(&cluster.layout.directory).args(verify.split(' '));
+        let output = command.args(["--config", "config/client-0.toml"]).output();
+        Some(output.expect("the binary starts")).filter(|output| output.status.code() != Some(3))
+    });
+    let text = String::from_utf8_lossy(&online.stdout);
+    assert!(text.contains("billing (reported by the cluster"), "{online:?}");
 }
 
 /// The client is restarted with its new files. Until then, it uses the former ones.

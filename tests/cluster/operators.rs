@@ -156,6 +156,9 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         let verdict: Value = serde_json::from_str(&text(&output)).expect("one object");
         assert!(verdict["result"].as_str().is_some_and(|text| text.contains(result)), "{verdict}");
     }
+    let (verdict, _) = object(&verify("put"));
+    assert_eq!(verdict["client_name"], "client-0");
+    assert_eq!(verdict["is_client_name_proved"], true);
     for file in ["put", "proof"] {
         let path = folder.path().join(file);
         let mut bytes = std::fs::read(&path).expect("the file exists");
