@@ -78,11 +78,13 @@ pub struct Directory {
     clients: RwLock<ClientKeys>,
 }
 
-/// The TLS keys of all clients.
+/// The TLS keys and names of all clients.
 #[derive(Debug, Default)]
 struct ClientKeys {
     by_key: BTreeMap<PublicKey, ClientKey>,
     by_client: BTreeMap<ClientId, BTreeSet<PublicKey>>,
+    /// The clients that are not revoked. Only replicas know the names.
+    names: BTreeMap<ClientId, String>,
 }
 
 /// The TLS key of a client.
@@ -133,6 +135,7 @@ impl Directory {
                 .map(|(client, key)| (key, ClientKey { client, until: None }))
                 .collect(),
             by_client: clients.map(|(client, key)| (client, BTreeSet::from([key]))).collect(),
+            names: BTreeMap::new(),
         });
         let cluster = genesis.cluster();
         let name = String::from_utf8_lossy(&genesis.name).into_owned();
@@ -209,7 +212,7 @@ impl Directory {
         are_all: bool,
     ) -> Vec<ClientId> {
         let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
-        let ClientKeys { by_key, by_client } = &mut *clients;
+        let ClientKeys { by_key, by_client, names } = &mut *clients;
         let mut changed: BTreeMap<ClientId, ClientRecord> = changed.into_iter().collect();
         if are_all {
             for client in by_client.keys() {
@@ -217,6 +220,11 @@ impl Directory {
             }
         }
         let replace = |(client, record): (ClientId, ClientRecord)| {
+            if record.keys.is_empty() {
+                names.remove(&client);
+            } else {
+                names.insert(client, record.name.escape_ascii().to_string());
+            }
             let keys = record.keys.iter().map(|keys| keys.tls).collect();
             let before = by_client.insert(client, keys).unwrap_or_default();
             for key in &before {
@@ -231,6 +239,12 @@ impl Directory {
             before.iter().any(has_lost).then_some(client)
         };
         changed.into_iter().filter_map(replace).collect()
+    }
+
+    /// The name of a client, and the number of clients that are not revoked.
+    pub(crate) fn client_name_and_count(&self, client: ClientId) -> Option<(String, usize)> {
+        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        Some((clients.names.get(&client)?.clone(), clients.names.len()))
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Replicas> {

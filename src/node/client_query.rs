@@ -7,7 +7,7 @@
 //! client's connection for requests.
 
 use super::Published;
-use super::status::EvidenceRecord;
+use super::status::{ClientsStatus, EvidenceRecord, Status};
 use crate::net::hello;
 use bytes::Bytes;
 use serde::Serialize;
@@ -23,7 +23,7 @@ const MAX_RECORDS_BYTES: usize = 16 << 20;
 /// A query of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientQuery {
-    /// Asks for the node's [`Status`](super::Status).
+    /// Asks for the node's [`Status`].
     Status,
     /// Asks for the node's evidence, as a list of [`EvidenceRecord`].
     Evidence,
@@ -49,9 +49,11 @@ impl ClientQuery {
     }
 
     /// Makes this node's response.
-    pub(super) fn answer(self, published: &Published) -> Bytes {
+    pub(super) fn answer(self, published: &Published, clients: Option<ClientsStatus>) -> Bytes {
         match self {
-            ClientQuery::Status => encode_response(&*published.status()),
+            ClientQuery::Status => {
+                encode_response(&Status { clients, ..Status::clone(&published.status()) })
+            }
             ClientQuery::Evidence => encode_response(&records_that_fit(&published.evidence())),
         }
     }

@@ -17,6 +17,7 @@ use super::event::Event;
 use super::inbox::{Closed, Inbox, Source, Weight};
 use super::metrics::Metrics;
 use super::outboxes::Outboxes;
+use super::status::ClientsStatus;
 use crate::crypto::PublicKey;
 use crate::message::{PeerMessage, Reject, UnverifiedMessage};
 use crate::net::refusal::Counters;
@@ -219,7 +220,10 @@ impl ConnectionContext {
         let (source, mut query) = (Source::Client(id), first);
         loop {
             let published = Arc::clone(&self.published);
-            let answer = self.run_long_work(source, move || query.answer(&published)).await;
+            let clients = self.directory.client_name_and_count(id);
+            let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
+            let answer =
+                self.run_long_work(source, move || query.answer(&published, clients)).await;
             self.budgets.charge(source, cost_of_message(answer.len()));
             writer.write(&[answer]).await?;
             let next = self.next_client_frame(id, tls_key, reader).await?;

@@ -83,6 +83,18 @@ pub struct Status {
     /// Numbers about the service's data, by name, and the number of waiting `watches`.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
+    /// The clients. Absent at the admin address, which needs no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients: Option<ClientsStatus>,
+}
+
+/// The clients, as a replica reports them to one of them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClientsStatus {
+    /// Name of the client that asks.
+    pub own_name: String,
+    /// Number of clients that are not revoked.
+    pub count: usize,
 }
 
 /// A change of members or parameters that waits for the next epoch, or for a replica that may join.
@@ -240,6 +252,7 @@ impl Status {
                 waiting_requests: held.waiting,
                 signed_votes: held.signed_votes,
             },
+            clients: None,
             service: replica
                 .state()
                 .reader()

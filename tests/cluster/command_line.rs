@@ -349,6 +349,13 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let done = (Some(0), String::new());
     assert_eq!(manage(&["add", "billing", "--dir", &path("first")]), done);
     assert_eq!(put("first", "60s"), Some(0));
+    let wait_for_status = |config: &str, line: &str| {
+        until_found(line, || {
+            let output = quorate().args(["status", "--config", &path(config)]).output().ok()?;
+            String::from_utf8_lossy(&output.stdout).contains(line).then_some(())
+        });
+    };
+    wait_for_status("first/config/billing.toml", "Clients: 3; this one is billing");
     let again = manage(&["add", "billing", "--dir", &path("again")]);
     assert!(again.0 == Some(1) && again.1.contains("must be unique"), "{again:?}");
     assert_eq!(manage(&["rotate", "billing", "--dir", &path("second"), "--overlap", "1h"]), done);
@@ -361,6 +368,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!(check("write", "invoice/7").status.code(), Some(1));
     assert_eq!(check("read", "invoice/7").stdout, b"allowed by the right r:\n");
     assert_eq!(manage(&["revoke", "billing"]), done);
+    wait_for_status("config/client-0.toml", "Clients: 2; this one is client-0");
     assert_eq!(put("third", "1s"), Some(6));
     let listed = processes.run(&["client", "list", "-o", "json"]);
     let listed: serde_json::Value = serde_json::from_slice(&listed.stdout).expect("one object");

@@ -8,7 +8,7 @@ use crate::client::{NoResponse, Responses};
 use crate::crypto::Ed25519;
 use crate::message::{CheckpointCertificate, Link, Verifier};
 use crate::node::Status;
-use crate::node::status::{ChangeStatus, highest_credible, unhex};
+use crate::node::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
 use crate::types::{Committee, ReplicaId};
 use crate::wire::{self, List, Wire};
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,6 +131,14 @@ impl Health {
         let diagnosis =
             if availability.is_available() { Vec::new() } else { diagnose(&rows, committee) };
         Health { availability, committee, participating, rows, change, service, diagnosis, advice }
+    }
+
+    /// The clients, if a weak quorum reports them alike.
+    pub(super) fn clients(&self) -> Option<&ClientsStatus> {
+        let reports =
+            || self.rows.iter().filter_map(|row| row.answer.as_ref().ok()?.clients.as_ref());
+        let needed = self.committee.weak_quorum();
+        reports().find(|report| reports().filter(|other| other == report).count() >= needed)
     }
 
     /// Number of further failures after which the cluster is still available.
@@ -403,6 +411,13 @@ mod tests {
         let statuses = (0..).zip(&changes).map(|(id, changes)| status_with(id, changes));
         let answers = statuses.map(|status| (ReplicaId(status.id), Ok(status))).collect();
         Health::new(answers, &BTreeSet::new(), &verifier, committee, &BTreeMap::new())
+    }
+
+    #[test]
+    fn one_replica_cannot_rename_the_client() {
+        let named = |name: &str| json!({ "clients": { "own_name": name, "count": 3 } });
+        let health = health([named("forged"), named("billing"), named("billing"), json!({})]);
+        assert_eq!(health.clients().expect("two reports match").own_name, "billing");
     }
 
     #[test]

@@ -162,6 +162,9 @@ fn health_text(health: &Health, cluster: &str) -> String {
         let numbers = health.service.iter().map(|(name, value)| format!("{name} {value}"));
         text += &format!("\nService: {}\n", numbers.collect::<Vec<_>>().join(", "));
     }
+    if let Some(clients) = health.clients() {
+        text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
+    }
     let sections = [
         ("Change in progress:", &health.change),
         ("Diagnosis:", &health.diagnosis),
@@ -254,6 +257,7 @@ fn health_json(health: &Health, cluster: &str, addresses: &BTreeMap<ReplicaId, S
         "replicas": health.committee.size(),
         "quorum": health.committee.quorum(),
         "change": health.change,
+        "clients": health.clients(),
         "service": health.service,
         "diagnosis": health.diagnosis,
         "advice": health.advice,
