@@ -8,7 +8,8 @@ use quorate::message::{
 };
 use quorate::net::Listed;
 use quorate::node::{Node, NodeError, Options, Setup};
-use quorate::types::{Digest, ReplicaId};
+use quorate::service::{ClientChange, KeyRange};
+use quorate::types::{ClientId, Digest, ReplicaId, Span};
 use quorate::wire::{Blob, List};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -164,6 +165,24 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
     }
     let found = client.get(b"b").await.expect("an answer");
     assert_eq!(found.found.map(|found| found.value), Some(Blob::from("2")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_watch_ends_when_its_client_is_revoked() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let admin = Admin::connect(&cluster).await;
+    let writer = quorate::client::KeyValueClient::new(admin.client.clone());
+    let mut access = cluster.access(0);
+    access.settings.timeout = Span::seconds(2);
+    let mut watch = connect(access).await.watch_after(KeyRange::all(), 1);
+    writer.put(b"key", b"public").await.expect("written");
+    within("a change", watch.next()).await.expect("allowed");
+    let revoke = async {
+        admin.change(Change::Client(ClientChange::Revoke(ClientId(0)))).await;
+        writer.put(b"key", b"secret").await.expect("written");
+    };
+    let (next, ()) = tokio::join!(within("the end of the watch", watch.next()), revoke);
+    assert!(next.is_err_and(|error| !error.is_outage()), "no later change is told");
 }
 
 /// They stop each time that they are started, so they write nothing of that epoch.

@@ -299,7 +299,7 @@ impl Driver {
                     Request::Submit(_) | Request::SubmitWithReceipts(_) => {
                         Error::NotSent { missing }
                     }
-                    Request::Read(..) | Request::ReadProved(..) => Error::NoQuorum { missing },
+                    Request::Read(..) | Request::ReadProved(..) => self.error_of_unanswered_read(),
                 }));
                 continue;
             }
@@ -390,9 +390,7 @@ impl Driver {
                 Err(self.error_of_unknown(declined))
             }
             Outcome::NotSent => Err(Error::NotSent { missing: self.missing() }),
-            Outcome::ReadFailure(ReadFailure::TimedOut) => {
-                Err(Error::NoQuorum { missing: self.missing() })
-            }
+            Outcome::ReadFailure(ReadFailure::TimedOut) => Err(self.error_of_unanswered_read()),
             Outcome::ReadFailure(ReadFailure::Declined(refusal)) => Err(error_of_refusal(refusal)),
             other => Ok(other),
         };
@@ -428,19 +426,32 @@ impl Driver {
         self.connections.links.were_connected()
     }
 
-    /// Fails all requests at once if so many replicas refuse this client that no quorum is left.
-    fn check_refusals(&mut self, now: Instant) {
-        self.refusal_check_due = now.plus(REFUSAL_CHECK);
+    /// The reasons of the replicas that refuse this client.
+    fn refusals(&self) -> Vec<Arc<str>> {
         let links = self.connections.links.all();
-        let reasons: Vec<Arc<str>> = links
+        links
             .iter()
             .filter_map(|link| match link.state() {
                 LinkState::Refused(why) => Some(why),
                 LinkState::Dialing | LinkState::Connected | LinkState::Unreachable(_) => None,
             })
-            .collect();
+            .collect()
+    }
+
+    /// The error of a read that timed out. A quorum that refuses this client is no outage.
+    fn error_of_unanswered_read(&self) -> Error {
+        match self.refusals().get(self.session.epoch().committee().quorum() - 1) {
+            Some(why) => Error::NotAuthorised(why.to_string()),
+            None => Error::NoQuorum { missing: self.missing() },
+        }
+    }
+
+    /// Fails all requests at once if so many replicas refuse this client that no quorum is left.
+    fn check_refusals(&mut self, now: Instant) {
+        self.refusal_check_due = now.plus(REFUSAL_CHECK);
+        let reasons = self.refusals();
         let committee = self.session.epoch().committee();
-        let left = links.len() - reasons.len();
+        let left = self.connections.links.all().len().saturating_sub(reasons.len());
         if left < committee.quorum()
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
