@@ -131,6 +131,18 @@ async fn writes_stay_fast_under_forged_requests() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
+/// CM-2, X6: the signature is valid, but no client has the key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_stay_fast_under_requests_of_unlisted_key() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let unlisted = SecretKey::from_seed(&[77; 32]);
+    let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
+    let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
+    let attack = Attack::of_client(&cluster, 5_000, vec![bytes(&ClientMessage::Request(request))]);
+    attack.run(&cluster.client(0).await, &mut processes).await;
+}
+
 /// K6, X6: the proofs turn out too large, and the reads are of a large value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_proofs_and_large_reads() {
