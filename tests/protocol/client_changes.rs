@@ -51,8 +51,8 @@ fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
     solo.decide(0, solo.executed() + 1, &batch)
 }
 
-/// Changes the clients. A command without an administrator's signature needs a manager.
-fn change(solo: &mut Solo, from: u32, is_signed: bool, change: ClientChange) -> CommandResult {
+/// The request for a change of the clients.
+fn command(solo: &Solo, from: u32, is_signed: bool, change: ClientChange) -> Signed<Request> {
     let after = solo.replica().agreed().next_epoch.last_command();
     let command = Command { after, changes: vec![Change::Client(change)].into() };
     let admin = client_key(99);
@@ -62,7 +62,12 @@ fn change(solo: &mut Solo, from: u32, is_signed: bool, change: ClientChange) -> 
     };
     let operation = SignedCommand { command, signatures }.to_operation();
     let number = solo.replica().state().highest(ClientId(from)).0 + 1;
-    let request = request(solo, ClientId(from), &client_key(from), number, &operation);
+    request(solo, ClientId(from), &client_key(from), number, &operation)
+}
+
+/// Changes the clients. A command without an administrator's signature needs a manager.
+fn change(solo: &mut Solo, from: u32, is_signed: bool, change: ClientChange) -> CommandResult {
+    let request = command(solo, from, is_signed, change);
     let outcome = order(solo, &request).replies().pop().expect("a reply").outcome;
     let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
     wire::decode(&result, wire::MAX_BYTES).expect("the result of a command")
@@ -240,6 +245,29 @@ fn rights_are_judged_at_the_place_of_each_operation() {
     let later = query(&solo, "a/1");
     assert_eq!(later.result, allowed.result);
     assert!(later.changed > allowed.changed);
+}
+
+#[test]
+fn new_rights_apply_within_their_batch() {
+    let mut solo = Solo::new(1);
+    assert!(!is_refusal(&result_of(&mut solo, 1, &put("a", "1"))));
+    let keys = vec![Right { keys: KeyRange::all(), read: true, write: false }].into();
+    let limit = ClientChange::SetRights(ClientId(3), Rights { keys, ..Rights::default() });
+    let write = request(&solo, ClientId(3), &client_key(3), 2, &put("a", "2"));
+    let batch = solo.batch_of(&[&command(&solo, 0, true, limit), &write]);
+    solo.decide(0, 2, &batch);
+    let kept = solo.replica().state().kept(ClientId(3), RequestNumber(2)).expect("executed");
+    assert!(is_refusal(&KvResult::from_bytes(&kept.result).expect("a result")));
+}
+
+#[test]
+fn revoked_client_gets_no_stored_reply() {
+    let mut solo = Solo::new(1);
+    let write = solo.write(3, 1);
+    order(&mut solo, &write);
+    assert_eq!(solo.submit(&write).replies().len(), 1);
+    change(&mut solo, 0, true, ClientChange::Revoke(ClientId(3))).expect("allowed");
+    assert_eq!(solo.submit(&write).replies(), []);
 }
 
 // Attacks of review 4. Each test states the rule that should hold.
