@@ -235,6 +235,8 @@ fn rights_are_judged_at_the_place_of_each_operation() {
     };
     assert!(!is_refusal(&result_of(&mut solo, 5, &list("a/", "a/5"))));
     assert!(is_refusal(&result_of(&mut solo, 6, &list("a/", "b/5"))), "the keys between");
+    let forbidden = ClientMessage::Request(solo.request(3, 7, 6, &[&put("a/1", "y")]));
+    assert_eq!(solo.client(3, forbidden).reject(), None, "rights may change before its execution");
 
     // Quorum reads obey the same rights. Replicas before and after the change give different answers.
     let query = |solo: &Solo, key: &str| solo.replica().state().query(ClientId(3), &get(key));

@@ -315,6 +315,24 @@ fn request_has_few_signatures_of_administrators() {
     }
 }
 
+#[test]
+fn administrator_cannot_sign_a_command_twice() {
+    let cluster = Cluster::new(4, 4, parameters());
+    let mut command = signed(&cluster, Digest::default(), Change::Remove(ReplicaId(3)));
+    command.signatures = vec![command.signatures[0]; 2].into();
+    let request = cluster.request(1, 1, 0, &[&command.to_operation()]);
+    assert_eq!(cluster.verifier.request(request).err(), Some(Reject::Malformed));
+}
+
+/// EP-7: five members have a quorum of four, and four members have one of three.
+#[test]
+fn link_has_quorum_of_the_epoch_that_ends() {
+    let mut world = World::new(5);
+    change(&mut world, 1, Change::Remove(ReplicaId(4)));
+    pass(&mut world, 10);
+    assert_eq!(world.replica(0).links()[0].certificate.voters().count(), 4);
+}
+
 fn change(world: &mut World, number: u64, change: Change) {
     let latest = world.running().max_by_key(|replica| replica.executed()).expect("one runs");
     let after = latest.agreed().next_epoch.last_command();

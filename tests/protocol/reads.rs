@@ -6,8 +6,7 @@ use quorate::message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient
 use quorate::replica::executor::{Agreed, PROTOCOL};
 use quorate::replica::{Participation, Settings};
 use quorate::service::KeyRange;
-use quorate::service::kv::KvOperation;
-use quorate::service::kv::entry_key;
+use quorate::service::kv::{Action, KvOperation, Range, entry_key};
 use quorate::service::state::system_key;
 use quorate::types::{ClientId, Digest, Nonce, RequestNumber, Seq, Span, View};
 use quorate::wire::{self, Blob, List};
@@ -363,6 +362,15 @@ fn proved_read_shows_value_absence_and_age() {
         let agreed: Agreed = wire::decode(&shown[0].1, 1 << 20).expect("the agreed state");
         assert_eq!(agreed.seq, certificate.seq());
     }
+}
+
+#[test]
+fn read_at_future_revision_delays_no_other_read() {
+    let mut solo = Solo::new(1);
+    let range = Range { revision: 9, ..Range::of(KeyRange::all()) };
+    let out = read(&mut solo, &KvOperation::Do(Action::Range(range)).to_bytes());
+    assert!(out.to_clients().is_empty());
+    assert_eq!(answered(&read(&mut solo, &get("a"))), 1);
 }
 
 /// Client 0 sends a quorum read.

@@ -59,6 +59,19 @@ fn get_at(key: &str, revision: u64) -> KvOperation {
     KvOperation::Do(Action::Range(range))
 }
 
+fn all_at(revision: u64) -> Action {
+    Action::Range(Range { revision, ..Range::of(KeyRange::all()) })
+}
+
+fn watch_after(after: u64) -> KvOperation {
+    KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 })
+}
+
+/// A block without comparisons.
+fn always(actions: &[Action]) -> Block {
+    Block { then: actions.to_vec().into(), ..Block::default() }
+}
+
 #[test]
 fn compaction_keeps_later_deletion() {
     let mut store = Solo::new();
@@ -67,6 +80,52 @@ fn compaction_keeps_later_deletion() {
     store.run(&KvOperation::delete(b"b"));
     store.run(&KvOperation::Compact(3));
     assert_eq!(store.query(&get_at("b", 3)).items()[0].value, "1".into());
+}
+
+/// In etcd, the events of that revision lose their previous values.
+#[test]
+fn compaction_keeps_events_of_first_revision() {
+    let mut store = Solo::new();
+    store.put("a", "1");
+    store.run(&KvOperation::delete(b"a"));
+    let before = store.query(&watch_after(2));
+    store.run(&KvOperation::Compact(3));
+    assert_eq!(store.query(&watch_after(2)), before);
+}
+
+#[test]
+fn watch_of_future_revision_gets_no_earlier_events() {
+    let mut store = Solo::new();
+    store.put("a", "1");
+    assert_eq!(store.query(&watch_after(3)), refused(KvRefusal::Future));
+}
+
+#[test]
+fn large_change_removes_many_small_ones_from_full_history() {
+    let mut store = Solo::new();
+    store.context.space.history = 100_000;
+    (0..500).for_each(|_| drop(store.put("a", "")));
+    (0..3).for_each(|_| drop(store.put("a", &"x".repeat(20_000))));
+    assert!(store.summary().history_bytes <= 100_000, "{:?}", store.summary());
+}
+
+#[test]
+fn transaction_with_failed_range_has_no_effect() {
+    let mut store = Solo::new();
+    let block = always(&[Action::put(b"a", b"1"), all_at(9)]);
+    assert_eq!(store.run(&KvOperation::Txn(vec![block].into())), refused(KvRefusal::Future));
+    assert_eq!(store.summary().revision, 1);
+}
+
+#[test]
+fn nested_comparison_and_range_at_revision_see_no_pending_changes() {
+    let (keys, target) = (KeyRange::single(b"a"), Target::Version(0));
+    let compares = vec![Compare { keys, target, relation: Relation::Equal }].into();
+    let outer = always(&[Action::put(b"a", b"1"), Action::Nested(1)]);
+    let nested = Block { compares, ..always(&[all_at(1)]) };
+    let result = Solo::new().run(&KvOperation::Txn(vec![outer, nested].into()));
+    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
+    assert!(matches!(blocks[1].outcomes[..], [Outcome::Range { count: 0, .. }]), "{blocks:?}");
 }
 
 #[test]
