@@ -7,12 +7,14 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"flag"
 	"fmt"
 	"math/rand"
 	"os"
 	"regexp"
+	"sort"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -48,6 +50,12 @@ func fail(format string, arguments ...interface{}) {
 	os.Exit(1)
 }
 
+func require(err error) {
+	if err != nil {
+		fail("a stream or its write failed: %v", err)
+	}
+}
+
 func main() {
 	etcd := flag.String("etcd", "", "host:port of the real etcd")
 	gateway := flag.String("gateway", "", "host:port of the gateway")
@@ -56,16 +64,43 @@ func main() {
 	flag.Parse()
 	servers := []server{connect(*etcd), connect(*gateway)}
 	draw := &generator{Rand: rand.New(rand.NewSource(*seed)), latest: 1}
-	for i := 0; i < *requests; i++ {
-		request := draw.request()
-		answers := [2]string{}
-		for which, to := range servers {
-			answers[which] = draw.send(request, to)
-		}
-		if answers[0] != answers[1] {
-			fail("request %d: %T %v\netcd:    %s\ngateway: %s", i, request, request, answers[0], answers[1])
+	compare := func(i int, request interface{}, ofEtcd, ofGateway string) {
+		if ofEtcd != ofGateway {
+			fail("request %d: %T %v\netcd:    %s\ngateway: %s", i, request, request, ofEtcd, ofGateway)
 		}
 	}
+	send := func(i int, request interface{}) {
+		compare(i, request, draw.send(request, servers[0]), draw.send(request, servers[1]))
+	}
+	// etcd sends past events only every 100 ms. So watches stay open until the next compaction.
+	var watches []func()
+	endWatches := func() {
+		for _, end := range watches {
+			end()
+		}
+		watches = nil
+	}
+	// The generator learns the latest and the first revision.
+	send(0, &pb.PutRequest{Key: draw.key()})
+	send(0, &pb.CompactionRequest{Revision: draw.latest})
+	since, reported := time.Now(), 0
+	for i := 1; i <= *requests; i++ {
+		switch request := draw.request().(type) {
+		case *pb.WatchCreateRequest:
+			i, ofEtcd, ofGateway := i, draw.watch(request, servers[0]), draw.watch(request, servers[1])
+			watches = append(watches, func() { compare(i, request, ofEtcd(), ofGateway()) })
+		case *pb.CompactionRequest:
+			endWatches()
+			send(i, request)
+		default:
+			send(i, request)
+		}
+		if i%10000 == 0 || i == *requests {
+			fmt.Printf("%d requests, %.0f a second\n", i, float64(i-reported)/time.Since(since).Seconds())
+			since, reported = time.Now(), i
+		}
+	}
+	endWatches()
 	fmt.Printf("%d requests had the same answers, up to revision %d\n", *requests, draw.latest)
 }
 
@@ -73,6 +108,9 @@ func main() {
 type generator struct {
 	*rand.Rand
 	latest, compacted int64
+	// Whether the puts of this transaction may fail, or else its ranges. If both fail, etcd reports the
+	// put's error, and the gateway the first one.
+	putsMayFail bool
 }
 
 func (g *generator) likely() bool { return g.Intn(3) > 0 }
@@ -125,9 +163,13 @@ func (g *generator) get() *pb.RangeRequest {
 		request.MinCreateRevision, request.MaxCreateRevision = g.maybe(), g.maybe()
 	}
 	if g.Intn(3) == 0 {
-		// The order of equal items is undefined, so only by fields in which all items differ. A transaction
-		// may write several keys at one revision.
-		request.SortOrder = pb.RangeRequest_SortOrder(1 + g.Intn(2))
+		// etcd promises no order of equal items, but Go's sort is stable for up to six.
+		request.SortTarget = pb.RangeRequest_SortTarget(g.Intn(5))
+		request.SortOrder = pb.RangeRequest_SortOrder(g.Intn(3))
+		if request.SortOrder == pb.RangeRequest_NONE {
+			// Without an order, etcd applies the limit before it sorts.
+			request.Limit = 0
+		}
 	}
 	return request
 }
@@ -177,8 +219,13 @@ func (g *generator) comparison() *pb.Compare {
 // with nested ones, each write takes one of the free keys.
 func (g *generator) operations(depth int, free *[]string) (all []*pb.RequestOp) {
 	for i := g.Intn(4); i > 0; i-- {
-		operation := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: g.get()}}
-		put, deletion := g.put(), g.delete()
+		get, put, deletion := g.get(), g.put(), g.delete()
+		if !g.putsMayFail {
+			put.IgnoreValue, put.IgnoreLease, put.Lease = false, false, 0
+		} else if get.Revision < g.compacted || get.Revision > g.latest {
+			get.Revision = 0
+		}
+		operation := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}}
 		if depth > 0 && len(*free) > 0 {
 			put.Key, deletion.Key, deletion.RangeEnd = []byte((*free)[0]), []byte((*free)[0]), nil
 		}
@@ -213,6 +260,8 @@ func (g *generator) txn(depth int, free *[]string) *pb.TxnRequest {
 
 func (g *generator) request() interface{} {
 	switch kind := g.Intn(100); {
+	case kind < 2:
+		return &pb.LeaseKeepAliveRequest{ID: g.leaseID()}
 	case kind < 30:
 		return g.get()
 	case kind < 55:
@@ -220,17 +269,19 @@ func (g *generator) request() interface{} {
 	case kind < 63:
 		return g.delete()
 	case kind < 84:
+		g.putsMayFail = g.likely()
 		free := append([]string{}, keys...)
 		g.Shuffle(len(free), func(i, j int) { free[i], free[j] = free[j], free[i] })
 		return g.txn([]int{0, 3}[g.Intn(2)], &free)
 	case kind < 86:
 		return &pb.CompactionRequest{Revision: g.revision() - 15}
 	case kind < 89:
-		return &pb.LeaseGrantRequest{ID: g.leaseID(), TTL: 1000}
+		// No lease expires during a run.
+		return &pb.LeaseGrantRequest{ID: g.leaseID(), TTL: 80000 + g.Int63n(100)}
 	case kind < 91:
 		return &pb.LeaseRevokeRequest{ID: g.leaseID()}
 	case kind < 93:
-		return &pb.LeaseTimeToLiveRequest{ID: g.leaseID(), Keys: true}
+		return &pb.LeaseTimeToLiveRequest{ID: g.leaseID(), Keys: g.likely()}
 	case kind < 94:
 		return &pb.LeaseLeasesRequest{}
 	}
@@ -243,13 +294,13 @@ func (g *generator) request() interface{} {
 		request.StartRevision++
 	}
 	if !g.likely() {
-		request.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}
+		request.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_FilterType(g.Intn(2))}
 	}
 	return request
 }
 
 // These differ between servers.
-var identity = regexp.MustCompile(`(cluster_id|member_id|raft_term|TTL):\d+ ?`)
+var identity = regexp.MustCompile(`(cluster_id|member_id|raft_term):\d+ ?`)
 
 // Sends a request, and returns the answer as text.
 func (g *generator) send(request interface{}, to server) string {
@@ -278,18 +329,9 @@ func (g *generator) send(request interface{}, to server) string {
 	case *pb.LeaseTimeToLiveRequest:
 		answer, err = to.lease.LeaseTimeToLive(within, request)
 	case *pb.LeaseLeasesRequest:
-		// Their order is undefined.
-		all, failure := to.lease.LeaseLeases(within, request)
-		if failure == nil {
-			return fmt.Sprint(len(all.Leases))
-		}
-		err = failure
-	case *pb.WatchCreateRequest:
-		return g.events(within, request, to)
-	}
-	if _, isTransaction := request.(*pb.TxnRequest); isTransaction && err != nil {
-		// Which of several errors is told first differs.
-		return "refused"
+		answer, err = to.lease.LeaseLeases(within, request)
+	case *pb.LeaseKeepAliveRequest:
+		answer, err = keepAlive(within, request, to)
 	}
 	if err != nil {
 		return fmt.Sprintf("%v: %s", status.Code(err), status.Convert(err).Message())
@@ -297,27 +339,55 @@ func (g *generator) send(request interface{}, to server) string {
 	if header, ok := answer.(interface{ GetHeader() *pb.ResponseHeader }); ok {
 		g.latest = max(g.latest, header.GetHeader().Revision)
 	}
+	// The orders of leases and of their keys are undefined, and the remaining time differs.
+	switch answer := answer.(type) {
+	case *pb.LeaseLeasesResponse:
+		sort.Slice(answer.Leases, func(i, j int) bool { return answer.Leases[i].ID < answer.Leases[j].ID })
+	case *pb.LeaseTimeToLiveResponse:
+		sort.Slice(answer.Keys, func(i, j int) bool { return bytes.Compare(answer.Keys[i], answer.Keys[j]) < 0 })
+		if answer.TTL > 0 {
+			answer.TTL = 1
+		}
+	}
 	return identity.ReplaceAllString(answer.String(), "")
 }
 
-// Returns all events of a watch up to a write that it must see.
-func (g *generator) events(within context.Context, request *pb.WatchCreateRequest, to server) string {
+func keepAlive(within context.Context, request *pb.LeaseKeepAliveRequest, to server) (*pb.LeaseKeepAliveResponse, error) {
+	stream, err := to.lease.LeaseKeepAlive(within)
+	require(err)
+	require(stream.Send(request))
+	return stream.Recv()
+}
+
+// Opens a watch, and makes a change that it must see. The returned function reads its events and ends it.
+func (g *generator) watch(request *pb.WatchCreateRequest, to server) func() string {
+	within, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	stream, err := to.watch.Watch(within)
-	if err != nil {
-		return err.Error()
+	require(err)
+	require(stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: request}}))
+	created, err := stream.Recv()
+	require(err)
+	if created.Canceled {
+		cancel()
+		return func() string { return identity.ReplaceAllString(created.String(), "") }
 	}
-	union := &pb.WatchRequest_CreateRequest{CreateRequest: request}
-	if err := stream.Send(&pb.WatchRequest{RequestUnion: union}); err != nil {
-		return err.Error()
+	put, err := to.kv.Put(within, &pb.PutRequest{Key: request.Key, Value: []byte("last")})
+	require(err)
+	last := put.Header.Revision
+	if len(request.Filters) > 0 && request.Filters[0] == pb.WatchCreateRequest_NOPUT {
+		_, err := to.kv.DeleteRange(within, &pb.DeleteRangeRequest{Key: request.Key})
+		require(err)
+		last++
 	}
-	if created, err := stream.Recv(); err != nil || created.Canceled {
-		return identity.ReplaceAllString(fmt.Sprint("not created: ", created, err), "")
+	g.latest = max(g.latest, last)
+	return func() string {
+		defer cancel()
+		return events(stream, last)
 	}
-	last, err := to.kv.Put(within, &pb.PutRequest{Key: request.Key, Value: []byte("last")})
-	if err != nil {
-		return err.Error()
-	}
-	g.latest = max(g.latest, last.Header.Revision)
+}
+
+// Returns all events of a watch up to a revision.
+func events(stream pb.Watch_WatchClient, last int64) string {
 	all := ""
 	for {
 		answer, err := stream.Recv()
@@ -329,7 +399,7 @@ func (g *generator) events(within context.Context, request *pb.WatchCreateReques
 		}
 		for _, event := range answer.Events {
 			all += event.String() + "; "
-			if event.Kv.ModRevision >= last.Header.Revision {
+			if event.Kv.ModRevision >= last {
 				return all
 			}
 		}
