@@ -138,6 +138,45 @@ async fn applications_see_no_false_answer() {
     cluster.shutdown().await.expect("a regular end");
 }
 
+/// The cases in which a comparison with etcd found differences, or avoids known ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn differences_from_etcd_are_as_documented() {
+    let (cluster, gateway) = start("client-denier").await;
+    let grant = pb::LeaseGrantRequest { id: 1, ttl: 90_000 };
+    let granted = LeaseClient::new(gateway.clone()).lease_grant(grant).await.expect("granted");
+    assert_eq!(granted.into_inner().ttl, 86_400);
+
+    let mut kv = KvClient::new(gateway);
+    for (key, value) in [("a", "2"), ("b", "2"), ("c", "2"), ("d", "1")] {
+        kv.put(put(key, value)).await.expect("written");
+    }
+    // Omitted values still decide the order, and the limit applies after sorting.
+    let sort_target = pb::range_request::SortTarget::Value.into();
+    let sorted = pb::RangeRequest { sort_target, limit: 2, keys_only: true, ..get("a", 0) };
+    let sorted = kv.range(sorted).await.expect("read").into_inner();
+    assert_eq!(sorted.kvs.iter().map(|item| item.key[0]).collect::<Vec<_>>(), b"da");
+
+    let txn = |success| pb::TxnRequest { success, ..Default::default() };
+    let delete = |end: &'static str| {
+        let (key, range_end) = ("a".into(), end.into());
+        Operation::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+    };
+    let nested = |operation| Operation::RequestTxn(txn(single(operation)));
+    let write = || Operation::RequestPut(put("a", ""));
+    let invalid = pb::PutRequest { lease: 9, ignore_value: true, ..put("missing", "") };
+    let invalid = || Operation::RequestPut(invalid.clone());
+    for (operations, expected) in [
+        ([nested(write()), nested(delete(""))], "duplicate key"),
+        ([write(), delete("\0")], "duplicate key"),
+        ([Operation::RequestRange(get("a", 99)), invalid()], "future revision"),
+        ([write(), invalid()], "lease not found"),
+    ] {
+        let error = kv.txn(txn(operations.map(single).concat())).await.expect_err("refused");
+        assert!(error.message().contains(expected), "{error}");
+    }
+    cluster.shutdown().await.expect("a regular end");
+}
+
 /// Watches all keys from a revision on.
 async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::WatchResponse> {
     let (key, range_end) = ("a".into(), vec![0].into());
