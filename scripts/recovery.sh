@@ -8,11 +8,14 @@
 # LOAD "--clients 4 --in-flight 32", SECONDS_EACH 10 of measured load, BASE_PORT 24100,
 # QUORATE (the program; built if not given), TMPDIR. QUICK=1 tries the script with few keys.
 #
+# The keys are overwritten until the history is full. HISTORY_BYTES replaces its default size.
+#
 # Four replicas on loopback; ends only what it started, and all of that.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [[ -n ${QUICK:-} ]]; then KEYS=${KEYS:-20000} MISSED=${MISSED:-3000} SECONDS_EACH=${SECONDS_EACH:-3}; fi
+if [[ -n ${QUICK:-} ]]; then HISTORY_BYTES=${HISTORY_BYTES:-8000000}; fi
 keys=${KEYS:-1000000}
 value_bytes=${VALUE_BYTES:-100}
 missed=${MISSED:-100000}
@@ -33,15 +36,38 @@ bench() {
 
 row() { printf '| %s | %s | %s |\n' "$@"; }
 
+statistic() { metric 0 "quorate_service{name=\"$1\"}"; }
+
+# The longest time without an answer in a run of the benchmark.
+pause() { echo "$(($(field longest_pause_us "$1") / 1000)) ms"; }
+
+# A memory size of replica 3, in total and per key: its name in /proc.
+memory_per_key() {
+    awk -v name="$1:" -v keys="$keys" \
+        '$1 == name { printf "%.0f MiB, %.0f bytes per key", $2 / 1024, $2 * 1024 / keys }' "/proc/${pids[3]}/status"
+}
+
 provide_quorate
 make_cluster 8
+if [[ -n ${HISTORY_BYTES:-} ]]; then
+    sed -i "s/^history_bytes = .*/history_bytes = $HISTORY_BYTES/" "$folder/cluster/config/cluster.toml"
+fi
 start_all
 say "writes $keys keys of $value_bytes bytes"
 bench --fill --seconds 1 >/dev/null
+say "overwrites keys until the history is full"
+# Only a full history gives up its first revision.
+until (($(statistic first_revision) > 0)); do bench --seconds 2 >/dev/null; done
+churn=$(bench --seconds "$seconds")
 for id in 1 2 3; do await "replica $id has all" "$patience" has_all "$id"; done
 
 row "what" "measured" "aim"
 row "---" "---" "---"
+row "data, and full history" "$(($(statistic data_bytes) >> 20)) MiB, $(($(statistic history_bytes) >> 20)) MiB" ""
+row "memory before the kill" "$(memory_per_key VmRSS)" ""
+row "peak memory before the kill" "$(memory_per_key VmHWM)" ""
+row "requests/s with a full history" "$(field throughput "$churn")" ""
+row "longest pause with a full history" "$(pause "$churn")" ""
 
 say "kills replica 3 and starts it again"
 end 3 KILL
@@ -97,3 +123,4 @@ row "missed $done requests, caught up under load (still under load: $under_load)
 row "requests/s of the others, before" "$(field throughput "$before")" ""
 row "requests/s of the others, meanwhile" "$(field throughput "$during")" "not stopped"
 row "longest answer meanwhile" "$(($(field max "$during") / 1000)) ms" ""
+row "longest pause meanwhile" "$(pause "$during")" ""
