@@ -56,13 +56,11 @@ const MAY_IMPORT_SERVICE: [&str; 3] =
     ["message/command.rs", "message/epoch.rs", "message/travel.rs"];
 
 /// Imports between sibling files that may close a circle: the importing file, and the imported one.
-const MAY_CLOSE_CIRCLE: [(&str, &str); 3] = [
+const MAY_CLOSE_CIRCLE: [(&str, &str); 2] = [
     // Certificates consist of signed bodies, and the body of a view-change contains certificates.
     ("message/bodies", "message/certificate"),
     // Verified votes make a verified certificate, and its parts are verified votes again.
     ("message/certificate", "message/verified"),
-    // A simulated replica has a membership, and a change of the members adds replicas.
-    ("sim/world/members", "sim/world/replicas"),
 ];
 
 /// Maximum words of a rule in `docs/protocol.md`, without its number.

@@ -254,7 +254,7 @@ impl Client {
         answer_of(self.send(Request::Read(Query::Past, operation)).await?)
     }
 
-    /// Asks each replica for its own state (RD-9). Fails without a quorum.
+    /// Asks each replica for its own state (RD-10). Fails without a quorum.
     pub async fn read_each(&self, operation: Blob) -> Result<Answers, Error> {
         match self.send(Request::Read(Query::Each, operation)).await? {
             Outcome::Each(answers) => Ok(answers),

@@ -366,7 +366,7 @@ impl Checker {
         }
     }
 
-    /// Checks the latest revision as a client derives it from the answers of several replicas (RD-9). It must
+    /// Checks the latest revision as a client derives it from the answers of several replicas (RD-10). It must
     /// include everything that was known before, and exist.
     fn check_revision(&mut self, client: ClientId, known: u64, answers: &Answers) {
         let revision = |result: &[u8]| match KvResult::from_bytes(result) {

@@ -358,7 +358,7 @@ impl Members {
         })
     }
 
-    /// Ends the batch `at`. It may determine the end of the epoch (EP-5), or be that end (EP-7).
+    /// Ends the batch `at`. It may determine the end of the epoch (EP-16), or be that end (EP-7).
     pub fn end_batch(&mut self, at: u64, time: u64) {
         let present = self.present();
         let (start, interval) = (present.start.0, present.parameters.checkpoint_interval);

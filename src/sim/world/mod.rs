@@ -60,7 +60,7 @@ const GRACE_WAITS: u64 = 20;
 /// Further time for progress, in maximum message delays.
 const GRACE_DELAYS: u64 = 1_000;
 
-/// Further time for each change of the members: a faulty one may withhold its next key (EP-5).
+/// Further time for each change of the members: a faulty one may withhold its next key (EP-16).
 const EPOCH_CHANGE: Span = Span::seconds(130);
 
 /// Separates the random stream of a run from that of its plan.
