@@ -314,7 +314,9 @@ impl Checker {
     /// Checks a replica's votes again from this epoch on.
     pub fn end_exemption(&mut self, id: ReplicaId, epoch: Epoch) {
         self.exempted.insert(id, Some(epoch));
-        self.repaired.entry(id).or_insert(epoch);
+        if self.honest.contains(&id) {
+            self.repaired.entry(id).or_insert(epoch);
+        }
         self.shown_evidence.remove(&id);
         // While it waited for the epoch, the replica answered no reads.
         let executed = self.executed.get(&id).map_or(0, |seq| seq.0);
