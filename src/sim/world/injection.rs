@@ -225,8 +225,10 @@ impl World {
         // seems idle or slow to that backup.
         let is_calm = self.plan.healed_network == GOOD_NETWORK && self.plan.hostile.is_empty();
         if is_calm && settings.view_change_timeout >= again {
-            // Work that a pause or a slow disk delayed may still take its time.
-            let is_quick = |node: &&Node| node.paused_until <= self.now && !node.disk.slow;
+            // Work that a pause, a slow check or a slow disk delayed may still take its time.
+            let is_quick = |node: &&Node| {
+                node.paused_until.max(node.checks_until) <= self.now && !node.disk.slow
+            };
             let whole = self.reliable_nodes().filter(|node| node.disk_status == DiskStatus::Intact);
             let reliable = whole.filter(is_quick).map(|node| node.id).collect();
             self.checker.expect_stable_primaries(reliable);

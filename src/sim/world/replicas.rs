@@ -82,6 +82,8 @@ pub(super) struct Node {
     /// Whether a write of states is scheduled.
     pub(super) is_writing_states: bool,
     pub(super) paused_until: Instant,
+    /// Time at which all scheduled checks of batches are finished.
+    pub(super) checks_until: Instant,
     /// Time of the next scheduled tick.
     pub(super) wakes_at: Instant,
     /// Crash point at which the replica will crash, and the time until its restart.
@@ -117,6 +119,7 @@ impl Node {
             merged: None,
             is_writing_states: false,
             paused_until: Instant(0),
+            checks_until: Instant(0),
             wakes_at: NEVER,
             armed: None,
             random,
@@ -420,11 +423,13 @@ impl World {
         }
     }
 
-    /// Checks a batch outside the replica: mostly at once, sometimes very late.
+    /// Checks a batch outside the replica: mostly at once, and before healing sometimes very late.
     fn schedule_batch_check(&mut self, host: Host, batch: Unchecked) {
         let node = &mut self.nodes[host];
-        let max = if node.random.in_thousand(50) { 300_000 } else { 3_000 };
+        let max =
+            if self.healed.is_none() && node.random.in_thousand(50) { 300_000 } else { 3_000 };
         let (delay, process) = (Span(node.random.between(1, max)), node.process);
+        node.checks_until = node.checks_until.max(self.now.plus(delay));
         self.schedule_after(
             delay,
             Task::FinishBatchCheck { host, process, batch: Box::new(batch) },
