@@ -55,6 +55,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         timeout: Span::seconds(if random.in_thousand(200) { random.between(3, 15) } else { NEVER }),
         large_values: random.in_thousand(300),
         has_lock: random.in_thousand(300),
+        skips_key_wait: options.directed || options.seed % 8 != 3,
         max_merge_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
         byzantine_behaviours: Vec::new(),
         keeps_faulty_primaries: keeps_faulty_primaries(options.seed),
@@ -351,7 +352,7 @@ fn add_faults(random: &mut Random, plan: &mut Plan, correct: &[ReplicaId]) {
 }
 
 /// Runs in which a fault is planned to move to another replica, per thousand.
-const MOVING: u64 = 600;
+const MOVING: u64 = 700;
 
 /// Lets one replica misbehave for a while, and another one right after its repair (M-4).
 fn add_moving_fault(random: &mut Random, plan: &mut Plan, correct: &[ReplicaId]) {

@@ -122,6 +122,8 @@ pub struct Plan {
     pub large_values: bool,
     /// Whether the correct clients compete for a lock.
     pub has_lock: bool,
+    /// Whether wall clocks jump over the wait for a missing voting key, once everything has healed.
+    pub skips_key_wait: bool,
     /// Maximum time for which the effects of several inputs are collected; 0 for none.
     pub max_merge_delay: Span,
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between

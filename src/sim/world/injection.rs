@@ -4,6 +4,13 @@ use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
 use crate::sim::plan::{Fault, GOOD_NETWORK};
 use crate::types::{Instant, ReplicaId, Span};
+use std::collections::BTreeSet;
+
+/// Maximum time for which most runs simulate the wait for a missing voting key.
+const SHORT_KEY_WAIT: Span = Span::seconds(2);
+
+/// Microseconds by which wall clocks then jump. This exceeds the wait of any plan.
+const KEY_WAIT_JUMP: i64 = 150_000_000;
 
 impl World {
     pub(super) fn inject(&mut self, fault: &Fault) {
@@ -206,17 +213,37 @@ impl World {
         }
     }
 
+    /// Moves all wall clocks ahead if the epoch waits for a key (EP-16).
+    ///
+    /// Two minutes of empty batches take longer to simulate than twenty other runs.
+    pub(super) fn skip_key_wait(&mut self) {
+        let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
+        let waits = replicas
+            .map(|replica| &replica.agreed().next_epoch)
+            .all(|next| next.is_ending() && next.end().is_none());
+        if waits {
+            self.log(|| "** all wall clocks skip the wait for keys".to_string());
+            self.nodes.iter_mut().for_each(|node| node.clock.jump(self.now, KEY_WAIT_JUMP));
+            // Backups refuse the times of proposals that are on their way.
+            self.checker.expect_stable_primaries(BTreeSet::new());
+        }
+        self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait);
+    }
+
     /// Heals everything except byzantine replicas and unnoticed data loss.
     pub(super) fn heal(&mut self) {
         if self.healed.is_some() {
             return;
         }
         self.end_phases();
+        self.links.heal(self.plan.healed_network);
         if self.now < self.moves_until {
             return self.schedule_after(Span::milliseconds(50), Task::Heal);
         }
         self.healed = Some(self.now);
-        self.links.heal(self.plan.healed_network);
+        if self.plan.skips_key_wait {
+            self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait);
+        }
         self.log(|| "** everything heals except byzantine replicas".to_string());
         // A replica that lacks something must be able to ask for it again before the timeout.
         let settings = &self.plan.settings;

@@ -170,7 +170,12 @@ impl World {
     fn add_replica(&mut self, index: usize) -> ReplicaId {
         let id = ReplicaId(u16::try_from(self.nodes.len()).unwrap_or(u16::MAX));
         let random = self.links.random.fork();
-        self.nodes.push(Node::joining(id, random));
+        let mut node = Node::joining(id, random);
+        if self.healed.is_some() {
+            // The wall clocks may have skipped a wait.
+            node.clock = self.nodes[0].clock;
+        }
+        self.nodes.push(node);
         self.changes[index].admitted = Some(id);
         let identity = self.plan.signatures.identity(self.identity_index(id)).0;
         self.checker.add_replica(id, identity);
