@@ -281,6 +281,13 @@ impl Members {
         self.end
     }
 
+    /// Returns the present epoch and the members without a key for the next, if its end waits for them.
+    pub fn missing_keys(&self) -> Option<(Epoch, Vec<ReplicaId>)> {
+        self.changed_at.filter(|_| self.end.is_none())?;
+        let missing = self.draft.members.iter().filter(|(_, member)| !member.has_announced);
+        Some((self.present().epoch, missing.map(|(id, _)| *id).collect()))
+    }
+
     /// Executes the announcement of a voting key, if it has an effect (EP-3, EP-5, EP-6).
     pub fn announce(&mut self, next: &NextKey, time: u64) {
         let present = &self.epochs[self.epochs.len() - 1];

@@ -356,6 +356,11 @@ impl Checker {
         }
     }
 
+    /// Returns the epoch that waits for voting keys, and the members that owe them (EP-16).
+    pub fn missing_keys(&self) -> Option<(Epoch, Vec<ReplicaId>)> {
+        self.replay.members.missing_keys()
+    }
+
     /// Reports that a start did not find synced data.
     pub fn fail_lost_data(&mut self, id: ReplicaId, data: &str) {
         self.fail(Invariant::Durability, format!("{id:?} lost synced data: {data}"));

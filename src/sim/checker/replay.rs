@@ -42,7 +42,7 @@ pub struct StateSummary {
 
 /// State of the model.
 pub struct Replay {
-    members: Members,
+    pub(super) members: Members,
     executed: u64,
     summaries: Vec<StateSummary>,
     sessions: Vec<Session>,

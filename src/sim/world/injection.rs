@@ -3,7 +3,7 @@
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
 use crate::sim::plan::{Fault, GOOD_NETWORK};
-use crate::types::{Instant, ReplicaId, Span};
+use crate::types::{Epoch, Instant, ReplicaId, Span};
 use std::collections::BTreeSet;
 
 /// Maximum time for which most runs simulate the wait for a missing voting key.
@@ -213,21 +213,21 @@ impl World {
         }
     }
 
-    /// Moves all wall clocks ahead if the epoch waits for a key (EP-16).
+    /// Moves all wall clocks ahead, once in an epoch that waits only for keys of faulty replicas (EP-16).
     ///
     /// Two minutes of empty batches take longer to simulate than twenty other runs.
-    pub(super) fn skip_key_wait(&mut self) {
-        let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
-        let waits = replicas
-            .map(|replica| &replica.agreed().next_epoch)
-            .all(|next| next.is_ending() && next.end().is_none());
-        if waits {
+    pub(super) fn skip_key_wait(&mut self, mut skipped: Option<Epoch>) {
+        if let Some((epoch, missing)) = self.checker.missing_keys()
+            && skipped != Some(epoch)
+            && self.reliable_nodes().all(|node| !missing.contains(&node.id))
+        {
+            skipped = Some(epoch);
             self.log(|| "** all wall clocks skip the wait for keys".to_string());
             self.nodes.iter_mut().for_each(|node| node.clock.jump(self.now, KEY_WAIT_JUMP));
             // Backups refuse the times of proposals that are on their way.
             self.checker.expect_stable_primaries(BTreeSet::new());
         }
-        self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait);
+        self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait { skipped });
     }
 
     /// Heals everything except byzantine replicas and unnoticed data loss.
@@ -242,7 +242,7 @@ impl World {
         }
         self.healed = Some(self.now);
         if self.plan.skips_key_wait {
-            self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait);
+            self.schedule_after(SHORT_KEY_WAIT, Task::SkipKeyWait { skipped: None });
         }
         self.log(|| "** everything heals except byzantine replicas".to_string());
         // A replica that lacks something must be able to ask for it again before the timeout.

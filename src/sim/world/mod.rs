@@ -106,7 +106,7 @@ enum Task {
     FinishMove { repaired: Host, next: Box<Fault> },
     BeginPhase { phase: usize },
     Heal,
-    SkipKeyWait,
+    SkipKeyWait { skipped: Option<Epoch> },
 }
 
 /// A task with its time. Tasks of the same time run in the order in which they were scheduled.
@@ -361,7 +361,7 @@ impl World {
             }
             Task::FinishMove { repaired, next } => self.finish_move(repaired, next),
             Task::BeginPhase { phase } => self.begin_phase(phase),
-            Task::SkipKeyWait => self.skip_key_wait(),
+            Task::SkipKeyWait { skipped } => self.skip_key_wait(skipped),
             Task::Heal => self.heal(),
         }
     }
