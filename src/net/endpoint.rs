@@ -229,7 +229,12 @@ impl Endpoint {
         let config = config.map_err(|error| Refusal::HandshakeFailed(error.to_string()))?;
         let name = ServerName::try_from("quorate").expect("a valid host name");
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-        let stream = connector.connect(name, stream).await.map_err(failed)?;
+        let stream =
+            connector.connect(name, stream).await.map_err(|error| match failed(error) {
+                // An outsider can send an alert before the peer has proved its key.
+                Refusal::KeyRefused(reason) => Refusal::RefusedByPeer(reason),
+                other => other,
+            })?;
         let tls = stream.get_ref().1;
         require_protocol(tls.alpn_protocol())?;
         let (_, tls_key) = self.shared.party_of(tls.peer_certificates())?;

@@ -48,6 +48,8 @@ pub enum LinkState {
     Unreachable(Arc<str>),
     /// One side refuses the other, for this reason, which does not pass by itself.
     Refused(Arc<str>),
+    /// The replica has proved its own TLS key, and does not list ours.
+    KeyRefused(Arc<str>),
 }
 
 /// A permanent connection to one replica.
@@ -173,7 +175,9 @@ impl Link {
         if self.state() == state {
             return;
         }
-        if let LinkState::Unreachable(why) | LinkState::Refused(why) = &state {
+        if let LinkState::Unreachable(why) | LinkState::Refused(why) | LinkState::KeyRefused(why) =
+            &state
+        {
             tracing::info!(replica = self.to.0, %why, "not connected");
         }
         self.outbox.resize(Room::DISCONNECTED);
@@ -199,6 +203,7 @@ pub(crate) fn link_state_after(error: &DialError) -> LinkState {
             | Refusal::TooManyConnectionsOfClient(..)
             | Refusal::TooManyConnections(_)
             | Refusal::TooManyReconnects(_) => LinkState::Unreachable(reason),
+            Refusal::KeyRefused(_) => LinkState::KeyRefused(reason),
             _ => LinkState::Refused(reason),
         },
     }

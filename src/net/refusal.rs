@@ -54,6 +54,9 @@ pub enum Refusal {
     /// The peer refused the connection, for this reason.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(String),
+    /// The peer does not list our TLS key. A node that dials reports this only of an authenticated peer.
+    #[error("refused by the peer: {0}")]
+    KeyRefused(String),
     /// The handshake exceeded its time limit (X1).
     #[error("the handshake timed out: the peer or the network is slow or overloaded")]
     HandshakeTimeout,
@@ -119,7 +122,7 @@ impl Refusal {
             Refusal::OldTls => "old_tls",
             Refusal::WrongProtocol => "wrong_protocol",
             Refusal::HandshakeFailed(_) => "handshake_failed",
-            Refusal::RefusedByPeer(_) => "refused_by_peer",
+            Refusal::RefusedByPeer(_) | Refusal::KeyRefused(_) => "refused_by_peer",
             Refusal::HandshakeTimeout => "handshake_timeout",
             Refusal::HandshakeEvicted => "handshake_evicted",
             Refusal::TooManyFailures => "too_many_failures",

@@ -132,6 +132,9 @@ pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
             | PeerIncompatible::ServerDoesNotSupportTls12Or13
             | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
         ) => Refusal::OldTls,
+        rustls::Error::AlertReceived(alert @ rustls::AlertDescription::CertificateUnknown) => {
+            Refusal::KeyRefused(describe_alert(*alert))
+        }
         rustls::Error::AlertReceived(alert) => Refusal::RefusedByPeer(describe_alert(*alert)),
         other => Refusal::HandshakeFailed(other.to_string()),
     }

@@ -453,7 +453,9 @@ impl EventLoop {
                 id: link.to().0,
                 connected: reach == LinkState::Connected,
                 reason: match reach {
-                    LinkState::Unreachable(why) | LinkState::Refused(why) => Some(why.to_string()),
+                    LinkState::Unreachable(why)
+                    | LinkState::Refused(why)
+                    | LinkState::KeyRefused(why) => Some(why.to_string()),
                     LinkState::Connected | LinkState::Dialing => None,
                 },
                 last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),

@@ -13,6 +13,7 @@ use quorate::types::{ClientId, Digest, ReplicaId, Span};
 use quorate::wire::{Blob, List};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// An administrator with a client of its own.
 struct Admin {
@@ -174,7 +175,8 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     let writer = quorate::client::KeyValueClient::new(admin.client.clone());
     let mut access = cluster.access(0);
     access.settings.timeout = Span::seconds(2);
-    let mut watch = connect(access).await.watch_after(KeyRange::all(), 1);
+    let revoked = connect(access).await;
+    let mut watch = revoked.watch_after(KeyRange::all(), 1);
     writer.put(b"key", b"public").await.expect("written");
     within("a change", watch.next()).await.expect("allowed");
     let revoke = async {
@@ -183,6 +185,37 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     };
     let (next, ()) = tokio::join!(within("the end of the watch", watch.next()), revoke);
     assert!(next.is_err_and(|error| !error.is_outage()), "no later change is told");
+    until("a write fails for good", async || {
+        revoked.put(b"key", b"").await.is_err_and(|error| !error.is_outage())
+    })
+    .await;
+}
+
+/// An outsider takes the addresses of stopped replicas, and claims that it does not know the client's key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outsider_cannot_fake_a_revocation() {
+    const CERTIFICATE_UNKNOWN: [u8; 7] = [21, 3, 3, 0, 2, 2, 46];
+    let mut cluster = Cluster::start(frequent_checkpoints()).await;
+    let client = cluster.client_with_short_timeout(0).await;
+    until("a connection", async || client.get(b"key").await.is_ok()).await;
+    let mut outsiders = tokio::task::JoinSet::new();
+    for id in 0..4 {
+        cluster.stop_replica(id).await;
+        let address = cluster.config(id).listen_address().expect("an address");
+        let listener = tokio::net::TcpListener::bind(address).await.expect("a free address");
+        outsiders.spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.write_all(&CERTIFICATE_UNKNOWN).await;
+                let _ = stream.read_to_end(&mut Vec::new()).await;
+            }
+        });
+    }
+    until("all addresses have refused the client", async || {
+        let error = client.get(b"key").await.expect_err("no replica runs");
+        assert!(error.is_outage(), "{error}");
+        format!("{error:?}").matches("refused by the peer").count() == 4
+    })
+    .await;
 }
 
 /// They stop each time that they are started, so they write nothing of that epoch.

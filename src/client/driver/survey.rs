@@ -152,7 +152,10 @@ async fn ask_one<T: DeserializeOwned>(
 ) -> Result<T, NoResponse> {
     let connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
         why: error.to_string(),
-        is_refusal: matches!(link_state_after(&error), LinkState::Refused(_)),
+        is_refusal: matches!(
+            link_state_after(&error),
+            LinkState::Refused(_) | LinkState::KeyRefused(_)
+        ),
     })?;
     let Connection { mut reader, mut writer, .. } = connection;
     let failed = |why: &dyn Display| {

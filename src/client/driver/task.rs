@@ -294,11 +294,8 @@ impl Driver {
         let now = self.now();
         while let Some(Waiting { request, deadline, answer }) = self.waiting.pop_front() {
             if deadline <= now {
-                let missing = self.missing();
                 let _ = answer.send(Err(match request {
-                    Request::Submit(_) | Request::SubmitWithReceipts(_) => {
-                        Error::NotSent { missing }
-                    }
+                    Request::Submit(_) | Request::SubmitWithReceipts(_) => self.error_of_unsent(),
                     Request::Read(..) | Request::ReadProved(..) => self.error_of_unanswered_read(),
                 }));
                 continue;
@@ -389,7 +386,7 @@ impl Driver {
                 self.session.abandon(now, ticket);
                 Err(self.error_of_unknown(declined))
             }
-            Outcome::NotSent => Err(Error::NotSent { missing: self.missing() }),
+            Outcome::NotSent => Err(self.error_of_unsent()),
             Outcome::ReadFailure(ReadFailure::TimedOut) => Err(self.error_of_unanswered_read()),
             Outcome::ReadFailure(ReadFailure::Declined(refusal)) => Err(error_of_refusal(refusal)),
             other => Ok(other),
@@ -406,6 +403,7 @@ impl Driver {
         if self.discard_if_never_connected() {
             return Error::NotSent { missing };
         }
+        let declined = self.revocation().map(|_| Refusal::Unlisted).or(declined);
         Error::Unknown { declined, missing }
     }
 
@@ -432,18 +430,29 @@ impl Driver {
         links
             .iter()
             .filter_map(|link| match link.state() {
-                LinkState::Refused(why) => Some(why),
+                LinkState::Refused(why) | LinkState::KeyRefused(why) => Some(why),
                 LinkState::Dialing | LinkState::Connected | LinkState::Unreachable(_) => None,
             })
             .collect()
     }
 
-    /// The error of a read that timed out. A quorum that refuses this client is no outage.
+    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
+    fn revocation(&self) -> Option<Error> {
+        let links = self.connections.links.all();
+        let mut reasons = links.iter().filter_map(|link| {
+            let LinkState::KeyRefused(why) = link.state() else { return None };
+            Some(why)
+        });
+        let why = reasons.nth(self.session.epoch().committee().quorum() - 1)?;
+        Some(Error::NotAuthorised(why.to_string()))
+    }
+
     fn error_of_unanswered_read(&self) -> Error {
-        match self.refusals().get(self.session.epoch().committee().quorum() - 1) {
-            Some(why) => Error::NotAuthorised(why.to_string()),
-            None => Error::NoQuorum { missing: self.missing() },
-        }
+        self.revocation().unwrap_or_else(|| Error::NoQuorum { missing: self.missing() })
+    }
+
+    fn error_of_unsent(&self) -> Error {
+        self.revocation().unwrap_or_else(|| Error::NotSent { missing: self.missing() })
     }
 
     /// Fails all requests at once if so many replicas refuse this client that no quorum is left.
@@ -489,7 +498,9 @@ impl Driver {
             let why = match link.state() {
                 LinkState::Connected => return None,
                 LinkState::Dialing => "no answer yet".to_owned(),
-                LinkState::Unreachable(why) | LinkState::Refused(why) => why.to_string(),
+                LinkState::Unreachable(why)
+                | LinkState::Refused(why)
+                | LinkState::KeyRefused(why) => why.to_string(),
             };
             Some((link.to(), why))
         });
