@@ -76,7 +76,7 @@ impl Elect {
             () = stops.next() => lock.unlock().await.map_err(|error| {
                 format!("cannot resign, so the leadership ends with its lease: {error}")
             }),
-            () = lock.lease().lost() => Err("the leadership was lost: another client may lead".into()),
+            () = lock.lost() => Err("the leadership was lost: another client may lead".into()),
         };
         ended.map_err(|message| Failure::new(Exit::NoQuorum, message).beside_answer())
     }

@@ -341,7 +341,7 @@ impl Lock {
                     // A process that was stopped receives it only then.
                     descendants.signal(Signal::CONT);
                 }
-                () = lock.lease().lost() => {
+                () = lock.lost() => {
                     let message = if descendants.kill(id) {
                         "the lock was lost, and the command was ended: another client may hold it"
                     } else {

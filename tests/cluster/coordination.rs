@@ -133,6 +133,20 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
     assert!(matches!(token, Err(Error::Service(KvRefusal::NoLease { .. }))), "{token:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holder_with_deleted_key_has_lost_the_lock() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let client = cluster.client(0).await;
+    let lock = client.lock(b"a", b"", TEST_TIMEOUT).await.expect("the lock");
+    let mut lost = std::pin::pin!(lock.lost());
+    tokio::select! {
+        () = &mut lost => panic!("the holder may change its value"),
+        written = lock.lease().put(lock.key(), b"new") => written.expect("written"),
+    }
+    client.delete(lock.key()).await.expect("deleted");
+    within("the holder notices the loss", lost).await;
+}
+
 /// Each holder must have a higher token, and no other holder beside it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_has_one_holder_at_a_time() {

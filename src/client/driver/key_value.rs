@@ -248,7 +248,7 @@ impl KeyValueClient {
     /// async fn lead(client: &KeyValueClient) -> Result<(), Error> {
     ///     let lock = client.lock(b"leader", b"host-1", Duration::from_secs(10)).await?;
     ///     tokio::select! {
-    ///         () = lock.lease().lost() => println!("another host may lead now"),
+    ///         () = lock.lost() => println!("another host may lead now"),
     ///         () = work(lock.token()) => lock.unlock().await?,
     ///     }
     ///     Ok(())

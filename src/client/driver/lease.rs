@@ -326,6 +326,31 @@ impl Lock {
         self.token
     }
 
+    /// Waits until another client may hold the lock: its lease is lost, or a client has removed its key.
+    pub async fn lost(&self) {
+        let removed = async {
+            // Without an answer, the lease alone decides.
+            while self.await_removal().await.is_err() {
+                tokio::time::sleep(MAX_SLEEP).await;
+            }
+        };
+        tokio::select! {
+            () = removed => {}
+            () = self.lease.lost() => {}
+        }
+    }
+
+    /// Waits until the key of this holder is deleted, or detached from the lease.
+    async fn await_removal(&self) -> Result<(), Error> {
+        let Lease { client, id, .. } = &self.lease;
+        let mut changes = client.watch(KeyRange::single(&self.key)).await?;
+        let is_own = |item: Item| (item.created, item.lease) == (self.token, *id);
+        while client.get(&self.key).await?.found.is_some_and(is_own) {
+            changes.next().await?;
+        }
+        Ok(())
+    }
+
     /// The lease of the lock. If it is lost, another client may hold the lock.
     pub fn lease(&self) -> &Lease {
         &self.lease
