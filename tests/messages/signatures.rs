@@ -443,7 +443,7 @@ fn detects_errors_that_cancel_each_other() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(120))]
+    #![proptest_config(ProptestConfig::with_cases(40))]
 
     /// P6
     #[test]

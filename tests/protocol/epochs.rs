@@ -509,7 +509,7 @@ fn replica_that_missed_epochs_gets_links_and_state_and_votes() {
         world.isolate(absent);
         for epoch in 1..=missed {
             world.lose_disk(ReplicaId(6));
-            // The epoch waits 10 seconds for the key of the absent replica.
+            // The epoch waits for the key of the absent replica.
             world.pass(KEY_WAIT.times(2));
             assert_eq!(world.epoch.number(), Epoch(epoch));
         }
