@@ -490,6 +490,19 @@ impl Checker {
         }
     }
 
+    /// Records a message that a byzantine replica invented.
+    ///
+    /// Its batch may be executed. Peers may return its timer report after a repair: the replica then
+    /// only forwards the report.
+    pub fn record_invented(&mut self, message: &PeerMessage) {
+        self.record_batch(message);
+        if let PeerMessage::TimerReport(report) = message
+            && !self.honest.contains(&report.body.replica)
+        {
+            self.next_keys.insert(Digest::of(&wire::encode(&report.body)));
+        }
+    }
+
     /// Records a batch that any message carries.
     pub fn record_batch(&mut self, message: &PeerMessage) {
         if let PeerMessage::Propose(_, Some(batch))

@@ -222,8 +222,7 @@ impl World {
     }
 
     fn transmit_altered(&mut self, from: Host, to: ReplicaId, epoch: Epoch, message: PeerMessage) {
-        // A batch that a byzantine replica invents may be executed.
-        self.checker.record_batch(&message);
+        self.checker.record_invented(&message);
         self.transmit(from, to, &Packet::new(epoch, message));
     }
 
