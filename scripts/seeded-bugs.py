@@ -26,6 +26,7 @@ SOURCE = WORK / "source"
 VISIBILITY = re.compile(r"\bpub(\(\w+\))? ")
 FUNCTION = re.compile(r"^( *)(pub(\(\w+\))? )?(const )?(async )?fn ")
 TESTS = [["--test", "protocol"], ["--test", "scenarios"], ["--test", "messages"], ["--lib"]]
+TESTS += [["--test", "cluster", "coordination"]]
 # Lines outside of functions that a patch may add without an effect on other bugs.
 HARMLESS = re.compile(r"^\s*(//.*|use .*|#\[.*\])?$")
 

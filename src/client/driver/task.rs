@@ -438,12 +438,13 @@ impl Driver {
 
     /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
     fn revocation(&self) -> Option<Error> {
-        let links = self.connections.links.all();
-        let mut reasons = links.iter().filter_map(|link| {
+        let committee = self.session.epoch().committee();
+        let links = committee.replicas().filter_map(|member| self.connections.links.to(member));
+        let mut reasons = links.filter_map(|link| {
             let LinkState::KeyRefused(why) = link.state() else { return None };
             Some(why)
         });
-        let why = reasons.nth(self.session.epoch().committee().quorum() - 1)?;
+        let why = reasons.nth(committee.quorum() - 1)?;
         Some(Error::NotAuthorised(why.to_string()))
     }
 
