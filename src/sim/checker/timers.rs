@@ -34,7 +34,9 @@ impl Checker {
     pub(super) fn check_timers(&mut self, id: ReplicaId, before: u64, executed: u64, now: Instant) {
         let own = self.measurements.executed.entry(id).or_default();
         (before + 1..=executed).for_each(|seq| _ = own.entry(seq).or_insert(now));
-        let reports = std::mem::take(&mut self.measurements.reports);
+        let mut reports = std::mem::take(&mut self.measurements.reports);
+        // Another replica may have crashed in the step of its report.
+        reports.retain(|(by, _)| *by == id);
         for (timer, started) in reports.iter().flat_map(|(_, report)| &report.ended) {
             let begun = self.measurements.executed.get(&id).and_then(|own| own.get(&started.0));
             let span = self.replay.timer_span(*timer, started.0);
