@@ -219,7 +219,10 @@ impl World {
     pub(super) fn skip_key_wait(&mut self, mut skipped: Option<Epoch>) {
         if let Some((epoch, missing)) = self.checker.missing_keys()
             && skipped != Some(epoch)
-            && self.reliable_nodes().all(|node| !missing.contains(&node.id))
+            && self
+                .reliable_nodes()
+                .filter(|node| node.disk_status == DiskStatus::Intact)
+                .all(|node| !missing.contains(&node.id))
         {
             skipped = Some(epoch);
             self.log(|| "** all wall clocks skip the wait for keys".to_string());
