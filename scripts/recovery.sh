@@ -94,7 +94,7 @@ if grep -q "finished the state transfer" "$folder/log-3"; then
 else
     row "wiped, and no state to fetch: there was no checkpoint yet" "" ""
 fi
-row "wiped, and voting again in a new life" "$voting s" ""
+row "wiped, and voting again in a new epoch" "$voting s" ""
 
 say "stops replica 3 while $missed requests are served"
 end 3 TERM
