@@ -208,7 +208,7 @@ def main():
 
     shutil.rmtree(SOURCE, ignore_errors=True)
     SOURCE.mkdir(parents=True)
-    for name in [".cargo", "config", "src", "tests"]:
+    for name in ["config", "src", "tests"]:
         shutil.copytree(ROOT / name, SOURCE / name)
     for name in ["Cargo.toml", "Cargo.lock", "README.md"]:
         shutil.copy(ROOT / name, SOURCE)
