@@ -277,6 +277,7 @@ async fn kill_primaries(processes: &mut Processes, time: Duration) {
     rounds.tick().await;
     while begin.elapsed() < time {
         rounds.tick().await;
+        processes.ids().for_each(|id| processes.require_alive(id).expect("the replica runs"));
         let sizes = processes.ids().filter_map(|id| processes.process(id)).map(resident_memory);
         memory.push(sizes.max().expect("four replicas"));
         let mut primary = status_of(processes, DECEIVER).await.primary;
