@@ -92,6 +92,10 @@ impl VotingKeys {
         signer
     }
 
+    pub(super) fn next_secret(&self) -> &VotingSecret {
+        &self.next.1
+    }
+
     /// The secrets, the oldest first.
     fn secrets(&self) -> impl Iterator<Item = &VotingSecret> {
         self.current.iter().chain([&self.next.1])

@@ -3,6 +3,7 @@
 use super::agreed_timers::AgreedTimers;
 use super::checkpoints::{Checkpoints, OwnCheckpoint};
 use super::deferred::DeferredAnswer;
+use super::effects::Record;
 use super::entries::Entries;
 use super::epochs::{RandomBytes, VotingKeys};
 use super::executor::{Executor, NotAState};
@@ -122,6 +123,7 @@ impl Replica {
         }
         let (create, identity) = (options.create_signer, options.identity);
         let mut voting_keys = VotingKeys::new(secrets, random, create, identity);
+        let logged = voting_keys.next_secret().clone();
         let signer = voting_keys.start(options.epoch.voting_key(options.id));
         let has_key = signer.is_some();
         let start = options.epoch.start();
@@ -160,6 +162,9 @@ impl Replica {
         replica.restart_agreed_timers();
         if is_new {
             replica.epoch_records().into_iter().for_each(|record| replica.out.record(record));
+        } else if *replica.voting_keys.next_secret() != logged {
+            // A crash at the first start cut the next secret off the log (EP-2).
+            replica.out.record(Record::VotingSecret(replica.voting_keys.next_secret().clone()));
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);

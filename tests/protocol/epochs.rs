@@ -64,6 +64,19 @@ fn log_holds_no_secret_of_former_epoch() {
     assert_eq!(secrets(&solo.disk), [second, third]);
 }
 
+/// EP-2: a later crash would otherwise lose a key that the replica has announced.
+#[test]
+fn restart_logs_next_secret_that_a_crash_cut_off() {
+    let mut solo = Solo::new(2);
+    let both = secrets(&solo.disk);
+    let last = solo.disk.log.iter().rposition(|record| matches!(record, Record::VotingSecret(_)));
+    solo.disk.log.truncate(last.expect("two secrets"));
+    for _ in 0..2 {
+        solo.restart();
+        assert_eq!(secrets(&solo.disk), both);
+    }
+}
+
 /// EP-20: an idle cluster stays idle, so the first checkpoint comes first.
 #[test]
 fn replica_announces_next_key_after_first_checkpoint() {
