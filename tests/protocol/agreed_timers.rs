@@ -140,7 +140,8 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
         solo.decide(0, seq, &batch);
         Seq(seq)
     };
-    let reasons = (1..=12).map(|number| {
+    // In later rounds, the backup would also suspect the primary for other reasons.
+    let reasons = (1..=7).map(|number| {
         let operation = lease(LeaseOperation::Grant(number, Span::seconds(2)));
         let request = solo.request(0, number, number - 1, &[&operation]);
         let started = decide(&mut solo, Item::Request(request));
