@@ -242,7 +242,7 @@ fn length_bombs() -> Vec<Bytes> {
         (0..64).for_each(|_| bytes.extend_from_slice(&claim.to_le_bytes()));
         Bytes::from(bytes)
     };
-    kinds.zip(claims.into_iter().cycle()).map(|(kind, claim)| bomb(kind, claim)).collect()
+    kinds.flat_map(|kind| claims.map(|claim| bomb(kind, claim))).collect()
 }
 
 /// Waits until the replica's queues of received messages are empty.
