@@ -32,7 +32,7 @@ pub struct Elect {
     name: OsString,
     /// The value that others see while this process leads
     value: Option<OsString>,
-    /// Another candidate leads this time after the process or its host has failed
+    /// Time from a failure of this process or its host until another candidate leads
     #[arg(long, value_name = "TIME", default_value = "10s", requires = "value",
           value_parser = humantime::parse_duration)]
     ttl: Duration,
@@ -64,7 +64,7 @@ impl Elect {
         Ok(())
     }
 
-    /// Campaigns, and leads until a signal comes or the lease is lost.
+    /// Campaigns, and leads until a signal comes or the lock is lost.
     async fn lead(&self, client: &Client, name: &[u8], value: &[u8]) -> Result<(), Failure> {
         let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::with_terminal()?);
         let lock = wait_for_lock(&client, name, value, self.ttl, &mut stops).await;

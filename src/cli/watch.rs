@@ -73,7 +73,7 @@ pub enum Lease {
   quorate lease keep-alive 5f0c22a1 --once -o json
 
 Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another client, 2 usage, 3 no quorum
-(--once), 6 not authorised, 7 local configuration or keys")]
+(--once) or the client was revoked meanwhile, 6 not authorised, 7 local configuration or keys")]
     KeepAlive {
         /// Renew the lease once, and exit
         #[arg(long)]

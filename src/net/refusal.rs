@@ -54,7 +54,7 @@ pub enum Refusal {
     /// The peer refused the connection, for this reason.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(String),
-    /// The peer does not list our TLS key. A node that dials reports this only of an authenticated peer.
+    /// The peer does not list our TLS key. Dialing fails with this only after the peer has proved its own key.
     #[error("refused by the peer: {0}")]
     KeyRefused(String),
     /// The handshake exceeded its time limit (X1).

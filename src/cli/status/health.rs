@@ -133,7 +133,7 @@ impl Health {
         Health { availability, committee, participating, rows, change, service, diagnosis, advice }
     }
 
-    /// The clients, if a weak quorum reports them alike.
+    /// The clients, if the reports of a weak quorum match.
     pub(super) fn clients(&self) -> Option<&ClientsStatus> {
         let reports =
             || self.rows.iter().filter_map(|row| row.answer.as_ref().ok()?.clients.as_ref());
