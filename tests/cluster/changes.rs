@@ -1,4 +1,4 @@
-//! An operator changes a cluster of processes. These tests take minutes, and run only on request.
+//! An operator changes a cluster of processes. These tests run only on request: see `docs/testing.md`.
 //!
 //! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default 1,000).
 
@@ -24,7 +24,7 @@ const ANSWERS: u64 = 200;
 
 /// One member of each epoch is byzantine: first replica 3, then its successor.
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "starts eleven replicas under load: use a release build"]
 fn history_is_linearizable_through_all_changes() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
