@@ -126,6 +126,12 @@ impl Checker {
         }
     }
 
+    /// Records the epoch of a sent vote. A crash may undo a vote that still waits for its sync.
+    pub(super) fn record_epoch_of_sent(&mut self, vote: &Vote) {
+        let latest = self.epochs.voted_in.entry(vote.by).or_default();
+        *latest = vote.epoch.max(*latest);
+    }
+
     /// Checks that a replica started in the latest epoch in which it has voted.
     pub(super) fn check_restored_epoch(&mut self, id: ReplicaId) {
         let (epoch, voted) = (self.epoch_of(id), self.epochs.voted_in.get(&id).copied());
@@ -137,8 +143,6 @@ impl Checker {
 
     /// Checks that a vote belongs to the present epoch of its replica, and to a number of that epoch.
     pub(super) fn check_epoch_of_vote(&mut self, vote: &Vote, present: Epoch) {
-        let latest = self.epochs.voted_in.entry(vote.by).or_default();
-        *latest = vote.epoch.max(*latest);
         let start = self.start_of(vote.epoch);
         // The members sign the first checkpoint again (EP-7).
         let first = if vote.kind == VoteKind::Checkpoint { start } else { start + 1 };

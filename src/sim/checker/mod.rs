@@ -528,6 +528,7 @@ impl Checker {
         votes.retain(|vote| vote.by == from && self.is_accountable(from, epoch));
         let on_disk = (!votes.is_empty()).then(on_disk);
         for (vote, on_disk) in votes.iter().zip(on_disk.iter().cycle()) {
+            self.record_epoch_of_sent(vote);
             let outcome = self.ledger.record_sent(vote);
             let is_new = *outcome.as_ref().unwrap_or(&true);
             self.require(Invariant::Honesty, outcome.map(drop));

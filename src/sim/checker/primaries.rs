@@ -119,6 +119,9 @@ impl Checker {
             why,
             ViewChangeReason::Rotation | ViewChangeReason::Slow | ViewChangeReason::ReplicaLeft
         );
+        // Other replicas may reach the checkpoint of a rotation first.
+        let rotates = self.configuration(epoch).parameters.rotation > 0;
+        let is_allowed = is_allowed || rotates && why == ViewChangeReason::Joined;
         let entered = Some(&(epoch, left));
         let members = || reliable.iter().filter(|replica| self.is_member(epoch, **replica));
         let all_entered = members().all(|replica| self.primaries.entered.get(replica) == entered);

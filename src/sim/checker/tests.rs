@@ -462,7 +462,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a start in an earlier epoch than that of a vote", Invariant::Durability, |checker| {
         let votes = votes_in(Epoch(1), &prepare(2, 0, 13, A));
-        checker.check_epoch_of_vote(&votes[0], Epoch(1));
+        checker.record_epoch_of_sent(&votes[0]);
         checker.check_restored_epoch(r(2));
     }),
     ("a vote after only one start answer", Invariant::Certificates, |checker| {

@@ -16,6 +16,7 @@ impl Measurements {
     /// Forgets a replica that restarts: it measures anew.
     pub(super) fn forget(&mut self, id: ReplicaId) {
         self.executed.remove(&id);
+        self.reports.retain(|(by, _)| *by != id);
     }
 
     /// Records a report until the time of this step is known.
