@@ -327,6 +327,7 @@ impl Lock {
             Failure::local(format!("cannot start {command}: {error}"))
         })?;
         let id = process.id();
+        let mut lost = std::pin::pin!(lock.lost());
         let status = loop {
             tokio::select! {
                 status = process.wait() => break status.map_err(Failure::local)?,
@@ -341,7 +342,7 @@ impl Lock {
                     // A process that was stopped receives it only then.
                     descendants.signal(Signal::CONT);
                 }
-                () = lock.lost() => {
+                () = &mut lost => {
                     let message = if descendants.kill(id) {
                         "the lock was lost, and the command was ended: another client may hold it"
                     } else {
