@@ -346,7 +346,7 @@ impl Driver {
 
     fn submit_bundles(&mut self, now: Instant) {
         while let Some(answer) = self.bundler.take_late(now) {
-            let _ = answer.send(Err(Error::NotSent { missing: self.missing() }));
+            let _ = answer.send(Err(self.error_of_unsent()));
         }
         while let Some((operations, callers)) = self.bundler.take_bundle(now, self.bundles.len()) {
             let submitted = self.session.submit(now, operations);
