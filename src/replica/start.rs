@@ -3,7 +3,6 @@
 use super::agreed_timers::AgreedTimers;
 use super::checkpoints::{Checkpoints, OwnCheckpoint};
 use super::deferred::DeferredAnswer;
-use super::effects::Record;
 use super::entries::Entries;
 use super::epochs::{RandomBytes, VotingKeys};
 use super::executor::{Executor, NotAState};
@@ -160,11 +159,9 @@ impl Replica {
             epoch: options.epoch,
         };
         replica.restart_agreed_timers();
-        if is_new {
+        // A crash at the first start may have cut the next secret off the log (EP-2).
+        if is_new || *replica.voting_keys.next_secret() != logged {
             replica.epoch_records().into_iter().for_each(|record| replica.out.record(record));
-        } else if *replica.voting_keys.next_secret() != logged {
-            // A crash at the first start cut the next secret off the log (EP-2).
-            replica.out.record(Record::VotingSecret(replica.voting_keys.next_secret().clone()));
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);

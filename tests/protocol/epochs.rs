@@ -73,7 +73,7 @@ fn restart_logs_next_secret_that_a_crash_cut_off() {
     solo.disk.log.truncate(last.expect("two secrets"));
     for _ in 0..2 {
         solo.restart();
-        assert_eq!(secrets(&solo.disk), both);
+        assert_eq!(secrets(&solo.disk), [&both[..1], &both].concat(), "the last two count");
     }
 }
 
