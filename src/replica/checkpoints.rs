@@ -4,13 +4,12 @@ use super::deferred::DeferredAnswer;
 use super::fetches::Missing;
 use super::slot::Slot;
 use super::tally::{Counted, Tally};
-use super::vote_guard::{VoteId, VoteKind};
 use super::{Compaction, Notice, Record, Replica, To};
 use crate::message::{
     Checkpoint, CheckpointCertificate, Evidence, PeerMessage, Reject, Signed, Verified,
 };
 use crate::service::Tree;
-use crate::types::{Digest, Instant, ReplicaId, Seq, Span, View};
+use crate::types::{Digest, Instant, ReplicaId, Seq, Span};
 use std::collections::BTreeMap;
 use std::mem;
 
@@ -210,9 +209,8 @@ impl Replica {
     }
 
     fn vote_for_checkpoint(&mut self, seq: Seq) {
-        let id = VoteId { kind: VoteKind::Checkpoint, view: View::FIRST, seq };
         let Some(own) = self.checkpoints.own.get(&seq) else { return };
-        let digest = own.digest;
+        let body = Checkpoint { seq, digest: own.digest, by: self.id };
         let tally = self.checkpoints.votes.get(&seq);
         let has_voted = tally.is_some_and(|tally| tally.vote_of(self.id).is_some());
         if !self.may_vote()
@@ -221,16 +219,14 @@ impl Replica {
             || has_voted
             || seq == Seq::GENESIS
             || !self.checkpoints.is_open(seq)
-            || !self.vote_guard.allows(id, digest)
+            || !self.vote_guard.allows(&body)
         {
             return;
         }
-        let body = Checkpoint { seq, digest, by: self.id };
-        let vote = self.vote_guard.sign(id, digest, body);
+        let vote = self.vote_guard.sign(body);
         self.out.record(Record::Checkpoint(Signed::clone(&vote)));
         self.out.send(To::Everyone, PeerMessage::Checkpoint(Signed::clone(&vote)));
-        let counted = self.checkpoints.votes.entry(seq).or_default().count(vote);
-        assert!(counted.is_ok(), "this replica votes once for each checkpoint");
+        self.checkpoints.votes.entry(seq).or_default().count_own(vote);
         self.try_certify_checkpoint(seq);
     }
 

@@ -2,9 +2,7 @@
 
 use super::fetches::Missing;
 use super::progress::earliest_arrivals;
-use super::slot::Slot;
 use super::tally::Counted;
-use super::vote_guard::{VoteId, VoteKind};
 use super::{Notice, Record, Replica, To};
 use crate::message::batch::{ItemKey, NULL};
 use crate::message::{
@@ -88,9 +86,8 @@ impl Replica {
 
     fn propose_batch(&mut self, seq: Seq, batch: Batch) {
         let digest = batch.digest();
-        let body = PrePrepare { view: self.view(), seq, digest, by: self.id };
-        let vote = VoteId { kind: VoteKind::PrePrepare, view: self.view(), seq };
-        let proposal = self.vote_guard.sign(vote, digest, body);
+        let proposal =
+            self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
         let message = PeerMessage::Propose(Signed::clone(&proposal), Some(batch.clone()));
         self.send_vote(seq, message);
@@ -122,7 +119,9 @@ impl Replica {
         if seq <= self.views.active().expect("the view is active").chosen_up_to {
             return self.on_chosen_proposal(proposal, batch.exempt());
         }
-        self.require_no_conflicting_prepare(&proposal.body)?;
+        if self.vote_guard.has_prepared_other(&proposal.body) {
+            return Err(Reject::Conflict);
+        }
         match batch {
             Proposed::Null => Err(Reject::NotChosen),
             Proposed::Invalid(_, reject) => {
@@ -168,19 +167,6 @@ impl Replica {
             return Err(Reject::NotChosen);
         }
         self.accept_proposal(proposal, batch);
-        Ok(())
-    }
-
-    /// Rejects a proposal if this replica sent a prepare for another digest before a restart.
-    ///
-    /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
-    /// such a number again (OP-4).
-    fn require_no_conflicting_prepare(&self, proposal: &PrePrepare) -> Result<(), Reject> {
-        let vote = VoteId { kind: VoteKind::Prepare, view: proposal.view, seq: proposal.seq };
-        let signed = self.vote_guard.signed_digest(vote);
-        if signed.is_some_and(|signed| signed != proposal.digest) {
-            return Err(Reject::Conflict);
-        }
         Ok(())
     }
 
@@ -345,16 +331,15 @@ impl Replica {
         }
         let Some(slot) = self.views.slot(seq) else { return };
         let Some(digest) = slot.digest() else { return };
-        let id = VoteId { kind: VoteKind::Prepare, view: self.view(), seq };
+        let body = Prepare { view: self.view(), seq, digest, by: self.id };
         let has_voted = slot.prepares.vote_of(self.id).is_some();
-        if has_voted || !self.entries.has_batch(digest) || !self.vote_guard.allows(id, digest) {
+        if has_voted || !self.entries.has_batch(digest) || !self.vote_guard.allows(&body) {
             return;
         }
-        let body = Prepare { view: self.view(), seq, digest, by: self.id };
-        let vote = self.vote_guard.sign(id, digest, body);
+        let vote = self.vote_guard.sign(body);
         self.out.record(Record::Prepare(Signed::clone(&vote)));
         self.send_vote(seq, PeerMessage::Prepare(Signed::clone(&vote)));
-        self.count_own_vote(|slot| slot.prepares.count(vote).is_ok(), seq);
+        self.views.slot_mut(seq, self.now.instant).prepares.count_own(vote);
     }
 
     /// Sends a commit for a prepared batch, after recording its certificate and the batch (NC-8,
@@ -365,11 +350,11 @@ impl Replica {
         }
         let Some(slot) = self.views.slot(seq) else { return };
         let Some(digest) = slot.digest() else { return };
-        let id = VoteId { kind: VoteKind::Commit, view: self.view(), seq };
+        let body = Commit { view: self.view(), seq, digest, by: self.id };
         if slot.commits.vote_of(self.id).is_some()
             || !slot.is_prepared(self.committee)
             || !self.entries.has_batch(digest)
-            || !self.vote_guard.allows(id, digest)
+            || !self.vote_guard.allows(&body)
         {
             return;
         }
@@ -377,10 +362,9 @@ impl Replica {
         self.record_prepared(&certificate);
         self.entries.add_prepared(certificate);
         self.raise_read_barrier(self.view(), seq);
-        let body = Commit { view: self.view(), seq, digest, by: self.id };
-        let vote = self.vote_guard.sign(id, digest, body);
+        let vote = self.vote_guard.sign(body);
         self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
-        self.count_own_vote(|slot| slot.commits.count(vote).is_ok(), seq);
+        self.views.slot_mut(seq, self.now.instant).commits.count_own(vote);
     }
 
     /// Writes a certificate to the log, with its batch. After a view change, the log may have the batch, and after
@@ -402,11 +386,6 @@ impl Replica {
     fn has_recorded_batch(&self, seq: Seq) -> bool {
         self.views.is_primary()
             && self.views.active().is_some_and(|active| seq > active.chosen_up_to)
-    }
-
-    fn count_own_vote(&mut self, count: impl FnOnce(&mut Slot) -> bool, seq: Seq) {
-        let is_counted = count(self.views.slot_mut(seq, self.now.instant));
-        assert!(is_counted, "this replica votes once for each number of a view");
     }
 
     /// Decides a number once `Q` commits match.

@@ -1,5 +1,6 @@
 //! The other replicas: their statuses, their latest messages, and the fetches that follow from them.
 
+use super::vote_guard::Vote;
 use crate::message::{
     Checkpoint, Commit, Held, NewView, PrePrepare, Prepare, Signed, Status, Verified, ViewChange,
 };
@@ -38,36 +39,6 @@ impl LatestMessages {
         ];
         all.into_iter().flatten().collect()
     }
-}
-
-/// Orders the messages of one kind and replica: a correct replica signs them in this order.
-pub(super) trait SigningOrder: crate::message::Body {
-    fn by(&self) -> ReplicaId;
-    fn position(&self) -> (u64, u64);
-}
-
-macro_rules! signing_order {
-    ($($type:ty: $view:expr, $seq:expr);* $(;)?) => {$(
-        impl SigningOrder for $type {
-            fn by(&self) -> ReplicaId {
-                self.by
-            }
-            fn position(&self) -> (u64, u64) {
-                let view: fn(&$type) -> u64 = $view;
-                let seq: fn(&$type) -> u64 = $seq;
-                (seq(self), view(self))
-            }
-        }
-    )*};
-}
-
-signing_order! {
-    PrePrepare: |body| body.view.0, |body| body.seq.0;
-    Prepare: |body| body.view.0, |body| body.seq.0;
-    Commit: |body| body.view.0, |body| body.seq.0;
-    Checkpoint: |_| 0, |body| body.seq.0;
-    ViewChange: |body| body.view.0, |_| 0;
-    NewView: |body| body.view.0, |_| 0;
 }
 
 /// The data about another replica.
@@ -187,15 +158,16 @@ impl Peers {
     }
 
     /// Stores a message if it is the latest of its kind from its signer.
-    pub(super) fn store_latest<T: SigningOrder>(
+    pub(super) fn store_latest<T: Vote>(
         &mut self,
         kind: impl FnOnce(&mut LatestMessages) -> &mut Latest<T>,
         message: &Verified<Signed<T>>,
     ) {
         let peer = self.peers.entry(message.body.by()).or_default();
         let latest = kind(&mut peer.latest);
-        let position = message.body.position();
-        if latest.as_ref().is_none_or(|latest| latest.body.position() < position) {
+        // A correct replica signs the messages of one kind in this order.
+        let position = |body: &T| (body.id().seq, body.id().view);
+        if latest.as_ref().is_none_or(|latest| position(&latest.body) < position(&message.body)) {
             *latest = Some(Arc::new(message.clone()));
         }
     }

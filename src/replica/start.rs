@@ -14,16 +14,16 @@ use super::progress::ProgressMonitor;
 use super::reads::Reads;
 use super::slot::Slot;
 use super::views::{Active, EnteredView, Views};
-use super::vote_guard::{VoteGuard, VoteId, VoteKind, identity};
+use super::vote_guard::{Vote, VoteGuard, VoteId, VoteKind};
 use super::vote_reservation::VoteReservation;
 use super::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
 use crate::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use crate::message::{
-    ActiveEpoch, Batch, CheckedStartAnswer, CheckpointCertificate, Held, Link, PeerMessage,
-    PreparedCertificate, Reject, StartAnswer, Verified,
+    ActiveEpoch, Batch, CheckedStartAnswer, Checkpoint, CheckpointCertificate, Commit, Held, Link,
+    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified,
 };
 use crate::service::{Service, Tree};
-use crate::types::{Digest, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
+use crate::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -234,9 +234,8 @@ impl Replica {
     fn restore_record(&mut self, record: VerifiedRecord) {
         match record {
             VerifiedRecord::PrePrepare(proposal, batch) => {
-                let (view, seq, digest) =
-                    (proposal.body.view, proposal.body.seq, proposal.body.digest);
-                self.remember_vote(VoteKind::PrePrepare, view, seq, digest);
+                let PrePrepare { view, seq, .. } = proposal.body;
+                self.vote_guard.remember(&proposal.body);
                 self.restore_batch(batch);
                 if let Some(active) = self.active_in(view) {
                     active.next_seq = active.next_seq.max(seq.next());
@@ -244,8 +243,8 @@ impl Replica {
                 }
             }
             VerifiedRecord::Prepare(vote) => {
-                let (view, seq, digest) = (vote.body.view, vote.body.seq, vote.body.digest);
-                self.remember_vote(VoteKind::Prepare, view, seq, digest);
+                let Prepare { view, seq, .. } = vote.body;
+                self.vote_guard.remember(&vote.body);
                 if self.active_in(view).is_some() {
                     let _ = self.restore_slot(seq).prepares.count(vote);
                 }
@@ -253,16 +252,12 @@ impl Replica {
             VerifiedRecord::Prepared(certificate, batch) => {
                 self.restore_prepared(certificate, batch);
             }
-            VerifiedRecord::Checkpoint(vote) => {
-                let (seq, digest) = (vote.body.seq, vote.body.digest);
-                // The vote counts again once the state is known to be on disk (CP-1).
-                self.remember_vote(VoteKind::Checkpoint, View::FIRST, seq, digest);
-            }
+            // The vote counts again once the state is known to be on disk (CP-1).
+            VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember(&vote.body),
             VerifiedRecord::Stable(certificate) => self.restore_stable(certificate),
             VerifiedRecord::ViewChange(view_change) => {
                 let view = view_change.body.view;
-                let digest = identity(&view_change.body);
-                self.remember_vote(VoteKind::ViewChange, view, Seq::GENESIS, digest);
+                self.vote_guard.remember(&view_change.body);
                 if view > self.view() {
                     self.views.leave_for(view);
                     self.views.add_view_change(view_change);
@@ -274,10 +269,6 @@ impl Replica {
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.restore_reservation(view, up_to),
         }
-    }
-
-    fn remember_vote(&mut self, kind: VoteKind, view: View, seq: Seq, digest: Digest) {
-        self.vote_guard.remember(VoteId { kind, view, seq }, digest);
     }
 
     fn active_in(&mut self, view: View) -> Option<&mut Active> {
@@ -305,7 +296,7 @@ impl Replica {
         batch: Option<Batch>,
     ) {
         let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
-        self.remember_vote(VoteKind::Commit, view, seq, digest);
+        self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
         self.restore_batch(batch);
         if self.active_in(view).is_some() {
             let slot = self.restore_slot(seq);
@@ -329,11 +320,8 @@ impl Replica {
         let body = &entered.body;
         let view = body.view;
         if body.by == self.id {
-            self.remember_vote(VoteKind::NewView, view, Seq::GENESIS, identity(body));
-            for proposal in &body.pre_prepares {
-                let (seq, digest) = (proposal.body.seq, proposal.body.digest);
-                self.remember_vote(VoteKind::PrePrepare, view, seq, digest);
-            }
+            self.vote_guard.remember(body);
+            body.pre_prepares.iter().for_each(|proposal| self.vote_guard.remember(&proposal.body));
         }
         if view < self.view() || (view == self.view() && self.is_active()) {
             return;
@@ -425,7 +413,8 @@ impl Replica {
             Participation::Starting { nonce, .. } if *nonce == answer.nonce => {}
             _ => return Err(Reject::WrongNonce),
         }
-        if self.shows_lost_vote(&answer) {
+        let shown = shown_votes(&answer, self.committee);
+        if shown.into_iter().any(|(by, vote, digest)| self.has_lost(by, vote, digest)) {
             self.participation = Participation::Halted;
             self.out.notice(Notice::RolledBack);
             return Ok(());
@@ -501,56 +490,6 @@ impl Replica {
 
     // Detecting a disk that has lost synced data (ST-5).
 
-    /// Whether an answer shows a vote of this replica that its log has lost.
-    fn shows_lost_vote(&self, answer: &CheckedStartAnswer) -> bool {
-        let in_stable = answer.stable.as_ref().is_some_and(|certificate| {
-            let (view, seq) = (View::FIRST, certificate.seq());
-            let vote = VoteId { kind: VoteKind::Checkpoint, view, seq };
-            let mut members = certificate.checkpoints().iter();
-            members.any(|member| self.has_lost(member.by, vote, certificate.digest()))
-        });
-        let in_highest = answer.highest.as_ref().is_some_and(|certificate| {
-            let (view, seq) = (certificate.view(), certificate.seq());
-            let primary = self.committee.primary(view);
-            certificate.voters().any(|voter| {
-                let is_primary = voter == primary;
-                let kind = if is_primary { VoteKind::PrePrepare } else { VoteKind::Prepare };
-                self.has_lost(voter, VoteId { kind, view, seq }, certificate.digest())
-            })
-        });
-        in_stable || in_highest || answer.held.iter().any(|held| self.has_lost_message(held))
-    }
-
-    fn has_lost_message(&self, held: &Held) -> bool {
-        let (kind, by, view, seq, digest) = match held {
-            Held::PrePrepare(signed) => {
-                let body = &signed.body;
-                (VoteKind::PrePrepare, body.by, body.view, body.seq, body.digest)
-            }
-            Held::Prepare(signed) => {
-                let body = &signed.body;
-                (VoteKind::Prepare, body.by, body.view, body.seq, body.digest)
-            }
-            Held::Commit(signed) => {
-                let body = &signed.body;
-                (VoteKind::Commit, body.by, body.view, body.seq, body.digest)
-            }
-            Held::Checkpoint(signed) => {
-                let body = &signed.body;
-                (VoteKind::Checkpoint, body.by, View::FIRST, body.seq, body.digest)
-            }
-            Held::ViewChange(signed) => {
-                let body = &signed.body;
-                (VoteKind::ViewChange, body.by, body.view, Seq::GENESIS, identity(body))
-            }
-            Held::NewView(signed) => {
-                let body = &signed.body;
-                (VoteKind::NewView, body.by, body.view, Seq::GENESIS, identity(body))
-            }
-        };
-        self.has_lost(by, VoteId { kind, view, seq }, digest)
-    }
-
     /// Whether the log must hold this vote and does not.
     ///
     /// It must if this replica signed the vote, and the vote still matters.
@@ -569,4 +508,39 @@ impl Replica {
         };
         by == self.id && matters && self.vote_guard.signed_digest(vote) != Some(digest)
     }
+}
+
+/// Returns all votes that a start answer shows, with their authors.
+fn shown_votes(
+    answer: &CheckedStartAnswer,
+    committee: Committee,
+) -> Vec<(ReplicaId, VoteId, Digest)> {
+    fn shown(vote: &impl Vote) -> (ReplicaId, VoteId, Digest) {
+        (vote.by(), vote.id(), vote.digest())
+    }
+    let mut votes = Vec::new();
+    if let Some(certificate) = &answer.stable {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let voters = certificate.checkpoints().iter().map(|member| member.by);
+        votes.extend(voters.map(|by| shown(&Checkpoint { seq, digest, by })));
+    }
+    if let Some(certificate) = &answer.highest {
+        let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+        votes.extend(certificate.voters().map(|by| {
+            if by == committee.primary(view) {
+                shown(&PrePrepare { view, seq, digest, by })
+            } else {
+                shown(&Prepare { view, seq, digest, by })
+            }
+        }));
+    }
+    votes.extend(answer.held.iter().map(|held| match &**held {
+        Held::PrePrepare(signed) => shown(&signed.body),
+        Held::Prepare(signed) => shown(&signed.body),
+        Held::Commit(signed) => shown(&signed.body),
+        Held::Checkpoint(signed) => shown(&signed.body),
+        Held::ViewChange(signed) => shown(&signed.body),
+        Held::NewView(signed) => shown(&signed.body),
+    }));
+    votes
 }

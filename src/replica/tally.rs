@@ -1,30 +1,9 @@
 //! Counts the votes of replicas for one number, or for one checkpoint.
 
-use crate::message::{Body, Reject, Signed, Verified};
+use super::vote_guard::Vote;
+use crate::message::{Reject, Signed, Verified};
 use crate::types::{Digest, ReplicaId};
 use std::collections::BTreeMap;
-
-/// A replica's vote for a digest.
-pub trait Vote: Body {
-    /// The digest voted for.
-    fn digest(&self) -> Digest;
-    /// The replica that voted.
-    fn by(&self) -> ReplicaId;
-}
-
-macro_rules! vote {
-    ($($type:ty),*) => {$(
-        impl Vote for $type {
-            fn digest(&self) -> Digest {
-                self.digest
-            }
-            fn by(&self) -> ReplicaId {
-                self.by
-            }
-        }
-    )*};
-}
-vote!(crate::message::Prepare, crate::message::Commit, crate::message::Checkpoint);
 
 /// Maximum conflicting votes kept for each replica.
 ///
@@ -102,5 +81,11 @@ impl<T: Vote> Tally<T> {
     /// The number of votes held; at most two for each replica.
     pub fn held(&self) -> usize {
         self.votes.values().map(Vec::len).sum()
+    }
+
+    /// Counts a vote of this replica.
+    pub(super) fn count_own(&mut self, vote: Verified<Signed<T>>) {
+        let counted = self.count(vote);
+        assert!(counted.is_ok(), "this replica votes once in each tally");
     }
 }

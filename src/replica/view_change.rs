@@ -2,13 +2,12 @@
 
 use super::deferred::DeferredAnswer;
 use super::views::EnteredView;
-use super::vote_guard::{VoteId, VoteKind, identity};
 use super::{Notice, Record, Replica, To, ViewChangeReason};
 use crate::message::batch::NULL;
 use crate::message::{
     NewView, PeerMessage, PrePrepare, Reject, Signed, Verified, ViewChange, new_view,
 };
-use crate::types::{Digest, ReplicaId, Seq, View};
+use crate::types::{Digest, ReplicaId, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,8 +49,7 @@ impl Replica {
             stable: self.checkpoints.certificate.clone().map(Verified::into_inner),
             prepared: prepared.map(|certificate| certificate.clone().into_inner()).collect(),
         };
-        let vote = VoteId { kind: VoteKind::ViewChange, view, seq: Seq::GENESIS };
-        let view_change = self.vote_guard.sign(vote, identity(&body), body);
+        let view_change = self.vote_guard.sign(body);
         self.vote_guard.forget_left_views();
         self.out.record(Record::ViewChange(Signed::clone(&view_change)));
         self.out.send(To::Everyone, PeerMessage::ViewChange(Signed::clone(&view_change)));
@@ -265,19 +263,11 @@ impl Replica {
         let (view, by) = (self.view(), self.id);
         let outcome =
             new_view::decide(self.epoch.start(), chosen.iter().map(|signed| &signed.body));
-        let pre_prepares = outcome
-            .chosen
-            .into_iter()
-            .map(|(seq, digest)| {
-                let vote = VoteId { kind: VoteKind::PrePrepare, view, seq };
-                let body = PrePrepare { view, seq, digest, by: self.id };
-                self.vote_guard.sign(vote, digest, body).into_inner()
-            })
-            .collect();
+        let proposals =
+            outcome.chosen.into_iter().map(|(seq, digest)| PrePrepare { view, seq, digest, by });
+        let pre_prepares = proposals.map(|body| self.vote_guard.sign(body).into_inner()).collect();
         let view_changes = chosen.into_iter().map(Verified::into_inner).collect();
-        let body = NewView { view, by, view_changes, pre_prepares };
-        let vote = VoteId { kind: VoteKind::NewView, view, seq: Seq::GENESIS };
-        let new_view = self.vote_guard.sign(vote, identity(&body), body);
+        let new_view = self.vote_guard.sign(NewView { view, by, view_changes, pre_prepares });
         self.out.record(Record::NewView(Signed::clone(&new_view)));
         self.record_own_proposals(&new_view.body);
         self.out.send(To::Everyone, PeerMessage::NewView(Signed::clone(&new_view)));

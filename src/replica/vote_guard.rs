@@ -4,8 +4,10 @@
 //! no received message can cause it.
 
 use crate::crypto::{ClusterId, Signer};
-use crate::message::{Body, Signed, Verified};
-use crate::types::{Digest, Seq, View};
+use crate::message::{
+    Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange,
+};
+use crate::types::{Digest, ReplicaId, Seq, View};
 use crate::wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +38,43 @@ pub struct VoteId {
     pub view: View,
     /// The number voted on.
     pub seq: Seq,
+}
+
+/// The body of a vote.
+pub trait Vote: Body {
+    /// Identifies the vote among those of its author.
+    fn id(&self) -> VoteId;
+    /// The digest voted for. That of a view-change or new-view covers the whole body.
+    fn digest(&self) -> Digest;
+    /// The replica that voted.
+    fn by(&self) -> ReplicaId;
+}
+
+macro_rules! votes {
+    ($($kind:ident: |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {$(
+        impl Vote for $kind {
+            fn id(&self) -> VoteId {
+                let $body = self;
+                VoteId { kind: VoteKind::$kind, view: $view, seq: $seq }
+            }
+            fn digest(&self) -> Digest {
+                let $body = self;
+                $digest
+            }
+            fn by(&self) -> ReplicaId {
+                self.by
+            }
+        }
+    )*};
+}
+
+votes! {
+    PrePrepare: |body| body.view, body.seq, body.digest;
+    Prepare: |body| body.view, body.seq, body.digest;
+    Commit: |body| body.view, body.seq, body.digest;
+    Checkpoint: |body| View::FIRST, body.seq, body.digest;
+    ViewChange: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+    NewView: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
 }
 
 /// Signs receipts only. May be used on any thread.
@@ -74,15 +113,16 @@ impl VoteGuard {
         VoteGuard { epoch, signer, signed, min_view: View::FIRST, lost }
     }
 
-    /// Whether this replica may sign a vote for a digest.
-    pub(super) fn allows(&self, vote: VoteId, digest: Digest) -> bool {
+    /// Whether this replica may sign a vote.
+    pub(super) fn allows(&self, body: &impl Vote) -> bool {
+        let vote = body.id();
         let is_in_view =
             matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit);
         let is_in_left_view = is_in_view && vote.view < self.min_view;
         let may_be_lost = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare)
             && self.is_lost(vote.view, vote.seq);
         let signed = self.signed.get(&vote);
-        !is_in_left_view && signed.map_or(!may_be_lost, |signed| *signed == digest)
+        !is_in_left_view && signed.map_or(!may_be_lost, |signed| *signed == body.digest())
     }
 
     /// Whether the log may have lost a pre-prepare or prepare for this number.
@@ -103,15 +143,19 @@ impl VoteGuard {
         self.signed.get(&vote).copied()
     }
 
-    /// Signs the body of a vote. The digest must identify the body.
-    pub(super) fn sign<T: Body>(
-        &mut self,
-        vote: VoteId,
-        digest: Digest,
-        body: T,
-    ) -> Verified<Signed<T>> {
-        assert!(self.allows(vote, digest), "would sign two conflicting bodies for {vote:?}");
-        self.remember(vote, digest);
+    /// Whether this replica prepared another digest for the number of a proposal before a restart.
+    ///
+    /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
+    /// such a number again (OP-4).
+    pub(super) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
+        let prepare = VoteId { kind: VoteKind::Prepare, ..proposal.id() };
+        self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
+    }
+
+    /// Signs the body of a vote.
+    pub(super) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
+        assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
+        self.remember(&body);
         Verified::sign(body, &self.epoch, self.signer().as_ref())
     }
 
@@ -130,8 +174,9 @@ impl VoteGuard {
     }
 
     /// Remembers a signed vote, also one from the log.
-    pub(super) fn remember(&mut self, vote: VoteId, digest: Digest) {
-        self.signed.insert(vote, digest);
+    pub(super) fn remember(&mut self, body: &impl Vote) {
+        let vote = body.id();
+        self.signed.insert(vote, body.digest());
         if vote.kind == VoteKind::ViewChange {
             self.min_view = self.min_view.max(vote.view);
         }
@@ -175,9 +220,4 @@ impl VoteGuard {
     pub(super) fn held(&self) -> usize {
         self.signed.len()
     }
-}
-
-/// The digest that identifies a view-change or new-view.
-pub(super) fn identity<T: Body>(body: &T) -> Digest {
-    Digest::of(&wire::encode(body))
 }
