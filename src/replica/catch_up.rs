@@ -177,7 +177,7 @@ impl Replica {
             self.answer(from, PeerMessage::ViewChange(message.into_inner()));
         }
         // Or the primary is proven faulty, and the peer lacks the evidence.
-        let evidence = self.evidence_against(self.committee.primary(status.view));
+        let evidence = self.accusations.against(self.committee.primary(status.view));
         if let Some(evidence) = evidence.filter(|_| is_behind).cloned() {
             self.answer(from, PeerMessage::Evidence(evidence.into_inner()));
         }

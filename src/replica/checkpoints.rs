@@ -5,9 +5,7 @@ use super::fetches::Missing;
 use super::slot::Slot;
 use super::tally::{Counted, Tally};
 use super::{Compaction, Notice, Record, Replica, To};
-use crate::message::{
-    Checkpoint, CheckpointCertificate, Evidence, PeerMessage, Reject, Signed, Verified,
-};
+use crate::message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
 use crate::service::Tree;
 use crate::types::{Digest, Instant, ReplicaId, Seq, Span};
 use std::collections::BTreeMap;
@@ -400,8 +398,7 @@ impl Replica {
             head.push(Record::ViewChange(Signed::clone(own)));
         }
         head.extend(self.reservation_record());
-        let evidence = self.repeated_evidence();
-        head.extend(evidence.map(|evidence| Record::Evidence(Evidence::clone(evidence))));
+        head.extend(self.accusations.repeated());
         head
     }
 }

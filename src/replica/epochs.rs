@@ -234,7 +234,7 @@ impl Replica {
         self.peers = Peers::new(self.now.instant);
         self.fetches = Fetches::default();
         self.vote_reservation = VoteReservation::default();
-        self.evidence.clear();
+        self.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
         self.reset_read_barrier();
         self.compact_below = None;

@@ -94,6 +94,7 @@ use agreed_timers::AgreedTimers;
 use checkpoints::Checkpoints;
 use entries::Entries;
 use epochs::VotingKeys;
+use evidence::Accusations;
 use executor::Executor;
 use fairness::Fairness;
 use fetches::Fetches;
@@ -156,8 +157,7 @@ pub struct Replica {
     fetches: Fetches,
     transfer: Option<Transfer>,
     agreed_timers: AgreedTimers,
-    evidence: Vec<Verified<Evidence>>,
-    tolerates_faulty_primaries: bool,
+    accusations: Accusations,
     batching_delay: batching_delay::BatchingDelay,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
@@ -277,7 +277,7 @@ impl Replica {
             CheckedPeer::NoState(seq) => self.on_no_state(from, seq),
             CheckedPeer::StartQuery(nonce) => self.on_start_query(from, nonce),
             CheckedPeer::StartAnswer(answer) => self.on_start_answer(from, *answer),
-            CheckedPeer::Evidence(evidence) => self.on_evidence(evidence),
+            CheckedPeer::Evidence(evidence) => self.on_evidence(&evidence),
             CheckedPeer::Links(links) => self.on_links(links),
             // The verifier was that of an earlier epoch. The sender repeats the message.
             CheckedPeer::OtherEpoch => Err(Reject::OtherEpoch),
@@ -359,7 +359,7 @@ impl Replica {
 
     /// The evidence against faulty replicas.
     pub fn evidence(&self) -> &[Verified<Evidence>] {
-        &self.evidence
+        self.accusations.all()
     }
 
     /// The certificate of the stable checkpoint; none for the genesis.
@@ -394,7 +394,7 @@ impl Replica {
             waiting: self.pool.held(),
             wanted: self.fetches.len(),
             checkpoints: self.checkpoints.held(),
-            evidence: self.evidence.len(),
+            evidence: self.evidence().len(),
             questions: self.reads.held(),
         }
     }

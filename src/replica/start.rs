@@ -5,6 +5,7 @@ use super::checkpoints::{Checkpoints, OwnCheckpoint};
 use super::deferred::DeferredAnswer;
 use super::entries::Entries;
 use super::epochs::{RandomBytes, VotingKeys};
+use super::evidence::Accusations;
 use super::executor::{Executor, NotAState};
 use super::fairness::Fairness;
 use super::fetches::Fetches;
@@ -146,8 +147,7 @@ impl Replica {
             fetches: Fetches::default(),
             transfer: None,
             agreed_timers: AgreedTimers::default(),
-            evidence: Vec::new(),
-            tolerates_faulty_primaries: false,
+            accusations: Accusations::new(options.id, Arc::clone(&options.epoch)),
             batching_delay: Default::default(),
             empty_batch_limit: RateLimit::default(),
             checkers: Default::default(),
@@ -264,8 +264,7 @@ impl Replica {
                 }
             }
             VerifiedRecord::NewView(new_view) => self.restore_new_view(new_view),
-            VerifiedRecord::Evidence(evidence) if self.evidence.contains(&evidence) => {}
-            VerifiedRecord::Evidence(evidence) => self.evidence.push(evidence),
+            VerifiedRecord::Evidence(evidence) => self.accusations.restore(evidence),
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.restore_reservation(view, up_to),
         }

@@ -23,14 +23,18 @@ impl Replica {
     ///
     /// It skips views with a proven-faulty primary (EV-2). From then on, this replica signs no
     /// pre-prepare, prepare or commit of a lower view.
-    fn start_view_change(&mut self, view: View, why: ViewChangeReason) {
+    fn start_view_change(&mut self, mut view: View, why: ViewChangeReason) {
         if !self.may_vote() {
             return;
         }
-        let view = self.skip_faulty_primaries(view);
+        while self.accusations.skips(view) {
+            view = view.next();
+        }
         self.out.notice(Notice::AsksForView { left: self.view(), asked: view, why });
         self.requeue_undecided_requests();
-        self.keep_timeout_if_primary_faulty();
+        if self.accusations.skips(self.view()) {
+            self.progress.keep_timeout();
+        }
         self.progress.on_view_change(&self.settings);
         self.fairness.clear();
         self.views.leave_for(view);
