@@ -397,7 +397,7 @@ impl Replica {
         if let Some(own) = self.views.own_view_change() {
             head.push(Record::ViewChange(Signed::clone(own)));
         }
-        head.extend(self.reservation_record());
+        head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
         head.extend(self.accusations.repeated());
         head
     }

@@ -187,11 +187,13 @@ impl Replica {
                     (None, Ok(()))
                 }
                 Input::Reserved(view, up_to) => {
-                    self.on_reservation_durable(view, up_to);
+                    self.vote_reservation.on_durable(view, up_to);
                     (None, Ok(()))
                 }
                 Input::Stops => {
-                    self.release_reservation();
+                    if let Some(record) = self.vote_reservation.release(self.view()) {
+                        self.out.record(record);
+                    }
                     (None, Ok(()))
                 }
                 Input::Checked(checked) => self.on_checked(checked),

@@ -266,7 +266,7 @@ impl Replica {
             VerifiedRecord::NewView(new_view) => self.restore_new_view(new_view),
             VerifiedRecord::Evidence(evidence) => self.accusations.restore(evidence),
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
-            VerifiedRecord::Reserved(view, up_to) => self.restore_reservation(view, up_to),
+            VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
         }
     }
 
@@ -493,14 +493,13 @@ impl Replica {
     ///
     /// It must if this replica signed the vote, and the vote still matters.
     fn has_lost(&self, by: ReplicaId, vote: VoteId, digest: Digest) -> bool {
+        let may_be_lost = self.vote_reservation.may_be_lost(vote.view, vote.seq);
         let matters = match vote.kind {
             VoteKind::ViewChange => vote.view > self.view(),
             // For the current view, the log may hold this replica's view-change only.
             VoteKind::NewView => vote.view >= self.view(),
             // A crash may lose votes in a reserved range.
-            VoteKind::PrePrepare | VoteKind::Prepare if self.may_be_lost(vote.view, vote.seq) => {
-                false
-            }
+            VoteKind::PrePrepare | VoteKind::Prepare if may_be_lost => false,
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
             // In a new epoch, this may be the only vote so far.
             VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),

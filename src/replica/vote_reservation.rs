@@ -30,10 +30,77 @@ pub(super) struct VoteReservation {
     at_start: (View, Seq),
 }
 
+impl VoteReservation {
+    /// Notes a vote, and reserves `ahead` numbers once half of the reservation is used.
+    ///
+    /// Returns the new end of the reservation, which is never beyond the window.
+    fn extend(&mut self, view: View, seq: Seq, ahead: u64, window_end: Seq) -> Option<Seq> {
+        if self.view != view {
+            *self = VoteReservation { view, at_start: self.at_start, ..VoteReservation::default() };
+        }
+        self.used = self.used.max(seq);
+        let up_to = seq.plus(ahead).min(window_end);
+        let is_half_used = seq.plus(ahead / 2) > self.recorded;
+        if ahead == 0 || !is_half_used || up_to <= self.recorded {
+            return None;
+        }
+        self.recorded = up_to;
+        Some(up_to)
+    }
+
+    /// Handles the report that a reservation is on disk.
+    pub(super) fn on_durable(&mut self, view: View, up_to: Seq) {
+        if self.view == view {
+            self.durable = up_to.max(self.durable);
+        }
+    }
+
+    /// The record that a compacted log must repeat, if the reservation still matters.
+    pub(super) fn repeated(&self, view: View, stable: Seq) -> Option<Record> {
+        let is_needed = self.view == view && self.recorded > stable;
+        is_needed.then_some(Record::Reserved(view, self.recorded))
+    }
+
+    /// Releases the unused part of the reservation before a clean shutdown. Returns its record.
+    ///
+    /// All votes are in the log then, so the next start may vote on all other numbers.
+    pub(super) fn release(&mut self, view: View) -> Option<Record> {
+        if self.view != view || self.used >= self.recorded {
+            return None;
+        }
+        (self.recorded, self.durable) = (self.used, self.used);
+        Some(Record::Reserved(view, self.used))
+    }
+
+    /// Restores a reservation from the log.
+    pub(super) fn restore(&mut self, view: View, up_to: Seq) {
+        (self.view, self.used, self.durable, self.recorded) = (view, up_to, up_to, up_to);
+    }
+
+    /// Notes the view in which this replica starts. Returns the last number reserved in it.
+    fn start_in(&mut self, view: View) -> Seq {
+        let up_to = if self.view == view { self.recorded } else { Seq::GENESIS };
+        self.at_start = (view, up_to);
+        up_to
+    }
+
+    /// Whether a crash may have removed a pre-prepare or prepare from the log.
+    ///
+    /// Always true for views that this replica had left: the log no longer has their reservations.
+    pub(super) fn may_be_lost(&self, in_view: View, seq: Seq) -> bool {
+        let (view, up_to) = self.at_start;
+        in_view < view || in_view == view && seq <= up_to
+    }
+}
+
 impl Replica {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
     pub(super) fn send_vote(&mut self, seq: Seq, message: PeerMessage) {
-        self.extend_reservation(seq);
+        let (view, ahead) = (self.view(), self.settings.vote_reservation);
+        if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
+            self.out.record(Record::Reserved(view, up_to));
+            self.out.send_to_self(Outgoing::Reserved(view, up_to));
+        }
         if seq <= self.vote_reservation.durable {
             self.out.send_now(To::Everyone, message);
         } else {
@@ -41,79 +108,13 @@ impl Replica {
         }
     }
 
-    /// Extends the reservation once half of it is used, but not beyond the window.
-    fn extend_reservation(&mut self, seq: Seq) {
-        if self.vote_reservation.view != self.view() {
-            let at_start = self.vote_reservation.at_start;
-            self.vote_reservation =
-                VoteReservation { view: self.view(), at_start, ..VoteReservation::default() };
-        }
-        self.vote_reservation.used = self.vote_reservation.used.max(seq);
-        let ahead = self.settings.vote_reservation;
-        let up_to = seq.plus(ahead).min(self.window_end());
-        let is_half_used = seq.plus(ahead / 2) > self.vote_reservation.recorded;
-        if ahead > 0 && is_half_used && up_to > self.vote_reservation.recorded {
-            self.vote_reservation.recorded = up_to;
-            self.out.record(Record::Reserved(self.view(), up_to));
-            self.out.send_to_self(Outgoing::Reserved(self.view(), up_to));
-        }
-    }
-
-    /// Handles the report that a reservation is on disk.
-    pub(super) fn on_reservation_durable(&mut self, view: View, up_to: Seq) {
-        if self.vote_reservation.view == view {
-            self.vote_reservation.durable = up_to.max(self.vote_reservation.durable);
-        }
-    }
-
-    /// The record that a compacted log must repeat, if the reservation still matters.
-    pub(super) fn reservation_record(&self) -> Option<Record> {
-        let VoteReservation { view, recorded, .. } = self.vote_reservation;
-        let is_needed = view == self.view() && recorded > self.stable();
-        is_needed.then_some(Record::Reserved(view, recorded))
-    }
-
-    /// Releases the unused part of the reservation before a clean shutdown.
-    ///
-    /// All votes are in the log then, so the next start may vote on all other numbers.
-    pub(super) fn release_reservation(&mut self) {
-        let VoteReservation { view, used, recorded, .. } = self.vote_reservation;
-        if view == self.view() && used < recorded {
-            (self.vote_reservation.recorded, self.vote_reservation.durable) = (used, used);
-            self.out.record(Record::Reserved(view, used));
-        }
-    }
-
-    // After a start.
-
-    /// Restores a reservation from the log.
-    pub(super) fn restore_reservation(&mut self, view: View, up_to: Seq) {
-        self.vote_reservation = VoteReservation {
-            view,
-            used: up_to,
-            durable: up_to,
-            recorded: up_to,
-            ..self.vote_reservation
-        };
-    }
-
     /// Forbids new votes where the log may have lost some (OP-4). Call after restoring the log.
     ///
     /// Numbers that the new-view decided are exempt: there, this replica voted for no other batch.
     pub(super) fn forbid_lost_votes(&mut self) {
-        let VoteReservation { view, recorded, .. } = self.vote_reservation;
-        let up_to = if view == self.view() { recorded } else { Seq::GENESIS };
-        self.vote_reservation.at_start = (self.view(), up_to);
+        let up_to = self.vote_reservation.start_in(self.view());
         let chosen = self.views.active().map_or(up_to, |active| active.chosen_up_to);
         self.vote_guard.forbid_lost_votes(self.view(), chosen, up_to);
-    }
-
-    /// Whether a crash may have removed a pre-prepare or prepare from the log.
-    ///
-    /// Always true for views that this replica had left: the log no longer has their reservations.
-    pub(super) fn may_be_lost(&self, in_view: View, seq: Seq) -> bool {
-        let (view, up_to) = self.vote_reservation.at_start;
-        in_view < view || in_view == view && seq <= up_to
     }
 
     /// Asks for the next view if this primary may not propose the next number (OP-5).
