@@ -166,19 +166,12 @@ impl Replica {
             self.answer_with_new_view(from);
             return;
         }
-        let is_behind = status.view < self.view();
-        let own = self.views.own_view_change();
-        let own = own.filter(|_| is_behind || !status.view_changes.contains(&self.id));
-        // The peer's primary may have asked to leave its view, and not all received that.
-        let primary = self.views.view_change_of(self.committee.primary(status.view));
-        let primary = primary.filter(|message| is_behind && message.body.view > status.view);
-        let messages: Vec<_> = own.into_iter().chain(primary).cloned().collect();
-        for message in messages {
+        for message in self.views.view_changes_for(status) {
             self.answer(from, PeerMessage::ViewChange(message.into_inner()));
         }
         // Or the primary is proven faulty, and the peer lacks the evidence.
         let evidence = self.accusations.against(self.committee.primary(status.view));
-        if let Some(evidence) = evidence.filter(|_| is_behind).cloned() {
+        if let Some(evidence) = evidence.filter(|_| status.view < self.view()).cloned() {
             self.answer(from, PeerMessage::Evidence(evidence.into_inner()));
         }
     }
@@ -222,10 +215,9 @@ impl Replica {
         let batch_pause = self.settings.status_interval.max(transit);
         let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);
         let max_bytes = self.max_answer_bytes();
-        let Some(active) = self.views.active() else { return };
         let mut messages = Vec::new();
         let mut bytes = 0;
-        for (seq, slot) in active.slots.range(status.executed.next()..) {
+        for (seq, slot) in self.views.slots(status.executed.next()) {
             if slot.since > long_ago {
                 continue;
             }

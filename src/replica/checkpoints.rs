@@ -2,7 +2,6 @@
 
 use super::deferred::DeferredAnswer;
 use super::fetches::Missing;
-use super::slot::Slot;
 use super::tally::{Counted, Tally};
 use super::{Compaction, Notice, Record, Replica, To};
 use crate::message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
@@ -346,10 +345,8 @@ impl Replica {
         self.checkpoints.own.retain(|number, _| *number >= before);
         self.checkpoints.votes.retain(|number, _| *number > seq);
         self.entries.remove_through(seq);
-        if let Some(active) = self.views.active_mut() {
-            active.remove_through(seq);
-        }
-        for digest in self.accept_chosen() {
+        self.views.remove_through(seq);
+        for digest in self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant) {
             self.fetch_batch(digest, Vec::new());
         }
         self.delete_unused_batches();
@@ -364,9 +361,8 @@ impl Replica {
     /// Deletes the batches that no certificate and no accepted proposal names, and stops fetching
     /// items that are no longer needed.
     pub(super) fn delete_unused_batches(&mut self) {
-        let slots = self.views.active().into_iter().flat_map(|active| active.slots.values());
-        let accepted: Vec<Digest> = slots.filter_map(Slot::digest).collect();
-        let needed = self.entries.remove_unused_batches(accepted.into_iter());
+        let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);
+        let needed = self.entries.remove_unused_batches(accepted);
         let (stable, is_active) = (self.stable(), self.is_active());
         self.fetches.retain(|item| match item {
             // During a view change, the new primary also fetches batches that others have prepared.

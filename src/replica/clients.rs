@@ -45,7 +45,9 @@ impl Replica {
         if body.client != from {
             return Err(Reject::NotFromAuthor);
         }
-        if let Err((refusal, reject)) = self.require_open(body) {
+        if let Err((refusal, reject)) =
+            self.executor.require_open(body, self.epoch.parameters.client_window)
+        {
             if let Some(refusal) = refusal {
                 self.out.reply(from, ToClient::Refused(body.first, refusal));
             }
@@ -72,7 +74,8 @@ impl Replica {
 
     /// Handles a request that another replica forwards.
     pub(super) fn on_relay(&mut self, request: Verified<Signed<Request>>) -> Result<(), Reject> {
-        self.require_open(&request.body).map_err(|(_, reject)| reject)?;
+        let window = self.epoch.parameters.client_window;
+        self.executor.require_open(&request.body, window).map_err(|(_, reject)| reject)?;
         self.enqueue_item(Item::Request(request.into_inner()))
     }
 
@@ -98,33 +101,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Requires that some number of a request may still be executed (CL-4).
-    ///
-    /// This replica may be behind. So it accepts numbers up to two windows above the acknowledged
-    /// number, instead of one. The acknowledgement in the request itself counts too.
-    pub(super) fn require_open(&self, body: &Request) -> Result<(), (Option<Refusal>, Reject)> {
-        let state = self.executor.state();
-        if !self.executor.is_signed(body) {
-            return Err((Some(Refusal::Unlisted), Reject::UnknownClient));
-        }
-        let Some(last) = body.last() else { return Err((None, Reject::OutOfRange)) };
-        let window = self.epoch.parameters.client_window;
-        // Execution accepts an acknowledgement only up to this number.
-        let max_acknowledged = RequestNumber(state.highest(body.client).0.saturating_add(window));
-        let floor = state.floor(body.client).max(body.acknowledged.min(max_acknowledged));
-        let end = RequestNumber(floor.0.saturating_add(window));
-        if last.0 > end.0.saturating_add(window) {
-            return Err((Some(Refusal::BeyondWindow { last: end }), Reject::BeyondWindow));
-        }
-        let is_open = (body.first.0..=last.0).map(RequestNumber).any(|number| {
-            match state.status(body.client, number) {
-                NumberStatus::Open | NumberStatus::BeyondWindow => true,
-                NumberStatus::Acknowledged | NumberStatus::Executed => false,
-            }
-        });
-        if is_open { Ok(()) } else { Err((None, Reject::Acknowledged)) }
-    }
-
     /// Tells a client which numbers of its request are acknowledged already.
     ///
     /// If the client still waits for one of them, another session with its key acknowledged it
@@ -140,7 +116,7 @@ impl Replica {
     /// Sends the stored results of the request's executed numbers again.
     fn resend_results(&mut self, body: &Request) {
         let Some(last) = body.last().filter(|_| !self.awaits_next_epoch()) else { return };
-        let (client, first, view) = (body.client, body.first, self.view_for_clients());
+        let (client, first, view) = (body.client, body.first, self.views.for_clients());
         let state = self.executor.state();
         let is_executed = |number| matches!(state.status(client, number), NumberStatus::Executed);
         if !(first.0..=last.0).map(RequestNumber).any(is_executed) {

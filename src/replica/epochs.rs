@@ -23,9 +23,7 @@ use crate::message::{
 };
 use crate::service::KeyRange;
 use crate::service::state::system_key;
-use crate::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp, View,
-};
+use crate::types::{ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -111,10 +109,6 @@ impl Replica {
         }
         let is_current = configuration.epoch == self.epoch.number();
         self.executor.agreed().next_epoch.end().filter(|_| is_current)
-    }
-
-    pub(super) fn view_for_clients(&self) -> View {
-        self.committee.view_for_clients(self.view())
     }
 
     /// Whether this replica has lost its voting key, and waits for the next epoch.

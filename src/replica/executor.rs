@@ -8,11 +8,12 @@ use super::next_epoch::NextEpoch;
 use crate::message::batch::{ItemKey, NULL};
 use crate::message::epoch::CONFIGURATION;
 use crate::message::{
-    Batch, CheckedGenesis, Configuration, Item, NextKey, Parameters, ReplyOutcome, Request,
+    Batch, CheckedGenesis, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request,
     SignedCommand, TimerReport,
 };
 use crate::service::{
-    ClientKeys, ClientRecord, Clients, Limits, Moment, Outcome, RequestRef, Service, State, Tree,
+    ClientKeys, ClientRecord, Clients, Limits, Moment, NumberStatus, Outcome, Refusal, RequestRef,
+    Service, State, Tree,
 };
 use crate::types::{ClientId, Digest, RequestNumber, Seq, Timestamp};
 use crate::wire::{self, Blob};
@@ -259,6 +260,49 @@ impl Executor {
     pub(super) fn is_signed(&self, request: &Request) -> bool {
         let client = self.state.client(request.client);
         client.is_some_and(|client| client.signs_with(&request.key, self.agreed.time))
+    }
+
+    /// Requires that some number of a request may still be executed (CL-4).
+    ///
+    /// This replica may be behind. So it accepts numbers up to two windows above the acknowledged
+    /// number, instead of one. The acknowledgement in the request itself counts too.
+    pub(super) fn require_open(
+        &self,
+        body: &Request,
+        window: u64,
+    ) -> Result<(), (Option<Refusal>, Reject)> {
+        let state = &self.state;
+        if !self.is_signed(body) {
+            return Err((Some(Refusal::Unlisted), Reject::UnknownClient));
+        }
+        let Some(last) = body.last() else { return Err((None, Reject::OutOfRange)) };
+        // Execution accepts an acknowledgement only up to this number.
+        let max_acknowledged = RequestNumber(state.highest(body.client).0.saturating_add(window));
+        let floor = state.floor(body.client).max(body.acknowledged.min(max_acknowledged));
+        let end = RequestNumber(floor.0.saturating_add(window));
+        if last.0 > end.0.saturating_add(window) {
+            return Err((Some(Refusal::BeyondWindow { last: end }), Reject::BeyondWindow));
+        }
+        let mut numbers = (body.first.0..=last.0).map(RequestNumber);
+        let is_open = numbers.any(|number| self.may_execute(body.client, number));
+        if is_open { Ok(()) } else { Err((None, Reject::Acknowledged)) }
+    }
+
+    /// Whether a number of a client is neither executed nor acknowledged.
+    pub(super) fn may_execute(&self, client: ClientId, number: RequestNumber) -> bool {
+        match self.state.status(client, number) {
+            NumberStatus::Open | NumberStatus::BeyondWindow => true,
+            NumberStatus::Acknowledged | NumberStatus::Executed => false,
+        }
+    }
+
+    /// Whether a request, announcement or report may still have an effect.
+    pub(super) fn is_open(&self, item: &Item, window: u64, now: Timestamp) -> bool {
+        match item {
+            Item::Request(request) => self.require_open(&request.body, window).is_ok(),
+            Item::NextKey(next) => self.accepts_next_key(&next.body, now),
+            Item::TimerReport(report) => self.accepts_report(&report.body),
+        }
     }
 
     /// Executes a request. Returns whether any operation was executed or refused for the first

@@ -16,11 +16,10 @@
 //! False votes cause little traffic: only their voters are asked, and the pauses between fetches
 //! double.
 
-use super::slot::Slot;
 use super::{Replica, To};
 use crate::message::{Batch, Fetch, PeerMessage, Reject};
 use crate::types::{Digest, Instant, ReplicaId, Seq, Span, View};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Maximum batches fetched at once, as a multiple of the window.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
@@ -227,22 +226,13 @@ impl Replica {
             return;
         }
         let item = Missing::Proposal(seq);
-        let voters = self.voters_for_missing_proposal(seq);
+        let voters = self.views.voters_for_missing_proposal(seq);
         let is_eager = self.fetches.eager_fetches > 0 && !self.fetches.contains(item);
         let grace = if is_eager { Span(0) } else { self.grace_period() };
         self.fetches.add(item, voters, self.now.instant, grace);
         if is_eager {
             self.fetch_proposal(seq);
         }
-    }
-
-    /// Returns the other backups that voted for a proposal that this replica lacks.
-    fn voters_for_missing_proposal(&self, seq: Seq) -> BTreeSet<ReplicaId> {
-        let mut voters =
-            self.views.slot(seq).map(Slot::voters_for_missing_proposal).unwrap_or_default();
-        voters.remove(&self.id);
-        voters.remove(&self.views.primary());
-        voters
     }
 
     /// Returns how long a proposal may arrive after the first vote for it.
@@ -256,7 +246,9 @@ impl Replica {
     fn fetch_proposal(&mut self, seq: Seq) {
         let item = Missing::Proposal(seq);
         let attempts = self.fetches.attempts(item);
-        if self.voters_for_missing_proposal(seq).is_empty() || !self.needs_proposal(seq, attempts) {
+        if self.views.voters_for_missing_proposal(seq).is_empty()
+            || !self.needs_proposal(seq, attempts)
+        {
             self.fetches.remove(item);
             return;
         }
@@ -296,19 +288,6 @@ impl Replica {
         let message = slot.and_then(|slot| self.proposal_message(slot)).ok_or(Reject::NotHere)?;
         self.answer(from, message);
         Ok(())
-    }
-}
-
-impl Slot {
-    /// Returns the replicas that voted for a proposal that is not here. None if this replica has
-    /// accepted a proposal for the number.
-    fn voters_for_missing_proposal(&self) -> BTreeSet<ReplicaId> {
-        if self.proposal.is_some() {
-            return BTreeSet::new();
-        }
-        let received = self.unaccepted.as_ref().map(|unaccepted| unaccepted.body.digest());
-        let prepares = self.prepares.voters_except(received);
-        prepares.chain(self.commits.voters_except(received)).collect()
     }
 }
 

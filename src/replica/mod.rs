@@ -331,7 +331,7 @@ impl Replica {
 
     /// Whether this replica has entered its view.
     pub fn is_active(&self) -> bool {
-        self.views.active().is_some()
+        self.views.is_active()
     }
 
     /// Whether this replica may vote, and why not.
@@ -387,7 +387,7 @@ impl Replica {
     /// Counts the items that this replica holds in memory.
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
-            slots: self.views.active().map_or(0, |active| active.slots.len()),
+            slots: self.views.slots(Seq::GENESIS).count(),
             prepared: self.entries.all_prepared().len(),
             decided: self.entries.count_decided(),
             batches: self.entries.batches(),

@@ -34,15 +34,14 @@ impl Replica {
 
     /// The next number to propose, if this replica may propose now.
     pub(super) fn next_seq_to_propose(&self) -> Option<Seq> {
-        let active = self.views.active()?;
-        // A state transfer may have skipped numbers that this replica never proposed.
-        let next = active.next_seq.max(self.executed().next());
+        let next = self.views.next_seq(self.executed())?;
         let in_flight = next.previous().since(self.executed());
         let may_propose = self.may_vote()
             && self.views.is_primary()
             && in_flight < self.pipeline()
             && next <= self.window_end()
-            && self.bytes_in_flight(next.previous()) < self.epoch.parameters.batch_bytes
+            && self.views.bytes_in_flight(self.executed(), next.previous())
+                < self.epoch.parameters.batch_bytes
             && !self.vote_guard.is_lost(self.view(), next);
         may_propose.then_some(next)
     }
@@ -54,19 +53,6 @@ impl Replica {
     pub(super) fn pipeline(&self) -> u64 {
         let factor = if self.epoch_end().is_some() { 8 } else { 1 };
         self.settings.pipeline.saturating_mul(factor)
-    }
-
-    /// The size of all batches up to a number that are proposed and not executed.
-    ///
-    /// The primary limits it. More bytes would only queue up in the network, until agreement takes
-    /// so long that backups suspect the primary.
-    pub(super) fn bytes_in_flight(&self, up_to: Seq) -> u64 {
-        let Some(active) = self.views.active() else { return 0 };
-        let from = self.executed().next();
-        if up_to < from {
-            return 0;
-        }
-        active.slots.range(from..=up_to).map(|(_, slot)| slot.bytes as u64).sum()
     }
 
     fn pick_items(&mut self) -> Vec<crate::message::Item> {
@@ -91,7 +77,7 @@ impl Replica {
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
         let message = PeerMessage::Propose(Signed::clone(&proposal), Some(batch.clone()));
         self.send_vote(seq, message);
-        self.views.active_mut().expect("only an active primary proposes").next_seq = seq.next();
+        self.views.note_proposed(seq);
         self.accept_proposal(proposal, Some(batch));
     }
 
@@ -116,8 +102,14 @@ impl Replica {
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.proposal.clone()) {
             return self.on_repeated_proposal(&accepted, &proposal, batch.exempt());
         }
-        if seq <= self.views.active().expect("the view is active").chosen_up_to {
-            return self.on_chosen_proposal(proposal, batch.exempt());
+        if seq <= self.views.chosen_up_to().expect("the view is active") {
+            // A chosen batch needs no checks (NC-7). Its slot is missing if the window did not include
+            // the number when this replica entered the view.
+            if !self.views.is_chosen(&proposal.body) {
+                return Err(Reject::NotChosen);
+            }
+            self.accept_proposal(proposal, batch.exempt());
+            return Ok(());
         }
         if self.vote_guard.has_prepared_other(&proposal.body) {
             return Err(Reject::Conflict);
@@ -151,25 +143,6 @@ impl Replica {
         }
     }
 
-    /// Accepts a batch that the new-view chose, without further checks (NC-7).
-    ///
-    /// This replica lacks its slot if the window did not include the number when it entered the
-    /// view.
-    fn on_chosen_proposal(
-        &mut self,
-        proposal: Verified<Signed<PrePrepare>>,
-        batch: Option<Batch>,
-    ) -> Result<(), Reject> {
-        let is_chosen = self.views.entered().is_some_and(|entered| {
-            entered.body.pre_prepares.iter().any(|chosen| chosen.body == proposal.body)
-        });
-        if !is_chosen {
-            return Err(Reject::NotChosen);
-        }
-        self.accept_proposal(proposal, batch);
-        Ok(())
-    }
-
     /// Accepts a proposal after the signature check of its batch.
     pub(super) fn accept_checked(
         &mut self,
@@ -190,11 +163,8 @@ impl Replica {
 
     /// Whether an accepted batch that is not executed yet contains this item.
     pub(super) fn is_awaiting_execution(&self, key: ItemKey) -> bool {
-        let Some(active) = self.views.active() else { return false };
-        let slots = active.slots.range(self.executed().next()..);
-        let batches = slots
-            .filter_map(|(_, slot)| slot.digest())
-            .filter_map(|digest| self.entries.batch(digest));
+        let accepted = self.views.accepted(self.executed().next());
+        let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
         batches.flat_map(|batch| batch.items()).any(|item| item.key() == key)
     }
 
@@ -213,15 +183,9 @@ impl Replica {
         }
         let now = self.now.instant;
         self.fetches.remove(Missing::Proposal(seq));
-        let slot = self.views.slot_mut(seq, self.now.instant);
-        slot.proposal = Some(proposal);
-        slot.unaccepted = None;
-        slot.accepted_at = Some(now);
+        let slot = self.views.accept(proposal, now);
         slot.known_since = known_since;
         slot.bytes = bytes;
-        if let Some(active) = self.views.active_mut() {
-            active.unaccepted_seqs.remove(&seq);
-        }
         self.measure_ordering();
         self.advance_slot(seq);
         // If the number was decided before its batch arrived, it can be executed now.
@@ -316,11 +280,7 @@ impl Replica {
 
     /// Casts all votes and decisions that are possible now.
     pub(super) fn advance_all_slots(&mut self) {
-        let numbers: Vec<Seq> = self
-            .views
-            .active()
-            .map(|active| active.slots.keys().copied().collect())
-            .unwrap_or_default();
+        let numbers: Vec<Seq> = self.views.slots(Seq::GENESIS).map(|(seq, _)| seq).collect();
         numbers.into_iter().for_each(|seq| self.advance_slot(seq));
     }
 
@@ -375,17 +335,12 @@ impl Replica {
         if known.is_some_and(|known| known.view() == certificate.view()) {
             return;
         }
-        let has_batch = known.is_some() || self.has_recorded_batch(seq);
+        // The primary has recorded the batch with its pre-prepare, unless the new-view chose it.
+        let is_own =
+            self.views.is_primary() && self.views.chosen_up_to().is_some_and(|last| seq > last);
+        let has_batch = known.is_some() || is_own;
         let batch = self.entries.batch(digest).filter(|_| !has_batch).cloned();
         self.out.record(Record::Prepared(certificate.clone().into_inner(), batch));
-    }
-
-    /// Whether the log has the batch already, because this replica proposed it in this view.
-    ///
-    /// Pre-prepares for batches that the new-view chose are recorded without the batch.
-    fn has_recorded_batch(&self, seq: Seq) -> bool {
-        self.views.is_primary()
-            && self.views.active().is_some_and(|active| seq > active.chosen_up_to)
     }
 
     /// Decides a number once `Q` commits match.
@@ -408,7 +363,7 @@ impl Replica {
         }
         self.out.notice(Notice::Decided(seq, digest, certificate.view()));
         // The certificate makes the signature check of the batch unnecessary.
-        if let Some(batch) = self.unaccepted_batch(seq, digest) {
+        if let Some(batch) = self.views.slot(seq).and_then(|slot| slot.unaccepted_batch(digest)) {
             self.store_batch(batch);
         }
         if !self.entries.has_batch(digest) {
@@ -476,7 +431,7 @@ impl Replica {
             let reply = Reply {
                 client: answer.client,
                 number: answer.number,
-                view: self.view_for_clients(),
+                view: self.views.for_clients(),
                 seq: answer.seq,
                 operation: answer.operation,
                 outcome: answer.outcome,
@@ -500,10 +455,7 @@ impl Replica {
     /// Handles a batch that this replica fetched by its digest.
     pub(super) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
         let digest = batch.digest();
-        let is_proposed = self
-            .views
-            .active()
-            .is_some_and(|active| active.slots.values().any(|slot| slot.digest() == Some(digest)));
+        let is_proposed = self.views.accepted(Seq::GENESIS).any(|(_, other)| other == digest);
         if !is_proposed && !self.fetches.contains(Missing::Batch(digest)) {
             return Err(Reject::Unrequested);
         }
@@ -518,17 +470,14 @@ impl Replica {
     ///
     /// Votes do not count here: a faulty replica can vote on any number.
     pub(super) fn highest_proposed(&self) -> Seq {
-        let proposed = self.views.active().and_then(|active| {
-            let mut slots = active.slots.iter().rev();
-            slots.find(|(_, slot)| slot.proposal.is_some()).map(|(seq, _)| *seq)
-        });
+        let proposed = self.views.accepted(Seq::GENESIS).next_back().map(|(seq, _)| seq);
         let decided = self.entries.last_decided();
         proposed.max(decided).unwrap_or_default().max(self.executed())
     }
 
     /// The highest number with a proposal or a vote.
     pub(super) fn highest_seen(&self) -> Seq {
-        let slots = self.views.active().and_then(|active| active.slots.keys().next_back().copied());
+        let slots = self.views.slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
         let decided = self.entries.last_decided();
         slots.max(decided).unwrap_or_default().max(self.executed())
     }

@@ -8,7 +8,6 @@ use super::pool::{Pool, requester_of};
 use super::{Replica, Settings, ViewChangeReason};
 use crate::message::batch::ItemKey;
 use crate::message::{Batch, Item, PeerMessage};
-use crate::service::NumberStatus;
 use crate::types::{Instant, Seq, Span};
 use std::collections::VecDeque;
 
@@ -288,12 +287,10 @@ impl Replica {
     fn longest_wait_start(&self) -> Option<Instant> {
         // After a restart, executed batches must be decided again: a peer that lacks them may
         // find the commit certificates nowhere else.
-        let undecided = self.views.active().and_then(|active| {
-            let slots = active.slots.range(self.provable_through().next()..);
-            let is_undecided = |seq| seq > self.executed() || !self.entries.is_decided(seq);
-            let undecided = slots.filter(|(seq, _)| is_undecided(**seq));
-            undecided.filter_map(|(_, slot)| slot.proposed()).min()
-        });
+        let slots = self.views.slots(self.provable_through().next());
+        let slots =
+            slots.filter(|(seq, _)| *seq > self.executed() || !self.entries.is_decided(*seq));
+        let undecided = slots.filter_map(|(_, slot)| slot.proposed()).min();
         let undecided = undecided.map(|since| since.max(self.progress.last_progress));
         let empty = self.progress.empty_batches_owed.map(|(since, _)| since);
         let requests = self.pool.oldest().map(|since| since.max(self.progress.last_operation));
@@ -338,17 +335,17 @@ impl Replica {
         let now = self.now.instant;
         let mut through = self.ordered_through();
         let mut arrivals = Vec::new();
-        let Some(active) = self.views.active_mut() else { return };
+        if !self.is_active() {
+            return;
+        }
         loop {
             let next = through.next();
-            let slot = active.slots.get_mut(&next).filter(|slot| slot.proposal.is_some());
-            match slot {
-                Some(slot) => {
-                    slot.ordered_at = Some(now);
-                    arrivals.append(&mut slot.known_since);
-                }
-                None if self.entries.is_decided(next) => {}
-                None => break,
+            if self.views.slot(next).is_some_and(|slot| slot.proposal.is_some()) {
+                let slot = self.views.slot_mut(next, now);
+                slot.ordered_at = Some(now);
+                arrivals.append(&mut slot.known_since);
+            } else if !self.entries.is_decided(next) {
+                break;
             }
             through = next;
         }
@@ -370,7 +367,8 @@ impl Replica {
         let has_backlog =
             items as u64 >= parameters.batch_items || bytes as u64 >= parameters.batch_bytes;
         in_progress < self.pipeline().div_ceil(2)
-            && self.bytes_in_flight(ordered) < parameters.batch_bytes.div_ceil(2)
+            && self.views.bytes_in_flight(self.executed(), ordered)
+                < parameters.batch_bytes.div_ceil(2)
             && (!has_backlog || self.neglects_backlog())
     }
 
@@ -520,7 +518,7 @@ impl Replica {
             if let ItemKey::Request(client, first, _) = item.key {
                 let state = self.executor.state();
                 let max_operations = self.epoch.parameters.bundle_operations;
-                let is_open = |number| may_execute(state.status(client, number));
+                let is_open = |number| self.executor.may_execute(client, number);
                 let numbers = first.0..=item.last;
                 let floor = state.floor(client);
                 self.pool.remove_settled(client, floor, numbers, max_operations, is_open);
@@ -545,7 +543,7 @@ impl Replica {
     pub(super) fn remove_settled_requests(&mut self) {
         let state = self.executor.state();
         for client in self.pool.clients() {
-            let is_open = |number| may_execute(state.status(client, number));
+            let is_open = |number| self.executor.may_execute(client, number);
             self.pool.remove_all_settled(client, state.floor(client), is_open);
         }
         self.remove_void_items();
@@ -560,15 +558,6 @@ impl Replica {
             Item::NextKey(next) => !executor.accepts_next_key(&next.body, now),
             Item::TimerReport(report) => !executor.accepts_report(&report.body),
         });
-    }
-
-    /// Whether a request or announcement may still have an effect.
-    pub(super) fn is_open(&self, item: &Item) -> bool {
-        match item {
-            Item::Request(request) => self.require_open(&request.body).is_ok(),
-            Item::NextKey(next) => self.executor.accepts_next_key(&next.body, self.now.wall),
-            Item::TimerReport(report) => self.executor.accepts_report(&report.body),
-        }
     }
 
     /// Restarts all timers and measurements for a new view. The new-view chose the numbers up to
@@ -644,13 +633,6 @@ impl Replica {
             self.progress.halve_timeout(&self.settings);
             self.suspect_primary(ViewChangeReason::Rotation);
         }
-    }
-}
-
-fn may_execute(status: NumberStatus) -> bool {
-    match status {
-        NumberStatus::Open | NumberStatus::BeyondWindow => true,
-        NumberStatus::Acknowledged | NumberStatus::Executed => false,
     }
 }
 

@@ -298,7 +298,7 @@ impl Replica {
             }
             Query::Session(nonce) => {
                 let (acknowledged, highest) = (state.floor(from), state.highest(from));
-                let view = self.view_for_clients();
+                let view = self.views.for_clients();
                 self.out
                     .reply(from, ToClient::Session { nonce, epoch, acknowledged, highest, view });
             }
@@ -334,23 +334,13 @@ impl Replica {
             self.reads.barriers.clear();
         }
         let mut barriers = std::mem::take(&mut self.reads.barriers);
-        barriers.retain(|prepared_in, seq| !self.is_ruled_out(*prepared_in, *seq));
+        barriers.retain(|prepared_in, seq| !self.views.is_ruled_out(*prepared_in, *seq));
         self.reads.barriers = barriers;
         self.raise_read_barrier(view, last_chosen);
         let barrier = self.reads.barrier();
         for pending in &mut self.reads.pending {
             pending.barrier = pending.barrier.min(barrier);
         }
-    }
-
-    /// Whether the latest new-view proves that a number was not decided in an earlier view.
-    ///
-    /// The new-view chose every number that was decided before.
-    pub(super) fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
-        let entered = self.views.entered();
-        entered.is_some_and(|entered| {
-            prepared_in < entered.body.view && seq > self.views.chosen_by(entered)
-        })
     }
 
     /// Begins an epoch. All that was decided before is in the state at its start.

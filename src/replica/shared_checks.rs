@@ -13,7 +13,7 @@
 use super::fetches::Missing;
 use super::slot::{BatchState, UnacceptedProposal};
 use super::{Replica, Settings};
-use crate::message::{Batch, Checked, Genuine, PrePrepare, Reject, Signed, Unchecked, Verified};
+use crate::message::{Checked, PrePrepare, Reject, Signed, Unchecked, Verified};
 use crate::types::{Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View};
 use std::collections::BTreeMap;
 
@@ -105,11 +105,7 @@ impl Replica {
             }
             self.fetches.on_proposal_received(is_from_primary, batch.size());
             let body = BatchState::Unchecked(batch);
-            self.views.slot_mut(seq, self.now.instant).unaccepted =
-                Some(UnacceptedProposal { proposal, body, since: now });
-            if let Some(active) = self.views.active_mut() {
-                active.unaccepted_seqs.insert(seq);
-            }
+            self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
         }
         self.try_accept(seq);
         let is_accepted = self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some());
@@ -133,7 +129,7 @@ impl Replica {
         let Some(UnacceptedProposal { proposal, body, since }) = slot.unaccepted.clone() else {
             return;
         };
-        if let Some(genuine) = self.checked_by_others(&proposal, &body) {
+        if let Some(genuine) = slot.checked_by_others(self.committee, self.id) {
             return self.accept_checked(proposal, genuine);
         }
         // A time that is far from the own clock needs the votes of others in any case.
@@ -149,24 +145,6 @@ impl Replica {
                     Some(UnacceptedProposal { proposal, body, since });
             }
             BatchState::Unchecked(_) | BatchState::Checking(_) => {}
-        }
-    }
-
-    /// Returns the batch as genuine if `W` other replicas voted for the proposal (OP-1).
-    fn checked_by_others(
-        &self,
-        proposal: &Verified<Signed<PrePrepare>>,
-        body: &BatchState,
-    ) -> Option<Genuine> {
-        let slot = self.views.slot(proposal.body.seq)?;
-        let votes = slot.prepares.matching(proposal.body.digest);
-        let checked = |batch: &Unchecked| {
-            Genuine::checked_by_others(self.committee, self.id, proposal, batch, votes)
-        };
-        match body {
-            BatchState::Unchecked(batch) | BatchState::Checking(batch) => checked(batch),
-            // The signatures are good, so the votes are needed for the proposed time.
-            BatchState::Genuine(batch) => checked(&batch.as_unchecked()),
         }
     }
 
@@ -218,6 +196,7 @@ impl Replica {
         }
         let is_checking = |body: &BatchState| matches!(body, BatchState::Checking(batch) if batch.digest() == digest);
         let waiting: Vec<Seq> = self
+            .views
             .unaccepted()
             .filter(|(_, unaccepted)| is_checking(&unaccepted.body))
             .map(|(seq, _)| seq)
@@ -249,7 +228,7 @@ impl Replica {
 
     /// Returns the proposals that wait for others to check their signatures.
     fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
-        self.unaccepted().filter(|(_, unaccepted)| {
+        self.views.unaccepted().filter(|(_, unaccepted)| {
             matches!(unaccepted.body, BatchState::Unchecked(_))
                 && self.is_time_near(unaccepted.body.time())
         })
@@ -275,10 +254,14 @@ impl Replica {
     /// Stops waiting for the checkers that did not vote for this batch, for some time.
     fn distrust_silent_checkers(&mut self, seq: Seq, digest: Digest) {
         let until = self.distrusted_until();
-        let silent: Vec<ReplicaId> = checkers(self.committee, self.view(), seq)
-            .filter(|checker| *checker != self.id && !self.has_prepared(*checker, seq, digest))
-            .collect();
-        silent.into_iter().for_each(|checker| self.checkers.distrust(checker, until));
+        let votes =
+            self.views.slot(seq).into_iter().flat_map(|slot| slot.prepares.matching(digest));
+        let voters: Vec<ReplicaId> = votes.map(|vote| vote.body.by).collect();
+        for checker in checkers(self.committee, self.view(), seq) {
+            if checker != self.id && !voters.contains(&checker) {
+                self.checkers.distrust(checker, until);
+            }
+        }
     }
 
     fn distrusted_until(&self) -> Instant {
@@ -294,26 +277,6 @@ impl Replica {
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
             self.checkers.distrust(by, self.distrusted_until());
         }
-    }
-
-    fn has_prepared(&self, replica: ReplicaId, seq: Seq, digest: Digest) -> bool {
-        self.views
-            .slot(seq)
-            .is_some_and(|slot| slot.prepares.matching(digest).any(|vote| vote.body.by == replica))
-    }
-
-    /// Returns the batch of a pending proposal that was decided without this replica's vote.
-    pub(super) fn unaccepted_batch(&self, seq: Seq, digest: Digest) -> Option<Batch> {
-        let unaccepted = self.views.slot(seq)?.unaccepted.clone()?;
-        (unaccepted.body.digest() == digest).then(|| unaccepted.body.exempt())
-    }
-
-    /// Returns all proposals that this replica has not accepted yet.
-    fn unaccepted(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
-        self.views.active().into_iter().flat_map(|active| {
-            let unaccepted = |seq: &Seq| Some((*seq, active.slots.get(seq)?.unaccepted.as_ref()?));
-            active.unaccepted_seqs.iter().filter_map(unaccepted)
-        })
     }
 }
 

@@ -7,7 +7,8 @@ use crate::message::{
     Batch, Commit, CommitCertificate, Genuine, PrePrepare, Prepare, PreparedCertificate, Signed,
     Unchecked, Verified,
 };
-use crate::types::{Committee, Digest, Instant, Seq, Timestamp, View};
+use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp, View};
+use std::collections::BTreeSet;
 
 /// A proposal that this replica has not accepted yet (NC-5, NC-6).
 ///
@@ -141,5 +142,39 @@ impl Slot {
             let matching = self.commits.matching(digest);
             CommitCertificate::new(committee, view, seq, digest, matching)
         })
+    }
+
+    /// Returns the replicas that voted for a proposal that is not here. None if this replica has
+    /// accepted a proposal for the number.
+    pub(super) fn voters_for_missing_proposal(&self) -> BTreeSet<ReplicaId> {
+        if self.proposal.is_some() {
+            return BTreeSet::new();
+        }
+        let received = self.unaccepted.as_ref().map(|unaccepted| unaccepted.body.digest());
+        let prepares = self.prepares.voters_except(received);
+        prepares.chain(self.commits.voters_except(received)).collect()
+    }
+
+    /// Returns the batch of a pending proposal, for a digest that a certificate names.
+    pub(super) fn unaccepted_batch(&self, digest: Digest) -> Option<Batch> {
+        let body = &self.unaccepted.as_ref()?.body;
+        (body.digest() == digest).then(|| body.clone().exempt())
+    }
+
+    /// Returns the pending batch as genuine if `W` other replicas voted for its proposal (OP-1).
+    pub(super) fn checked_by_others(
+        &self,
+        committee: Committee,
+        own: ReplicaId,
+    ) -> Option<Genuine> {
+        let UnacceptedProposal { proposal, body, .. } = self.unaccepted.as_ref()?;
+        let votes = self.prepares.matching(proposal.body.digest);
+        let checked =
+            |batch: &Unchecked| Genuine::checked_by_others(committee, own, proposal, batch, votes);
+        match body {
+            BatchState::Unchecked(batch) | BatchState::Checking(batch) => checked(batch),
+            // The signatures are good, so the votes are needed for the proposed time.
+            BatchState::Genuine(batch) => checked(&batch.as_unchecked()),
+        }
     }
 }

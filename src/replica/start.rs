@@ -13,8 +13,7 @@ use super::peers::Peers;
 use super::pool::Pool;
 use super::progress::ProgressMonitor;
 use super::reads::Reads;
-use super::slot::Slot;
-use super::views::{Active, EnteredView, Views};
+use super::views::{EnteredView, Views};
 use super::vote_guard::{Vote, VoteGuard, VoteId, VoteKind};
 use super::vote_reservation::VoteReservation;
 use super::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
@@ -24,7 +23,7 @@ use crate::message::{
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified,
 };
 use crate::service::{Service, Tree};
-use crate::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
+use crate::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -192,7 +191,7 @@ impl Replica {
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
         self.raise_read_barrier(self.views.last_entered(), barrier);
         self.update_empty_batch_timer();
-        self.accept_chosen();
+        self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         self.check_restored_state();
         // A crash may have separated the new-view in the log from its pre-prepares.
         if let Some(entered) = self.views.entered().cloned() {
@@ -232,21 +231,22 @@ impl Replica {
     ///
     /// A compacted log may repeat a vote, so this ignores rejected duplicates.
     fn restore_record(&mut self, record: VerifiedRecord) {
+        let now = self.now.instant;
         match record {
             VerifiedRecord::PrePrepare(proposal, batch) => {
                 let PrePrepare { view, seq, .. } = proposal.body;
                 self.vote_guard.remember(&proposal.body);
-                self.restore_batch(batch);
-                if let Some(active) = self.active_in(view) {
-                    active.next_seq = active.next_seq.max(seq.next());
-                    self.restore_slot(seq).proposal = Some(proposal);
+                batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+                if let Some(slot) = self.views.restored_slot(view, seq, now) {
+                    slot.proposal = Some(proposal);
+                    self.views.note_proposed(seq);
                 }
             }
             VerifiedRecord::Prepare(vote) => {
                 let Prepare { view, seq, .. } = vote.body;
                 self.vote_guard.remember(&vote.body);
-                if self.active_in(view).is_some() {
-                    let _ = self.restore_slot(seq).prepares.count(vote);
+                if let Some(slot) = self.views.restored_slot(view, seq, now) {
+                    let _ = slot.prepares.count(vote);
                 }
             }
             VerifiedRecord::Prepared(certificate, batch) => {
@@ -270,24 +270,6 @@ impl Replica {
         }
     }
 
-    fn active_in(&mut self, view: View) -> Option<&mut Active> {
-        (self.view() == view).then(|| self.views.active_mut()).flatten()
-    }
-
-    /// The slot of a number in the log. Its timer starts now.
-    fn restore_slot(&mut self, seq: Seq) -> &mut Slot {
-        let now = self.now.instant;
-        let slot = self.views.slot_mut(seq, self.now.instant);
-        slot.accepted_at = Some(now);
-        slot
-    }
-
-    fn restore_batch(&mut self, batch: Option<Batch>) {
-        if let Some(batch) = batch {
-            self.entries.add_batch(batch);
-        }
-    }
-
     /// Restores a prepared certificate. This replica may have sent a commit for it.
     fn restore_prepared(
         &mut self,
@@ -296,9 +278,8 @@ impl Replica {
     ) {
         let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
         self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
-        self.restore_batch(batch);
-        if self.active_in(view).is_some() {
-            let slot = self.restore_slot(seq);
+        batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+        if let Some(slot) = self.views.restored_slot(view, seq, self.now.instant) {
             slot.proposal = Some(certificate.verified_proposal());
             for vote in certificate.verified_prepares() {
                 let _ = slot.prepares.count(vote);
@@ -322,24 +303,19 @@ impl Replica {
             self.vote_guard.remember(body);
             body.pre_prepares.iter().for_each(|proposal| self.vote_guard.remember(&proposal.body));
         }
-        if view < self.view() || (view == self.view() && self.is_active()) {
+        if self.views.has_reached(view) {
             return;
         }
         self.vote_guard.enter_view(view);
         self.views.enter(Arc::new(entered), self.stable());
     }
 
-    /// Drops everything up to the stable checkpoint. The timers of the other slots start now.
+    /// Drops everything outside the window.
     fn drop_settled_slots(&mut self) {
         let stable = self.stable();
-        let (end, now) = (self.window_end(), self.now.instant);
         self.entries.remove_through(stable);
-        self.checkpoints.votes.retain(|seq, _| *seq > stable);
-        if let Some(active) = self.views.active_mut() {
-            active.slots.retain(|seq, _| *seq > stable && *seq <= end);
-            active.slots.values_mut().for_each(|slot| slot.accepted_at = Some(now));
-            active.next_seq = active.next_seq.max(stable.next());
-        }
+        self.views.remove_through(stable);
+        self.views.remove_above(self.window_end());
         self.vote_guard.forget_settled(stable, self.view());
     }
 
@@ -348,7 +324,7 @@ impl Replica {
     /// The latest new-view may have left out others.
     fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
         let mut prepared = self.entries.all_prepared().rev();
-        prepared.find(|certificate| !self.is_ruled_out(certificate.view(), certificate.seq()))
+        prepared.find(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()))
     }
 
     // Asking the peers for this replica's latest signatures (ST-4).
@@ -431,7 +407,7 @@ impl Replica {
         // executed.
         let highest = answer
             .highest
-            .filter(|certificate| !self.is_ruled_out(certificate.view(), certificate.seq()));
+            .filter(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()));
         if let Some(certificate) = highest.filter(|_| is_first) {
             self.raise_read_barrier(certificate.view(), certificate.seq());
         }
@@ -456,35 +432,16 @@ impl Replica {
         self.out.notice(Notice::MayVote);
         self.progress.restart_timers(self.now.instant);
         self.vote_for_checkpoints();
-        self.drop_slots_above_window();
+        // The end of the epoch is known only with the state.
+        self.views.remove_above(self.window_end());
         self.advance_all_slots();
         self.execute_decided();
-        self.fetch_missing_batches();
+        // The log may hold proposals without their batches.
+        let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
+        accepted.into_iter().for_each(|(_, digest)| self.fetch_batch(digest, Vec::new()));
         self.abdicate_if_votes_lost();
         self.process_view_changes();
         self.propose();
-    }
-
-    /// Drops proposals after the end of the epoch, which is known only with the state.
-    fn drop_slots_above_window(&mut self) {
-        let end = self.window_end();
-        if let Some(active) = self.views.active_mut() {
-            active.slots.retain(|seq, _| *seq <= end);
-        }
-    }
-
-    /// Fetches the batches of restored proposals that the log holds without their batch.
-    fn fetch_missing_batches(&mut self) {
-        let Some(active) = self.views.active() else { return };
-        let missing: Vec<Digest> = active
-            .slots
-            .values()
-            .filter_map(Slot::digest)
-            .filter(|digest| !self.entries.has_batch(*digest))
-            .collect();
-        for digest in missing {
-            self.fetch_batch(digest, Vec::new());
-        }
     }
 
     // Detecting a disk that has lost synced data (ST-5).

@@ -289,13 +289,10 @@ impl Replica {
     /// The skipped batches may have refused requests, which need another place in the order.
     fn mark_proposed_requests(&mut self) {
         self.pool.forget_proposed();
-        let slots = self.views.active().into_iter().flat_map(|active| &active.slots);
-        let proposed = slots.filter_map(|(seq, slot)| {
-            let batch = self.entries.batch(slot.digest()?)?;
-            Some((*seq, batch.clone()))
-        });
-        let proposed: Vec<_> = proposed.collect();
-        proposed.iter().for_each(|(seq, batch)| self.mark_proposed(*seq, batch));
+        let accepted = self.views.accepted(self.executed().next());
+        for batch in accepted.filter_map(|(_, digest)| self.entries.batch(digest)) {
+            batch.items().iter().for_each(|item| self.pool.mark_proposed(item.key()));
+        }
     }
 
     /// Sends a part of a checkpoint's state, or only its changes since an older checkpoint.

@@ -63,19 +63,12 @@ impl Replica {
     /// Puts the requests of undecided batches back into the pool, so that timers cover them.
     pub(super) fn requeue_undecided_requests(&mut self) {
         let (now, fence) = (self.now.instant, self.highest_seen());
-        let Some(active) = self.views.active() else { return };
-        let undecided: Vec<Digest> = active
-            .slots
-            .iter()
-            .filter(|(seq, _)| !self.entries.is_decided(**seq) && **seq > self.executed())
-            .filter_map(|(_, slot)| slot.digest())
-            .collect();
-        for digest in undecided {
-            let Some(batch) = self.entries.batch(digest).cloned() else { continue };
-            for item in batch.items() {
-                if self.is_open(item) {
-                    self.pool.insert(item.clone(), now, fence);
-                }
+        let accepted = self.views.accepted(self.executed().next());
+        let undecided = accepted.filter(|(seq, _)| !self.entries.is_decided(*seq));
+        let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
+        for item in batches.flat_map(|batch| batch.items()) {
+            if self.executor.is_open(item, self.epoch.parameters.client_window, self.now.wall) {
+                self.pool.insert(item.clone(), now, fence);
             }
         }
     }
@@ -96,8 +89,7 @@ impl Replica {
         if let Some(earlier) = self.views.view_change_of(by) {
             self.require_later_view_change(&view_change, &earlier.clone())?;
         }
-        let asked = view_change.body.view;
-        if asked < self.view() || (asked == self.view() && self.is_active()) {
+        if self.views.has_reached(view_change.body.view) {
             return Err(Reject::OldView);
         }
         self.views.add_view_change(view_change);
@@ -311,7 +303,7 @@ impl Replica {
         {
             self.report_evidence(new_view.conflict(&entered));
         }
-        if body.view < self.view() || (body.view == self.view() && self.is_active()) {
+        if self.views.has_reached(body.view) {
             return Err(Reject::OldView);
         }
         self.out.record(Record::NewView(Signed::clone(&new_view)));
@@ -340,7 +332,7 @@ impl Replica {
             self.vote_guard.forget_left_views();
         }
         let chosen_up_to = self.views.chosen_by(&entered);
-        self.accept_chosen();
+        self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         self.lower_read_barrier(body.view, chosen_up_to);
         self.restart_progress_monitor(chosen_up_to);
         if let Some(certificate) = entered.stable() {
@@ -353,29 +345,6 @@ impl Replica {
         self.propose();
         // Replicas, the new primary among them, may have asked for a later view already.
         self.process_view_changes();
-    }
-
-    /// Accepts the proposals of the new-view that are in the window (VC-12).
-    ///
-    /// Returns the digests of the newly accepted ones.
-    pub(super) fn accept_chosen(&mut self) -> Vec<Digest> {
-        let (stable, end, now) = (self.stable(), self.window_end(), self.now.instant);
-        let mut accepted = Vec::new();
-        if self.views.active().is_none_or(|active| active.chosen_up_to <= stable) {
-            return accepted;
-        }
-        let Some(entered) = self.views.entered().cloned() else { return accepted };
-        for proposal in entered.proposals() {
-            let PrePrepare { seq, digest, .. } = proposal.body;
-            let is_accepted = self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some());
-            if seq > stable && seq <= end && !is_accepted {
-                let slot = self.views.slot_mut(seq, self.now.instant);
-                slot.proposal = Some(proposal);
-                slot.accepted_at = Some(now);
-                accepted.push(digest);
-            }
-        }
-        accepted
     }
 
     /// Marks the requests of chosen batches as proposed, and fetches the batches that are missing.

@@ -1,8 +1,8 @@
 //! The view state: the current view with its slots, and the view-changes received so far.
 
-use super::slot::Slot;
-use crate::message::{NewView, Signed, Verified, ViewChange};
-use crate::types::{Committee, Instant, ReplicaId, Seq, View};
+use super::slot::{Slot, UnacceptedProposal};
+use crate::message::{NewView, PrePrepare, Signed, Status, Verified, ViewChange};
+use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,27 +15,20 @@ enum ViewStatus {
 }
 
 /// The state of the normal case in the current view.
-pub(super) struct Active {
-    pub(super) slots: BTreeMap<Seq, Slot>,
+struct Active {
+    slots: BTreeMap<Seq, Slot>,
     /// The slots with a proposal that is not accepted yet; may name some without.
-    pub(super) unaccepted_seqs: BTreeSet<Seq>,
+    unaccepted_seqs: BTreeSet<Seq>,
     /// The next number that this replica proposes as primary.
-    pub(super) next_seq: Seq,
+    next_seq: Seq,
     /// The last number that the new-view decided. Up to it, this replica accepts only the chosen
     /// batches (NC-7).
-    pub(super) chosen_up_to: Seq,
+    chosen_up_to: Seq,
 }
 
 impl Active {
     fn new(chosen_up_to: Seq, next_seq: Seq) -> Active {
         Active { slots: BTreeMap::new(), unaccepted_seqs: BTreeSet::new(), next_seq, chosen_up_to }
-    }
-
-    /// Drops the slots up to a stable checkpoint.
-    pub(super) fn remove_through(&mut self, stable: Seq) {
-        self.slots.retain(|seq, _| *seq > stable);
-        self.unaccepted_seqs.retain(|seq| *seq > stable);
-        self.next_seq = self.next_seq.max(stable.next());
     }
 }
 
@@ -96,17 +89,32 @@ impl Views {
         self.primary() == self.id
     }
 
+    /// Returns the view that this replica names to clients.
+    pub(super) fn for_clients(&self) -> View {
+        self.committee.view_for_clients(self.current)
+    }
+
+    /// Whether this replica has entered its view.
+    pub(super) fn is_active(&self) -> bool {
+        self.active().is_some()
+    }
+
+    /// Whether this replica has entered or passed a view.
+    pub(super) fn has_reached(&self, view: View) -> bool {
+        view < self.current || (view == self.current && self.is_active())
+    }
+
     // The normal case.
 
     /// Returns the state of the normal case, if this replica has entered its view.
-    pub(super) fn active(&self) -> Option<&Active> {
+    fn active(&self) -> Option<&Active> {
         match &self.status {
             ViewStatus::Active(active) => Some(active),
             ViewStatus::Changing(_) => None,
         }
     }
 
-    pub(super) fn active_mut(&mut self) -> Option<&mut Active> {
+    fn active_mut(&mut self) -> Option<&mut Active> {
         match &mut self.status {
             ViewStatus::Active(active) => Some(active),
             ViewStatus::Changing(_) => None,
@@ -126,6 +134,104 @@ impl Views {
         active.slots.entry(seq).or_insert_with(|| Slot::new(now))
     }
 
+    /// Returns the slot of a logged vote, if this replica is in the vote's view. Its timer starts now.
+    pub(super) fn restored_slot(
+        &mut self,
+        view: View,
+        seq: Seq,
+        now: Instant,
+    ) -> Option<&mut Slot> {
+        if self.current != view || !self.is_active() {
+            return None;
+        }
+        let slot = self.slot_mut(seq, now);
+        slot.accepted_at = Some(now);
+        Some(slot)
+    }
+
+    /// Returns the slots from a number on; none during a view change.
+    pub(super) fn slots(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, &Slot)> {
+        let slots = self.active().into_iter().flat_map(move |active| active.slots.range(first..));
+        slots.map(|(seq, slot)| (*seq, slot))
+    }
+
+    /// Returns the digests of the accepted proposals from a number on.
+    pub(super) fn accepted(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, Digest)> {
+        self.slots(first).filter_map(|(seq, slot)| Some((seq, slot.digest()?)))
+    }
+
+    /// Returns all proposals that this replica has not accepted yet.
+    pub(super) fn unaccepted(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
+        self.active().into_iter().flat_map(|active| {
+            let unaccepted = |seq: &Seq| Some((*seq, active.slots.get(seq)?.unaccepted.as_ref()?));
+            active.unaccepted_seqs.iter().filter_map(unaccepted)
+        })
+    }
+
+    /// Stores a proposal that is not accepted yet.
+    pub(super) fn add_unaccepted(&mut self, unaccepted: UnacceptedProposal, now: Instant) {
+        let seq = unaccepted.proposal.body.seq;
+        self.slot_mut(seq, now).unaccepted = Some(unaccepted);
+        self.active_mut().expect("the slot exists").unaccepted_seqs.insert(seq);
+    }
+
+    /// Accepts a proposal, and returns its slot.
+    pub(super) fn accept(
+        &mut self,
+        proposal: Verified<Signed<PrePrepare>>,
+        now: Instant,
+    ) -> &mut Slot {
+        let seq = proposal.body.seq;
+        self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
+        let slot = self.slot_mut(seq, now);
+        (slot.proposal, slot.unaccepted, slot.accepted_at) = (Some(proposal), None, Some(now));
+        slot
+    }
+
+    /// Returns the next number that this replica proposes as the primary.
+    pub(super) fn next_seq(&self, executed: Seq) -> Option<Seq> {
+        // A state transfer may have skipped numbers that this replica never proposed.
+        Some(self.active()?.next_seq.max(executed.next()))
+    }
+
+    /// Notes that this primary has proposed a number.
+    pub(super) fn note_proposed(&mut self, seq: Seq) {
+        if let Some(active) = self.active_mut() {
+            active.next_seq = active.next_seq.max(seq.next());
+        }
+    }
+
+    /// The size of all batches up to a number that are proposed and not executed.
+    ///
+    /// The primary limits it. More bytes would only queue up in the network, until agreement takes
+    /// so long that backups suspect the primary.
+    pub(super) fn bytes_in_flight(&self, executed: Seq, up_to: Seq) -> u64 {
+        let slots = self.slots(executed.next()).take_while(|(seq, _)| *seq <= up_to);
+        slots.map(|(_, slot)| slot.bytes as u64).sum()
+    }
+
+    /// Returns the other backups that voted for a proposal that this replica lacks.
+    pub(super) fn voters_for_missing_proposal(&self, seq: Seq) -> BTreeSet<ReplicaId> {
+        let mut voters = self.slot(seq).map(Slot::voters_for_missing_proposal).unwrap_or_default();
+        voters.retain(|voter| *voter != self.id && *voter != self.primary());
+        voters
+    }
+
+    /// Drops the slots up to a stable checkpoint.
+    pub(super) fn remove_through(&mut self, stable: Seq) {
+        let Some(active) = self.active_mut() else { return };
+        active.slots.retain(|seq, _| *seq > stable);
+        active.unaccepted_seqs.retain(|seq| *seq > stable);
+        active.next_seq = active.next_seq.max(stable.next());
+    }
+
+    /// Drops the slots above the window.
+    pub(super) fn remove_above(&mut self, end: Seq) {
+        if let Some(active) = self.active_mut() {
+            active.slots.retain(|seq, _| *seq <= end);
+        }
+    }
+
     // Entering a view.
 
     /// Enters the view of a new-view. Its proposals are not accepted yet.
@@ -143,6 +249,47 @@ impl Views {
     pub(super) fn chosen_by(&self, new_view: &EnteredView) -> Seq {
         let stable = || new_view.stable().map_or(self.start, |certificate| certificate.seq());
         new_view.body.pre_prepares.last().map_or_else(stable, |proposal| proposal.body.seq)
+    }
+
+    /// Returns the last number that the new-view decided; none during a view change.
+    pub(super) fn chosen_up_to(&self) -> Option<Seq> {
+        self.active().map(|active| active.chosen_up_to)
+    }
+
+    /// Whether the latest new-view chose a proposal.
+    pub(super) fn is_chosen(&self, proposal: &PrePrepare) -> bool {
+        let mut chosen = self.entered.iter().flat_map(|entered| &entered.body.pre_prepares);
+        chosen.any(|chosen| chosen.body == *proposal)
+    }
+
+    /// Accepts the proposals of the new-view that are in the window (VC-12).
+    ///
+    /// Returns the digests of the newly accepted ones.
+    pub(super) fn accept_chosen(&mut self, stable: Seq, end: Seq, now: Instant) -> Vec<Digest> {
+        let mut accepted = Vec::new();
+        if self.active().is_none_or(|active| active.chosen_up_to <= stable) {
+            return accepted;
+        }
+        let Some(entered) = self.entered().cloned() else { return accepted };
+        for proposal in entered.proposals() {
+            let PrePrepare { seq, digest, .. } = proposal.body;
+            let is_accepted = self.slot(seq).is_some_and(|slot| slot.proposal.is_some());
+            if seq > stable && seq <= end && !is_accepted {
+                let slot = self.slot_mut(seq, now);
+                slot.proposal = Some(proposal);
+                slot.accepted_at = Some(now);
+                accepted.push(digest);
+            }
+        }
+        accepted
+    }
+
+    /// Whether the latest new-view proves that a number was not decided in an earlier view.
+    ///
+    /// The new-view chose every number that was decided before.
+    pub(super) fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
+        self.entered()
+            .is_some_and(|entered| prepared_in < entered.body.view && seq > self.chosen_by(entered))
     }
 
     /// Returns the new-view of the view entered last; none for view 0.
@@ -189,6 +336,17 @@ impl Views {
         self.view_changes.values()
     }
 
+    /// Returns the view-changes that a peer needs to follow this replica out of its view.
+    pub(super) fn view_changes_for(&self, status: &Status) -> Vec<Verified<Signed<ViewChange>>> {
+        let is_behind = status.view < self.current;
+        let own = self.own_view_change();
+        let own = own.filter(|_| is_behind || !status.view_changes.contains(&self.id));
+        // The peer's primary may have asked to leave its view, and not all received that.
+        let primary = self.view_change_of(self.committee.primary(status.view));
+        let primary = primary.filter(|message| is_behind && message.body.view > status.view);
+        own.into_iter().chain(primary).cloned().collect()
+    }
+
     /// Whether this replica has sent a view-change for the current view.
     pub(super) fn has_asked(&self) -> bool {
         self.own_view_change().is_some_and(|own| own.body.view == self.current)
@@ -198,7 +356,7 @@ impl Views {
     pub(super) fn has_primary_left(&self) -> bool {
         let view_change = self.view_change_of(self.primary());
         let has_left = view_change.is_some_and(|message| message.body.view > self.current);
-        has_left && self.active().is_some() && !self.is_primary()
+        has_left && self.is_active() && !self.is_primary()
     }
 
     /// Whether another replica has left this view, and does not vote in it any more (VC-16).

@@ -113,13 +113,13 @@ impl Replica {
     /// Numbers that the new-view decided are exempt: there, this replica voted for no other batch.
     pub(super) fn forbid_lost_votes(&mut self) {
         let up_to = self.vote_reservation.start_in(self.view());
-        let chosen = self.views.active().map_or(up_to, |active| active.chosen_up_to);
+        let chosen = self.views.chosen_up_to().unwrap_or(up_to);
         self.vote_guard.forbid_lost_votes(self.view(), chosen, up_to);
     }
 
     /// Asks for the next view if this primary may not propose the next number (OP-5).
     pub(super) fn abdicate_if_votes_lost(&mut self) {
-        let next = self.views.active().map(|active| active.next_seq.max(self.executed().next()));
+        let next = self.views.next_seq(self.executed());
         if self.views.is_primary()
             && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
         {
