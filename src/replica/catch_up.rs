@@ -4,7 +4,6 @@
 //! that the status shows to be missing. So replicas catch up after lost messages or a partition,
 //! even if no client sends a request.
 
-use super::checkpoints::Checkpoints;
 use super::deferred::DeferredAnswer;
 use super::{Replica, To};
 use crate::message::{
@@ -70,11 +69,10 @@ impl Replica {
     ///
     /// The status does not show that this certificate is missing.
     fn repeat_first_checkpoint(&mut self) {
-        let tally = self.checkpoints.votes.get(&self.stable());
-        let own = tally.and_then(|tally| tally.vote_of(self.id));
+        let stable = self.stable();
+        let own = self.checkpoints.votes_of(self.id, stable).find(|vote| vote.body.seq == stable);
         if let Some(vote) = own.filter(|_| self.checkpoints.certificate.is_none()) {
-            let message = PeerMessage::Checkpoint(Signed::clone(vote));
-            self.out.send(To::Everyone, message);
+            self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
     }
 
@@ -85,8 +83,7 @@ impl Replica {
             && self.pool.held() == 0
             && !self.needs_empty_batches()
             && self.highest_seen() == self.executed()
-            && self.checkpoints.highest_certified() == self.stable()
-            && self.checkpoints.own.keys().next_back().is_none_or(|seq| *seq <= self.stable())
+            && self.checkpoints.is_settled()
             && self.peers.with_executed(self.executed().next()).next().is_none()
     }
 
@@ -183,19 +180,15 @@ impl Replica {
         if has_left || status.stable < self.checkpoints.highest_certified() {
             self.send_stable(from);
         }
-        let votes = self.checkpoints.votes.range(status.stable.next()..);
-        let own: Vec<PeerMessage> = votes
-            .filter_map(|(_, tally)| tally.vote_of(self.id))
-            .map(|vote| PeerMessage::Checkpoint(Signed::clone(vote)))
-            .collect();
-        self.answer_all(from, own);
+        let own = self.checkpoints.votes_of(self.id, status.stable.next());
+        self.answer_all(from, own.cloned().map(PeerMessage::Checkpoint).collect());
     }
 
     /// Sends the highest known checkpoint certificate, even if this replica lacks its state: the
     /// peer may have the state and lack only the certificate.
     pub(super) fn send_stable(&mut self, to: ReplicaId) {
-        let Checkpoints { best, certificate, .. } = &self.checkpoints;
-        let known = best.iter().chain(certificate).max_by_key(|certificate| certificate.seq());
+        let known = self.checkpoints.best().into_iter().chain(&self.checkpoints.certificate);
+        let known = known.max_by_key(|certificate| certificate.seq());
         if let Some(certificate) = known.cloned() {
             let message = PeerMessage::Stable(certificate.into_inner());
             self.answer(to, message);
@@ -374,7 +367,7 @@ impl Replica {
     ) -> Result<(), Reject> {
         let is_answer = self.peers.was_asked_for_decided(from, self.executed().next());
         let is_new = self.learn_certificate(certificate);
-        let best = self.checkpoints.best.clone();
+        let best = self.checkpoints.best().cloned();
         if let Some(best) = best
             && is_answer
             && self.transfer.is_none()

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::mem;
 
 /// This replica's state at a checkpoint.
-pub(super) struct OwnCheckpoint {
-    pub(super) digest: Digest,
-    pub(super) tree: Tree,
+struct OwnCheckpoint {
+    digest: Digest,
+    tree: Tree,
     /// Whether the state can be restored from this replica's disk.
-    pub(super) saved: bool,
+    saved: bool,
 }
 
 /// Maximum time for which a replica keeps a state for a peer that fetches it (SY-3).
@@ -37,25 +37,25 @@ struct FetchedState {
 #[derive(Default)]
 pub(super) struct Checkpoints {
     /// `h`, the number of the stable checkpoint.
-    pub(super) stable: Seq,
+    stable: Seq,
     /// The certificate of the stable checkpoint. None at the start of an epoch, until the members
     /// have signed that checkpoint in this epoch, too.
     pub(super) certificate: Option<Verified<CheckpointCertificate>>,
     /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
     /// state on disk.
-    pub(super) best: Option<Verified<CheckpointCertificate>>,
+    best: Option<Verified<CheckpointCertificate>>,
     /// Lower certificates than `best`. This replica may have their states on disk earlier.
     superseded: BTreeMap<Seq, Verified<CheckpointCertificate>>,
     /// This replica's states, at most `L/K + 2`.
     ///
     /// The oldest is that of the stable checkpoint before the current one.
-    pub(super) own: BTreeMap<Seq, OwnCheckpoint>,
+    own: BTreeMap<Seq, OwnCheckpoint>,
     /// The state that each peer fetches. It shares memory with the own states.
     fetched: BTreeMap<ReplicaId, FetchedState>,
     /// States that peers no longer fetch, to be freed.
     unused: Vec<FetchedState>,
     /// The votes on checkpoints within the window; at most two for each replica and checkpoint.
-    pub(super) votes: BTreeMap<Seq, Tally<Checkpoint>>,
+    votes: BTreeMap<Seq, Tally<Checkpoint>>,
     /// Whether this replica's state differs from a certified one.
     pub(super) diverged: bool,
     /// The certificate of the last checkpoint of the epoch, if it became stable while handling the
@@ -79,6 +79,34 @@ impl Checkpoints {
             diverged: self.diverged,
             ..Checkpoints::default()
         };
+    }
+
+    /// The number of the stable checkpoint.
+    pub(super) fn stable(&self) -> Seq {
+        self.stable
+    }
+
+    /// Whether the stable checkpoint is the latest one that this replica knows.
+    pub(super) fn is_settled(&self) -> bool {
+        self.highest_certified() == self.stable
+            && self.own.keys().next_back().is_none_or(|seq| *seq <= self.stable)
+    }
+
+    /// Keeps this replica's state at a checkpoint. Returns its digest.
+    pub(super) fn add_state(&mut self, seq: Seq, tree: Tree, saved: bool) -> Digest {
+        let digest = tree.digest();
+        self.own.insert(seq, OwnCheckpoint { digest, tree, saved });
+        digest
+    }
+
+    /// This replica's state at a checkpoint, if it is still held.
+    pub(super) fn state(&self, seq: Seq) -> Option<&Tree> {
+        self.own.get(&seq).map(|own| &own.tree)
+    }
+
+    /// The numbers of this replica's states.
+    pub(super) fn states(&self) -> Vec<Seq> {
+        self.own.keys().copied().collect()
     }
 
     /// Whether this replica can restore the stable state, or a later one, from its own disk.
@@ -139,22 +167,96 @@ impl Checkpoints {
         mem::take(&mut self.unused)
     }
 
-    /// Keeps the certificate of a fetched state, even if a higher one is known.
-    ///
-    /// Otherwise, a replica that fetches states more slowly than its peers make them would never
-    /// have a stable checkpoint.
-    pub(super) fn keep_certificate_of_fetched_state(
-        &mut self,
-        certificate: Verified<CheckpointCertificate>,
-    ) {
-        if self.highest_certified() > certificate.seq() {
-            self.superseded.insert(certificate.seq(), certificate);
-        }
-    }
-
     /// The highest number with a checkpoint certificate.
     pub(super) fn highest_certified(&self) -> Seq {
         self.best.as_ref().map_or(self.stable, |certificate| certificate.seq()).max(self.stable)
+    }
+
+    /// The highest certificate seen since the beginning of the epoch.
+    pub(super) fn best(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.best.as_ref()
+    }
+
+    /// The votes of a replica from a checkpoint on.
+    pub(super) fn votes_of(
+        &self,
+        by: ReplicaId,
+        first: Seq,
+    ) -> impl Iterator<Item = &Signed<Checkpoint>> {
+        self.votes
+            .range(first..)
+            .filter_map(move |(_, tally)| tally.vote_of(by).map(|vote| &**vote))
+    }
+
+    /// The vote that this replica owes for a checkpoint: once its state is on disk (CP-1).
+    fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
+        let own = self.own.get(&seq).filter(|own| own.saved)?;
+        let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
+        let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);
+        is_owed.then_some(Checkpoint { seq, digest: own.digest, by })
+    }
+
+    /// Keeps a certificate if it is the highest so far. Returns whether it is.
+    fn add_certificate(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        window_end: Seq,
+    ) -> bool {
+        if certificate.seq() <= self.highest_certified() {
+            return false;
+        }
+        let window = self.stable.next()..=window_end;
+        let superseded = self.best.replace(certificate);
+        if let Some(superseded) = superseded.filter(|former| window.contains(&former.seq())) {
+            self.superseded.insert(superseded.seq(), superseded);
+        }
+        true
+    }
+
+    /// Returns the highest certificate whose own state is on disk or differs, and that state's digest.
+    fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
+        let certificates = self.best.iter().chain(self.superseded.values().rev());
+        certificates
+            .filter(|certificate| certificate.seq() > self.stable)
+            .filter_map(|certificate| Some((certificate, self.own.get(&certificate.seq())?)))
+            .find(|(certificate, own)| own.saved || own.digest != certificate.digest())
+            .map(|(certificate, own)| (certificate.clone(), own.digest))
+    }
+
+    /// Makes a checkpoint stable, and drops the older ones.
+    fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
+        let (seq, before) = (certificate.seq(), self.stable);
+        assert!(seq > before, "the stable checkpoint never decreases");
+        (self.stable, self.certificate) = (seq, Some(certificate));
+        self.superseded.retain(|number, _| *number > seq);
+        self.own.retain(|number, _| *number >= before);
+        self.votes.retain(|number, _| *number > seq);
+    }
+
+    /// Restores a stable checkpoint from the log.
+    pub(super) fn restore(&mut self, certificate: Verified<CheckpointCertificate>) {
+        if certificate.seq() >= self.stable {
+            self.stable = certificate.seq();
+            self.certificate = Some(certificate.clone());
+            self.best = Some(certificate);
+        }
+    }
+
+    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong.
+    ///
+    /// Its certificate stays even if a higher one is known. Otherwise, a replica that fetches states
+    /// more slowly than its peers make them would never have a stable checkpoint.
+    pub(super) fn add_fetched_state(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        tree: Tree,
+    ) {
+        let (seq, had_diverged) = (certificate.seq(), mem::take(&mut self.diverged));
+        self.own.retain(|number, _| *number < seq && (!had_diverged || *number <= self.stable));
+        self.add_state(seq, tree, false);
+        if self.highest_certified() > seq {
+            self.superseded.insert(seq, certificate);
+        }
     }
 }
 
@@ -162,9 +264,8 @@ impl Replica {
     /// Saves this replica's state at a checkpoint. Its vote follows when the state is on disk
     /// (CP-1).
     pub(super) fn on_own_checkpoint(&mut self, seq: Seq, tree: Tree) {
-        let digest = tree.digest();
-        self.out.save(seq, digest, tree.clone());
-        self.checkpoints.own.insert(seq, OwnCheckpoint { digest, tree, saved: false });
+        let digest = self.checkpoints.add_state(seq, tree.clone(), false);
+        self.out.save(seq, digest, tree);
         self.compare_with_certificates();
     }
 
@@ -178,46 +279,22 @@ impl Replica {
         self.try_begin_voting();
     }
 
-    /// This replica's state at a checkpoint, if it is still held.
-    pub(super) fn snapshot(&self, seq: Seq) -> Option<&Tree> {
-        self.checkpoints.own.get(&seq).map(|own| &own.tree)
-    }
-
     /// Frees the states that peers no longer fetch. Each may hold millions of overwritten entries, so another
     /// thread does it, as an answer to this replica itself without a message.
     pub(super) fn free_unused_states(&mut self) {
         let states = self.checkpoints.take_unused_states(self.now.instant);
         if !states.is_empty() {
-            self.out.defer_answer(DeferredAnswer::to_replica(
-                self.id,
-                self.epoch.number(),
-                move || {
-                    drop(states);
-                    Vec::new()
-                },
-            ));
+            let free = move || {
+                drop(states);
+                Vec::new()
+            };
+            self.out.defer_answer(DeferredAnswer::to_replica(self.id, self.epoch.number(), free));
         }
     }
 
-    /// Votes for all checkpoints with their state on disk.
-    pub(super) fn vote_for_checkpoints(&mut self) {
-        let numbers: Vec<Seq> = self.checkpoints.own.keys().copied().collect();
-        numbers.into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
-    }
-
-    fn vote_for_checkpoint(&mut self, seq: Seq) {
-        let Some(own) = self.checkpoints.own.get(&seq) else { return };
-        let body = Checkpoint { seq, digest: own.digest, by: self.id };
-        let tally = self.checkpoints.votes.get(&seq);
-        let has_voted = tally.is_some_and(|tally| tally.vote_of(self.id).is_some());
-        if !self.may_vote()
-            || self.checkpoints.diverged
-            || !own.saved
-            || has_voted
-            || seq == Seq::GENESIS
-            || !self.checkpoints.is_open(seq)
-            || !self.vote_guard.allows(&body)
-        {
+    pub(super) fn vote_for_checkpoint(&mut self, seq: Seq) {
+        let Some(body) = self.checkpoints.owed_vote(seq, self.id) else { return };
+        if !self.may_vote() || !self.vote_guard.allows(&body) {
             return;
         }
         let vote = self.vote_guard.sign(body);
@@ -277,36 +354,23 @@ impl Replica {
             self.checkpoints.certificate = Some(certificate);
             return true;
         }
-        if certificate.seq() <= self.checkpoints.highest_certified() {
-            return false;
+        let is_highest = self.checkpoints.add_certificate(certificate, self.window_end());
+        if is_highest {
+            self.compare_with_certificates();
         }
-        let window = self.stable().next()..=self.window_end();
-        let superseded = self.checkpoints.best.replace(certificate);
-        if let Some(superseded) = superseded.filter(|former| window.contains(&former.seq())) {
-            self.checkpoints.superseded.insert(superseded.seq(), superseded);
-        }
-        self.compare_with_certificates();
-        true
+        is_highest
     }
 
     /// Compares this replica's states with the certificates, the highest first.
     ///
     /// An equal state that is on disk makes its checkpoint stable (CP-2). A different one means
     /// that this replica has diverged (CP-5).
-    pub(super) fn compare_with_certificates(&mut self) {
-        let Checkpoints { best, superseded, own, stable, .. } = &self.checkpoints;
-        let certificates = best.iter().chain(superseded.values().rev());
-        let found = certificates
-            .filter(|certificate| certificate.seq() > *stable)
-            .filter_map(|certificate| Some((certificate, own.get(&certificate.seq())?)))
-            .find(|(certificate, own)| own.saved || own.digest != certificate.digest())
-            .map(|(certificate, own)| (certificate.clone(), own.digest));
-        match found {
-            Some((certificate, own)) if own != certificate.digest() => {
-                self.on_divergence(&certificate, own);
-            }
-            Some((certificate, _)) => self.advance_stable(certificate),
-            None => {}
+    fn compare_with_certificates(&mut self) {
+        let Some((certificate, own)) = self.checkpoints.find_comparable() else { return };
+        if own == certificate.digest() {
+            self.advance_stable(certificate);
+        } else {
+            self.on_divergence(&certificate, own);
         }
     }
 
@@ -335,15 +399,10 @@ impl Replica {
             self.checkpoints.last_of_epoch = Some(certificate);
             return;
         }
-        let (seq, before) = (certificate.seq(), self.stable());
-        assert!(seq > before, "the stable checkpoint never decreases");
+        let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
-        self.checkpoints.stable = seq;
         self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
-        self.checkpoints.certificate = Some(certificate);
-        self.checkpoints.superseded.retain(|number, _| *number > seq);
-        self.checkpoints.own.retain(|number, _| *number >= before);
-        self.checkpoints.votes.retain(|number, _| *number > seq);
+        self.checkpoints.advance(certificate);
         self.entries.remove_through(seq);
         self.views.remove_through(seq);
         for digest in self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant) {

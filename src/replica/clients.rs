@@ -160,7 +160,8 @@ impl Replica {
         let may_read = state.client(from).is_some_and(|client| client.rights.allow(&all));
         let certificate =
             certificate.filter(|_| may_read && state.proof_range(&operation).is_some());
-        let tree = certificate.as_ref().and_then(|stable| self.snapshot(stable.seq())).cloned();
+        let tree =
+            certificate.as_ref().and_then(|stable| self.checkpoints.state(stable.seq())).cloned();
         let Some((certificate, tree)) = certificate.zip(tree) else {
             self.out.reply(from, ToClient::NotReady(number));
             return Err(Reject::NotReady);

@@ -178,7 +178,7 @@ impl Replica {
     /// This runs after everything else, because the input still belongs to the epoch that ends.
     pub(super) fn begin_due_epoch(&mut self) {
         let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
-        let tree = self.snapshot(certificate.seq()).expect("a stable state is on disk");
+        let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
         let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
         let link = Link { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let epoch = self.epoch.followed_by(self.executor.configuration().clone());
@@ -263,7 +263,7 @@ impl Replica {
         let identity = self.voting_keys.identity.0;
         let mut former = self.epoch.former_members().iter();
         let checkpoints = &self.checkpoints;
-        let others_have_state = checkpoints.certificate.is_some() || checkpoints.best.is_some();
+        let others_have_state = checkpoints.certificate.is_some() || checkpoints.best().is_some();
         others_have_state && former.any(|member| member.identity == identity)
     }
 

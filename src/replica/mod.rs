@@ -341,7 +341,7 @@ impl Replica {
 
     /// The number of the stable checkpoint.
     pub fn stable(&self) -> Seq {
-        self.checkpoints.stable
+        self.checkpoints.stable()
     }
 
     /// The last executed number.

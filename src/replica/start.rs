@@ -1,7 +1,7 @@
 //! Starting a replica from its log, and the start query (ST-3 to ST-5).
 
 use super::agreed_timers::AgreedTimers;
-use super::checkpoints::{Checkpoints, OwnCheckpoint};
+use super::checkpoints::Checkpoints;
 use super::deferred::DeferredAnswer;
 use super::entries::Entries;
 use super::epochs::{RandomBytes, VotingKeys};
@@ -181,8 +181,7 @@ impl Replica {
             self.restore_record(record);
         }
         for (seq, tree) in states {
-            let digest = tree.digest();
-            self.checkpoints.own.insert(seq, OwnCheckpoint { digest, tree, saved: true });
+            self.checkpoints.add_state(seq, tree, true);
         }
         self.drop_settled_slots();
         self.forbid_lost_votes();
@@ -221,7 +220,7 @@ impl Replica {
     /// Reports a divergence if the state on disk is damaged and differs from its certificate.
     fn check_restored_state(&mut self) {
         let Some(certificate) = self.restored_certificate() else { return };
-        let own = self.checkpoints.own.get(&certificate.seq()).map(|own| own.digest);
+        let own = self.checkpoints.state(certificate.seq()).map(Tree::digest);
         if let Some(own) = own.filter(|own| *own != certificate.digest()) {
             self.on_divergence(&certificate, own);
         }
@@ -254,7 +253,7 @@ impl Replica {
             }
             // The vote counts again once the state is known to be on disk (CP-1).
             VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember(&vote.body),
-            VerifiedRecord::Stable(certificate) => self.restore_stable(certificate),
+            VerifiedRecord::Stable(certificate) => self.checkpoints.restore(certificate),
             VerifiedRecord::ViewChange(view_change) => {
                 let view = view_change.body.view;
                 self.vote_guard.remember(&view_change.body);
@@ -286,14 +285,6 @@ impl Replica {
             }
         }
         self.entries.add_prepared(certificate);
-    }
-
-    fn restore_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
-        if certificate.seq() >= self.checkpoints.stable {
-            self.checkpoints.stable = certificate.seq();
-            self.checkpoints.certificate = Some(certificate.clone());
-            self.checkpoints.best = Some(certificate);
-        }
     }
 
     fn restore_new_view(&mut self, entered: EnteredView) {
@@ -431,7 +422,7 @@ impl Replica {
         self.vote_guard.forget_left_views();
         self.out.notice(Notice::MayVote);
         self.progress.restart_timers(self.now.instant);
-        self.vote_for_checkpoints();
+        self.checkpoints.states().into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
         // The end of the epoch is known only with the state.
         self.views.remove_above(self.window_end());
         self.advance_all_slots();

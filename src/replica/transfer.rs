@@ -5,7 +5,6 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 
-use super::checkpoints::OwnCheckpoint;
 use super::deferred::DeferredAnswer;
 use super::{Notice, Replica, To};
 use crate::message::genesis;
@@ -191,7 +190,7 @@ impl Replica {
         transfer.excluded.insert(from);
         transfer.requested.retain(|_, request| request.source != from);
         let is_gone = transfer.excluded.len() + 1 >= self.committee.size();
-        if is_gone && self.checkpoints.best.as_ref().is_none_or(|best| best.seq() <= seq) {
+        if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
             // The peers have later states. The transfer continues at the next tick, with the
             // certificate of one of them.
             self.out.send_now(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
@@ -207,7 +206,7 @@ impl Replica {
         let Some(transfer) = &self.transfer else { return };
         let is_gone = transfer.excluded.len() >= weak_quorum;
         let target = transfer.target.seq();
-        let best = self.checkpoints.best.clone();
+        let best = self.checkpoints.best().cloned();
         match best.filter(|best| is_gone && best.seq() > target) {
             Some(best) => self.begin_transfer(best),
             None => self.fetch_parts(),
@@ -255,20 +254,12 @@ impl Replica {
             return;
         };
         let previous = std::mem::replace(&mut self.executor, executor);
-        let stable = self.stable();
-        let had_diverged = std::mem::take(&mut self.checkpoints.diverged);
-        if had_diverged {
+        if self.checkpoints.diverged {
             // This replica may have answered reads with later numbers, and must reach them first
             // (RD-5).
             self.raise_read_barrier(self.views.last_entered(), previous.executed());
         }
-        self.checkpoints
-            .own
-            .retain(|number, _| *number < seq && (!had_diverged || *number <= stable));
-        self.checkpoints
-            .own
-            .insert(seq, OwnCheckpoint { digest, tree: tree.clone(), saved: false });
-        self.checkpoints.keep_certificate_of_fetched_state(transfer.target);
+        self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
         self.restart_agreed_timers();
