@@ -7,6 +7,7 @@
 use super::Replica;
 use super::executor::ExecutedItem;
 use super::pool::{Requester, requester_of};
+use crate::message::Parameters;
 use crate::types::{Instant, Seq, Span};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -17,6 +18,15 @@ const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 
 /// Bytes that are enough for a batch.
 const ENOUGH_BYTES: usize = 64 << 10;
+
+/// Maximum items in a batch, and maximum bytes of all items together.
+pub(super) fn batch_limits(parameters: &Parameters) -> (usize, usize) {
+    /// Bytes of a batch besides its items: the time and two lengths.
+    const OVERHEAD: u64 = 64;
+    let max_items = usize::try_from(parameters.batch_items).unwrap_or(usize::MAX);
+    let max_bytes = parameters.batch_bytes.saturating_sub(OVERHEAD);
+    (max_items, usize::try_from(max_bytes).unwrap_or(usize::MAX))
+}
 
 /// The state of the batching delay at the primary.
 #[derive(Default)]
@@ -41,7 +51,7 @@ impl Replica {
     /// Whether to hold the batch for this number back until more requests arrive.
     pub(super) fn should_delay_batch(&mut self, seq: Seq) -> bool {
         let (items, bytes) = self.pool.backlog();
-        let (max_items, max_bytes) = self.batch_limits();
+        let (max_items, max_bytes) = batch_limits(&self.epoch.parameters);
         let expected = self.batching_delay.expected_clients;
         let enough_items = expected.div_ceil(2).clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
         if items >= max_items.min(enough_items) || bytes >= max_bytes.min(ENOUGH_BYTES) {

@@ -7,16 +7,21 @@
 use super::deferred::DeferredAnswer;
 use super::{Replica, To};
 use crate::message::{
-    Batch, CommitCertificate, Fetch, PeerMessage, Reject, Signed, SlotStatus, Status, Verified,
+    Batch, CheckpointCertificate, CommitCertificate, Fetch, Parameters, PeerMessage, Reject,
+    Signed, SlotStatus, Status, Verified,
 };
-use crate::types::{Instant, ReplicaId, Seq, View};
-use crate::wire::List;
+use crate::types::{Instant, ReplicaId, Seq};
 
 /// Maximum decided batches in one answer.
 const MAX_BATCHES_PER_ANSWER: u64 = 32;
 
 /// An idle replica sends its status this many times less often.
 pub(super) const IDLE_FACTOR: u64 = 5;
+
+/// Returns the bytes of batches after which an answer gets no further batch.
+fn max_answer_bytes(parameters: &Parameters) -> usize {
+    usize::try_from(parameters.batch_bytes).unwrap_or(usize::MAX)
+}
 
 impl Replica {
     /// Sends a message that a peer fetched, or lacks according to its status.
@@ -32,28 +37,53 @@ impl Replica {
         }
     }
 
-    /// Returns the bytes of batches after which an answer gets no further batch.
-    fn max_answer_bytes(&self) -> usize {
-        usize::try_from(self.epoch.parameters.batch_bytes).unwrap_or(usize::MAX)
+    /// Sends a peer the data that it fetches.
+    pub(super) fn on_fetch(&mut self, from: ReplicaId, fetch: Fetch) -> Result<(), Reject> {
+        match fetch {
+            Fetch::Batch(digest) => {
+                let batch = self.entries.batch(digest).cloned().ok_or(Reject::NotHere)?;
+                self.answer(from, PeerMessage::Batch(batch));
+            }
+            Fetch::Proposal(view, seq) => {
+                let slot = self.views.slot(seq).filter(|_| self.view() == view);
+                let message = slot.and_then(|slot| self.entries.proposal_message(slot));
+                self.answer(from, message.ok_or(Reject::NotHere)?);
+            }
+            // These batches are deleted.
+            Fetch::Decided(start) if start <= self.stable() => self.send_stable(from),
+            Fetch::Decided(start) => {
+                let max_bytes = max_answer_bytes(&self.epoch.parameters);
+                let messages = self.entries.decided_from(start, MAX_BATCHES_PER_ANSWER, max_bytes);
+                if messages.is_empty() {
+                    return Err(Reject::NotHere);
+                }
+                self.answer_all(from, messages);
+            }
+            Fetch::NewView(view)
+                if self.views.entered().is_some_and(|new| new.body.view >= view) =>
+            {
+                self.answer_with_new_view(from);
+            }
+            Fetch::Stable(above) if self.checkpoints.highest_certified() > above => {
+                self.send_stable(from);
+            }
+            Fetch::NewView(_) | Fetch::Stable(_) => return Err(Reject::NotHere),
+            Fetch::Part(seq, path, since, bytes) => self.send_part(from, seq, path, since, bytes),
+        }
+        Ok(())
     }
 
     // Status.
 
-    /// Sends the next status after the normal interval, because this replica is no longer idle.
-    pub(super) fn send_status_soon(&mut self) {
-        let soon = self.now.instant.plus(self.settings.status_interval);
-        self.peers.status_due = self.peers.status_due.min(soon);
-    }
-
     /// Sends the status if it is due, forwards overdue requests, and fetches decided batches.
     pub(super) fn tick_status(&mut self) {
         let now = self.now.instant;
-        if self.peers.status_due > now {
+        if self.peers.status_due() > now {
             return;
         }
         let idle = self.is_idle();
         let factor = if idle { IDLE_FACTOR } else { 1 };
-        self.peers.status_due = now.plus(self.settings.status_interval.times(factor));
+        self.peers.schedule_status(now.plus(self.settings.status_interval.times(factor)));
         let status = self.status();
         self.out.send_now(To::Everyone, PeerMessage::Status(status));
         self.repeat_first_checkpoint();
@@ -100,8 +130,8 @@ impl Replica {
         // A replica that fetches the state at the start of an epoch is far below the window.
         let max = executed.plus(self.epoch.parameters.window).min(self.window_end());
         let last = self.highest_seen().min(max).max(executed);
-        let slots = (executed.0 + 1..=last.0).map(Seq).map(|seq| self.slot_status(seq));
-        let slots: List<SlotStatus> = slots.collect();
+        let slot_status = |seq| self.entries.status(seq, self.views.slot(seq), self.committee);
+        let slots = (executed.0 + 1..=last.0).map(Seq).map(slot_status).collect();
         let view_changes = self.views.view_changes();
         let current = view_changes.filter(|message| message.body.view >= self.view());
         let view_changes = current.map(|message| message.body.by).collect();
@@ -112,23 +142,6 @@ impl Replica {
             executed,
             slots,
             view_changes,
-        }
-    }
-
-    fn slot_status(&self, seq: Seq) -> SlotStatus {
-        if self.entries.is_decided(seq) {
-            return SlotStatus::Decided;
-        }
-        let Some(slot) = self.views.slot(seq) else { return SlotStatus::Empty };
-        match slot.digest() {
-            Some(digest) if self.entries.has_batch(digest) => {
-                if slot.is_prepared(self.committee) {
-                    SlotStatus::Prepared
-                } else {
-                    SlotStatus::Proposed
-                }
-            }
-            Some(_) | None => SlotStatus::Empty,
         }
     }
 
@@ -207,7 +220,7 @@ impl Replica {
         let transit = self.progress.agreement_time().times(2).min(max_transit);
         let batch_pause = self.settings.status_interval.max(transit);
         let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);
-        let max_bytes = self.max_answer_bytes();
+        let max_bytes = max_answer_bytes(&self.epoch.parameters);
         let mut messages = Vec::new();
         let mut bytes = 0;
         for (seq, slot) in self.views.slots(status.executed.next()) {
@@ -220,7 +233,7 @@ impl Replica {
             if has == SlotStatus::Empty && may_send_batches && is_overdue && bytes < max_bytes {
                 let batch = slot.digest().and_then(|digest| self.entries.batch(digest));
                 bytes += batch.map_or(0, Batch::size);
-                messages.extend(self.proposal_message(slot));
+                messages.extend(self.entries.proposal_message(slot));
             }
             if matches!(has, SlotStatus::Empty | SlotStatus::Proposed)
                 && let Some(vote) = slot.prepares.vote_of(self.id)
@@ -237,14 +250,6 @@ impl Replica {
             self.peers.pause_batches(from, now.plus(batch_pause));
         }
         self.answer_all(from, messages);
-    }
-
-    /// Returns the accepted proposal of a slot with its batch, if both are here.
-    pub(super) fn proposal_message(&self, slot: &super::slot::Slot) -> Option<PeerMessage> {
-        let proposal = slot.proposal.as_ref()?;
-        let batch = self.entries.batch(proposal.body.digest).cloned();
-        let is_complete = batch.is_some() || proposal.body.digest == crate::message::batch::NULL;
-        is_complete.then(|| PeerMessage::Propose(Signed::clone(proposal), batch))
     }
 
     // Decided batches.
@@ -274,37 +279,12 @@ impl Replica {
 
     /// Fetches the next decided batches after all fetched ones were executed.
     pub(super) fn fetch_next_batches(&mut self) {
-        let max_bytes = self.max_answer_bytes();
+        let max_bytes = max_answer_bytes(&self.epoch.parameters);
         let source =
             self.peers.continued_decided_source(self.executed(), MAX_BATCHES_PER_ANSWER, max_bytes);
         if let Some(from) = source {
             self.fetch_decided_from(from);
         }
-    }
-
-    /// Sends decided batches from this number on, or the stable checkpoint if they are deleted.
-    pub(super) fn on_fetch_decided(&mut self, from: ReplicaId, start: Seq) -> Result<(), Reject> {
-        if start <= self.stable() {
-            self.send_stable(from);
-            return Ok(());
-        }
-        let max_bytes = self.max_answer_bytes();
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        for seq in (start.0..start.plus(MAX_BATCHES_PER_ANSWER).0).map(Seq) {
-            let Some(certificate) = self.entries.decided(seq) else { break };
-            if !self.entries.has_batch(certificate.digest()) || bytes >= max_bytes {
-                break;
-            }
-            let batch = self.entries.batch(certificate.digest()).cloned();
-            bytes += batch.as_ref().map_or(0, Batch::size);
-            messages.push(PeerMessage::Decided(CommitCertificate::clone(certificate), batch));
-        }
-        if messages.is_empty() {
-            return Err(Reject::NotHere);
-        }
-        self.answer_all(from, messages);
-        Ok(())
     }
 
     /// Handles a decided batch with its commit certificate, which is valid in every view.
@@ -315,15 +295,14 @@ impl Replica {
     ) -> Result<(), Reject> {
         let seq = certificate.seq();
         self.require_window(seq)?;
-        let known = self.entries.decided(seq).map(|certificate| certificate.digest());
-        if seq <= self.executed() || known.is_some_and(|digest| self.entries.has_batch(digest)) {
+        if seq <= self.executed() || self.entries.executable(seq).is_some() {
             return Err(Reject::Duplicate);
         }
         if let Some(batch) = batch {
             self.peers.note_decided(batch.size());
             self.store_batch(batch);
         }
-        if known.is_some() {
+        if self.entries.is_decided(seq) {
             self.execute_decided();
         } else {
             self.decide(certificate);
@@ -331,30 +310,7 @@ impl Replica {
         Ok(())
     }
 
-    // New-views and checkpoints.
-
-    /// Asks a peer in a later view for its new-view, at most once per fetch timeout (VC-13).
-    pub(super) fn fetch_new_view(&mut self, view: View, from: ReplicaId) {
-        if self.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout) {
-            self.out.send_now(To::Peer(from), PeerMessage::Fetch(Fetch::NewView(view)));
-        }
-    }
-
-    pub(super) fn on_fetch_new_view(&mut self, from: ReplicaId, view: View) -> Result<(), Reject> {
-        if self.views.entered().is_none() || self.views.last_entered() < view {
-            return Err(Reject::NotHere);
-        }
-        self.answer_with_new_view(from);
-        Ok(())
-    }
-
-    pub(super) fn on_fetch_stable(&mut self, from: ReplicaId, above: Seq) -> Result<(), Reject> {
-        if self.checkpoints.highest_certified() <= above {
-            return Err(Reject::NotHere);
-        }
-        self.send_stable(from);
-        Ok(())
-    }
+    // Checkpoints.
 
     /// Handles a checkpoint certificate from a peer.
     ///
@@ -363,7 +319,7 @@ impl Replica {
     pub(super) fn on_stable(
         &mut self,
         from: ReplicaId,
-        certificate: Verified<crate::message::CheckpointCertificate>,
+        certificate: Verified<CheckpointCertificate>,
     ) -> Result<(), Reject> {
         let is_answer = self.peers.was_asked_for_decided(from, self.executed().next());
         let is_new = self.learn_certificate(certificate);
@@ -372,7 +328,7 @@ impl Replica {
             && is_answer
             && self.transfer.is_none()
             && best.seq() > self.executed()
-            && !self.entries.is_executable(self.executed().next())
+            && self.entries.executable(self.executed().next()).is_none()
         {
             self.begin_transfer(best);
             return Ok(());

@@ -96,7 +96,7 @@ impl Replica {
         if self.is_awaiting_execution(key) {
             self.pool.mark_proposed(key);
         }
-        self.send_status_soon();
+        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
         self.propose();
         Ok(())
     }

@@ -1,13 +1,18 @@
 //! The entry log: all prepared and decided batches above the stable checkpoint.
 
+use super::effects::Record;
+use super::slot::Slot;
 use crate::message::batch::NULL;
-use crate::message::{Batch, CommitCertificate, PreparedCertificate, Verified};
-use crate::types::{Digest, Seq};
+use crate::message::{
+    Batch, CommitCertificate, PeerMessage, PreparedCertificate, Signed, SlotStatus, Verified,
+};
+use crate::types::{Committee, Digest, Seq};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The certificates above the stable checkpoint, and the batches that they name.
 pub(super) struct Entries {
-    /// For each number, the prepared certificate of the highest view (VC-5).
+    /// For each number, the prepared certificate of the highest view (VC-5). It is in the log, with
+    /// its batch.
     prepared: BTreeMap<Seq, Verified<PreparedCertificate>>,
     decided: BTreeMap<Seq, Verified<CommitCertificate>>,
     /// All numbers from the stable checkpoint up to here are decided.
@@ -31,9 +36,22 @@ impl Entries {
         self.prepared.values()
     }
 
-    /// Returns the prepared certificate for a number. It is in the log, with its batch.
-    pub(super) fn prepared(&self, seq: Seq) -> Option<&Verified<PreparedCertificate>> {
-        self.prepared.get(&seq)
+    /// Returns the record of a certificate and its batch, as far as the log lacks them.
+    ///
+    /// After a view change, the log may have the batch, and after a restart the certificate.
+    pub(super) fn prepared_record(
+        &self,
+        certificate: &Verified<PreparedCertificate>,
+        has_batch: bool,
+    ) -> Option<Record> {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let known = self.prepared.get(&seq).filter(|known| known.digest() == digest);
+        if known.is_some_and(|known| known.view() == certificate.view()) {
+            return None;
+        }
+        let has_batch = has_batch || known.is_some();
+        let batch = self.batch(digest).filter(|_| !has_batch).cloned();
+        Some(Record::Prepared(certificate.clone().into_inner(), batch))
     }
 
     /// Stores a prepared certificate, unless one of the same or a higher view is known.
@@ -81,9 +99,41 @@ impl Entries {
         }
     }
 
-    /// Whether a number is decided and its batch is here.
-    pub(super) fn is_executable(&self, seq: Seq) -> bool {
-        self.decided(seq).is_some_and(|certificate| self.has_batch(certificate.digest()))
+    /// Returns the commit certificate for a number, if its batch is here.
+    pub(super) fn executable(&self, seq: Seq) -> Option<&Verified<CommitCertificate>> {
+        self.decided(seq).filter(|certificate| self.has_batch(certificate.digest()))
+    }
+
+    /// Returns up to `max` decided batches from `start` on, for a peer. They end after `max_bytes`.
+    pub(super) fn decided_from(&self, start: Seq, max: u64, max_bytes: usize) -> Vec<PeerMessage> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        for seq in (start.0..start.plus(max).0).map(Seq) {
+            let Some(certificate) = self.executable(seq).filter(|_| bytes < max_bytes) else {
+                break;
+            };
+            let batch = self.batch(certificate.digest()).cloned();
+            bytes += batch.as_ref().map_or(0, Batch::size);
+            messages.push(PeerMessage::Decided(CommitCertificate::clone(certificate), batch));
+        }
+        messages
+    }
+
+    /// Returns how far agreement on a number has come.
+    pub(super) fn status(&self, seq: Seq, slot: Option<&Slot>, committee: Committee) -> SlotStatus {
+        match slot.filter(|slot| slot.digest().is_some_and(|digest| self.has_batch(digest))) {
+            _ if self.is_decided(seq) => SlotStatus::Decided,
+            Some(slot) if slot.is_prepared(committee) => SlotStatus::Prepared,
+            Some(_) => SlotStatus::Proposed,
+            None => SlotStatus::Empty,
+        }
+    }
+
+    /// Returns the accepted proposal of a slot with its batch, if both are here.
+    pub(super) fn proposal_message(&self, slot: &Slot) -> Option<PeerMessage> {
+        let proposal =
+            slot.proposal.as_ref().filter(|signed| self.has_batch(signed.body.digest))?;
+        let batch = self.batch(proposal.body.digest).cloned();
+        Some(PeerMessage::Propose(Signed::clone(proposal), batch))
     }
 
     /// Returns a batch. The null batch has none.

@@ -17,8 +17,8 @@
 //! double.
 
 use super::{Replica, To};
-use crate::message::{Batch, Fetch, PeerMessage, Reject};
-use crate::types::{Digest, Instant, ReplicaId, Seq, Span, View};
+use crate::message::{Batch, Fetch, PeerMessage};
+use crate::types::{Digest, Instant, ReplicaId, Seq, Span};
 use std::collections::BTreeMap;
 
 /// Maximum batches fetched at once, as a multiple of the window.
@@ -209,12 +209,6 @@ impl Replica {
         self.ask_next(item, self.settings.fetch_timeout, Fetch::Batch(digest));
     }
 
-    pub(super) fn on_fetch_batch(&mut self, from: ReplicaId, digest: Digest) -> Result<(), Reject> {
-        let batch = self.entries.batch(digest).cloned().ok_or(Reject::NotHere)?;
-        self.answer(from, PeerMessage::Batch(batch));
-        Ok(())
-    }
-
     // Proposals.
 
     /// Schedules the fetch of a proposal after a vote, if this replica lacks it.
@@ -275,19 +269,6 @@ impl Replica {
             && is_recent
             && fetches < MAX_FETCHES_ONCE_DECIDED
             && bytes <= MAX_SMALL_BYTES
-    }
-
-    /// Sends the proposal that this replica accepted for a number.
-    pub(super) fn on_fetch_proposal(
-        &mut self,
-        from: ReplicaId,
-        view: View,
-        seq: Seq,
-    ) -> Result<(), Reject> {
-        let slot = self.views.slot(seq).filter(|_| self.view() == view);
-        let message = slot.and_then(|slot| self.proposal_message(slot)).ok_or(Reject::NotHere)?;
-        self.answer(from, message);
-        Ok(())
     }
 }
 

@@ -86,8 +86,8 @@ pub use start::{DiskContents, StartError, StartOptions};
 
 use crate::crypto::Scheme;
 use crate::message::{
-    ActiveEpoch, CheckedPeer, CheckpointCertificate, Evidence, Fetch, Link, Reject, Verified,
-    Verifier,
+    ActiveEpoch, CheckedPeer, CheckpointCertificate, Evidence, Fetch, Link, PeerMessage, Reject,
+    Verified, Verifier,
 };
 use crate::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use agreed_timers::AgreedTimers;
@@ -286,19 +286,6 @@ impl Replica {
         }
     }
 
-    fn on_fetch(&mut self, from: ReplicaId, fetch: Fetch) -> Result<(), Reject> {
-        match fetch {
-            Fetch::Batch(digest) => self.on_fetch_batch(from, digest),
-            Fetch::Proposal(view, seq) => self.on_fetch_proposal(from, view, seq),
-            Fetch::Decided(seq) => self.on_fetch_decided(from, seq),
-            Fetch::NewView(view) => self.on_fetch_new_view(from, view),
-            Fetch::Part(seq, path, since, bytes) => {
-                self.on_fetch_part(from, seq, &path, since, bytes)
-            }
-            Fetch::Stable(seq) => self.on_fetch_stable(from, seq),
-        }
-    }
-
     /// The time at which this replica needs an [`Input::Tick`], if no other input comes first.
     pub fn next_deadline(&self) -> Instant {
         if self.participation == Participation::Halted {
@@ -433,7 +420,9 @@ impl Replica {
             return Err(Reject::OldView);
         }
         if view > self.view() {
-            self.fetch_new_view(view, by);
+            if self.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout) {
+                self.out.send_now(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
+            }
             return Err(Reject::FutureView);
         }
         if !self.is_active() {

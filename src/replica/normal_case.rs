@@ -1,13 +1,14 @@
 //! The normal case: propose, prepare, commit, execute (NC-3 to NC-9).
 
+use super::batching_delay::batch_limits;
 use super::fetches::Missing;
 use super::progress::earliest_arrivals;
 use super::tally::Counted;
 use super::{Notice, Record, Replica, To};
-use crate::message::batch::{ItemKey, NULL};
+use crate::message::batch::ItemKey;
 use crate::message::{
-    Batch, Commit, CommitCertificate, Genuine, PeerMessage, PrePrepare, Prepare,
-    PreparedCertificate, Proposed, Reject, Reply, Signed, ToClient, Verified,
+    Batch, Commit, CommitCertificate, Genuine, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
+    Reply, Signed, ToClient, Verified,
 };
 use crate::types::{Digest, ReplicaId, Seq};
 
@@ -20,7 +21,8 @@ impl Replica {
             if self.should_delay_batch(seq) && !self.is_empty_batch_due() {
                 return;
             }
-            let items = self.pick_items();
+            let (max_items, max_bytes) = batch_limits(&self.epoch.parameters);
+            let items = self.pool.pick(max_items, max_bytes);
             self.end_batching_delay();
             if items.is_empty() && !self.is_empty_batch_due() {
                 return;
@@ -53,21 +55,6 @@ impl Replica {
     pub(super) fn pipeline(&self) -> u64 {
         let factor = if self.epoch_end().is_some() { 8 } else { 1 };
         self.settings.pipeline.saturating_mul(factor)
-    }
-
-    fn pick_items(&mut self) -> Vec<crate::message::Item> {
-        let (max_items, max_bytes) = self.batch_limits();
-        self.pool.pick(max_items, max_bytes)
-    }
-
-    /// Maximum items in a batch, and maximum bytes of all items together.
-    pub(super) fn batch_limits(&self) -> (usize, usize) {
-        /// Bytes of a batch besides its items: the time and two lengths.
-        const OVERHEAD: u64 = 64;
-        let parameters = &self.epoch.parameters;
-        let max_items = usize::try_from(parameters.batch_items).unwrap_or(usize::MAX);
-        let max_bytes = parameters.batch_bytes.saturating_sub(OVERHEAD);
-        (max_items, usize::try_from(max_bytes).unwrap_or(usize::MAX))
     }
 
     fn propose_batch(&mut self, seq: Seq, batch: Batch) {
@@ -257,18 +244,13 @@ impl Replica {
     /// That backup then holds two conflicting pre-prepares: evidence against the primary.
     fn send_conflicting_proposal(&mut self, seq: Seq, digest: Digest, to: ReplicaId) {
         let Some(slot) = self.views.slot(seq) else { return };
-        let Some(proposal) = &slot.proposal else { return };
-        if slot.conflict_shown || proposal.body.digest == digest {
+        if slot.conflict_shown || slot.digest() == Some(digest) {
             return;
         }
-        let proposal = proposal.clone();
-        let batch = self.entries.batch(proposal.body.digest).cloned();
-        if batch.is_some() || proposal.body.digest == NULL {
-            self.views.slot_mut(seq, self.now.instant).conflict_shown = true;
-            let message = PeerMessage::Propose(proposal.into_inner(), batch);
-            // This waits for the sync: the proposal may be this replica's own, and not on disk yet.
-            self.out.send(To::Peer(to), message);
-        }
+        let Some(message) = self.entries.proposal_message(slot) else { return };
+        self.views.slot_mut(seq, self.now.instant).conflict_shown = true;
+        // This waits for the sync: the proposal may be this replica's own, and not on disk yet.
+        self.out.send(To::Peer(to), message);
     }
 
     /// Casts all votes and decisions that are possible for a number now.
@@ -319,28 +301,17 @@ impl Replica {
             return;
         }
         let certificate = slot.prepared(self.committee).expect("the slot is prepared");
-        self.record_prepared(&certificate);
+        // The primary has recorded the batch with its pre-prepare, unless the new-view chose it.
+        let has_batch =
+            self.views.is_primary() && self.views.chosen_up_to().is_some_and(|last| seq > last);
+        if let Some(record) = self.entries.prepared_record(&certificate, has_batch) {
+            self.out.record(record);
+        }
         self.entries.add_prepared(certificate);
         self.raise_read_barrier(self.view(), seq);
         let vote = self.vote_guard.sign(body);
         self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
         self.views.slot_mut(seq, self.now.instant).commits.count_own(vote);
-    }
-
-    /// Writes a certificate to the log, with its batch. After a view change, the log may have the batch, and after
-    /// a restart the certificate.
-    fn record_prepared(&mut self, certificate: &Verified<PreparedCertificate>) {
-        let (seq, digest) = (certificate.seq(), certificate.digest());
-        let known = self.entries.prepared(seq).filter(|known| known.digest() == digest);
-        if known.is_some_and(|known| known.view() == certificate.view()) {
-            return;
-        }
-        // The primary has recorded the batch with its pre-prepare, unless the new-view chose it.
-        let is_own =
-            self.views.is_primary() && self.views.chosen_up_to().is_some_and(|last| seq > last);
-        let has_batch = known.is_some() || is_own;
-        let batch = self.entries.batch(digest).filter(|_| !has_batch).cloned();
-        self.out.record(Record::Prepared(certificate.clone().into_inner(), batch));
     }
 
     /// Decides a number once `Q` commits match.
@@ -382,7 +353,8 @@ impl Replica {
         let before = self.executed();
         while self.execute_next() {}
         if self.executed() > before {
-            self.after_executing();
+            self.fetch_next_batches();
+            self.propose();
         }
     }
 
@@ -393,12 +365,8 @@ impl Replica {
         if self.checkpoints.diverged || self.transfer.is_some() || !is_in_epoch {
             return false;
         }
-        let Some(digest) = self.entries.decided(seq).map(|certificate| certificate.digest()) else {
-            return false;
-        };
-        if !self.entries.has_batch(digest) {
-            return false;
-        }
+        let Some(certificate) = self.entries.executable(seq) else { return false };
+        let digest = certificate.digest();
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.out.notice(Notice::Executed(seq, digest));
@@ -438,11 +406,6 @@ impl Replica {
             };
             self.out.reply(answer.client, ToClient::Reply(reply));
         }
-    }
-
-    fn after_executing(&mut self) {
-        self.fetch_next_batches();
-        self.propose();
     }
 
     // Batches.

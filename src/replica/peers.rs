@@ -80,7 +80,7 @@ pub(super) struct Peers {
     peers: BTreeMap<ReplicaId, Peer>,
     decided_fetch: Option<DecidedFetch>,
     /// When this replica sends its next status.
-    pub(super) status_due: Instant,
+    status_due: Instant,
     /// The earliest time of the next fetch of a new-view.
     view_fetch_due: Instant,
 }
@@ -119,6 +119,21 @@ impl Peers {
             peer.helped = Some(now);
         }
         must_help
+    }
+
+    /// Returns when this replica sends its next status.
+    pub(super) fn status_due(&self) -> Instant {
+        self.status_due
+    }
+
+    /// Sets the time of the next status.
+    pub(super) fn schedule_status(&mut self, due: Instant) {
+        self.status_due = due;
+    }
+
+    /// Sends the next status within an interval, because this replica is no longer idle.
+    pub(super) fn hasten_status(&mut self, now: Instant, interval: Span) {
+        self.status_due = self.status_due.min(now.plus(interval));
     }
 
     /// Returns the peers that have executed a number.

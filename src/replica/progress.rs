@@ -458,7 +458,7 @@ impl Replica {
         let is_owed = self.needs_empty_batches();
         let (executed, owed) = (self.progress.executed_batches, self.progress.empty_batches_owed);
         if is_owed && owed.is_none() {
-            self.send_status_soon();
+            self.peers.hasten_status(self.now.instant, self.settings.status_interval);
         }
         // While the epoch waits for keys, the time must pass, not many batches.
         let enough = if self.epoch_end().is_some() { MIN_EMPTY_BATCHES } else { 1 };

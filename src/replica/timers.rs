@@ -16,7 +16,7 @@ const TIMERS: [Timer; 12] = [
     Timer { deadline: Replica::start_deadline, run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
     Timer { deadline: Replica::agreed_timer_deadline, run: Replica::tick_agreed_timers },
-    Timer { deadline: |replica| Some(replica.peers.status_due), run: Replica::tick_status },
+    Timer { deadline: |replica| Some(replica.peers.status_due()), run: Replica::tick_status },
     Timer { deadline: |replica| replica.fetches.deadline(), run: Replica::tick_fetches },
     Timer { deadline: Replica::transfer_deadline, run: Replica::tick_transfer },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },

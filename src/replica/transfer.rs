@@ -287,24 +287,21 @@ impl Replica {
     }
 
     /// Sends a part of a checkpoint's state, or only its changes since an older checkpoint.
-    pub(super) fn on_fetch_part(
+    pub(super) fn send_part(
         &mut self,
         from: ReplicaId,
         seq: Seq,
-        path: &Path,
+        path: Path,
         since: Option<Seq>,
         bytes: u32,
-    ) -> Result<(), Reject> {
+    ) {
         let bytes = usize::try_from(bytes).unwrap_or(PART_BYTES).min(PART_BYTES);
         let Some(tree) = self.checkpoints.state_for(from, seq, self.now.instant) else {
-            self.answer(from, PeerMessage::NoState(seq));
-            return Ok(());
+            return self.answer(from, PeerMessage::NoState(seq));
         };
-        let path = path.clone();
         self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {
             let part = tree.part_since(&path, since, bytes);
             vec![part.map_or(PeerMessage::NoState(seq), |part| PeerMessage::Part(seq, path, part))]
         }));
-        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::message::batch::NULL;
 use crate::message::{
     NewView, PeerMessage, PrePrepare, Reject, Signed, Verified, ViewChange, new_view,
 };
-use crate::types::{Digest, ReplicaId, View};
+use crate::types::{Digest, ReplicaId, Seq, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -201,14 +201,18 @@ impl Replica {
             let mut chosen: Vec<_> = others.take(quorum - 1).cloned().collect();
             chosen.push(own);
             chosen.sort_by_key(|view_change| view_change.body.by);
-            let missing = self.missing_batches(&chosen);
+            let missing = missing_batches(self.epoch.start(), &chosen, |seq, digest| {
+                seq > self.executed() && !self.entries.has_batch(digest)
+            });
             if missing.is_empty() {
                 return Some(chosen);
             }
             for (digest, voters) in &missing {
                 self.fetch_batch(*digest, voters.clone());
             }
-            if !self.has_batch_fetch_timed_out() {
+            // The other half of the timeout remains for the new-view to reach the backups.
+            let (now, timeout) = (self.now.instant, self.progress.view_change_timeout.halved());
+            if now.since(self.views.note_missing_batches(now)) < timeout {
                 return None;
             }
             let author = candidates.iter().find(|(sender, view_change)| {
@@ -219,39 +223,6 @@ impl Replica {
             let author = author.map(|(sender, _)| *sender)?;
             candidates.remove(&author);
         }
-    }
-
-    /// The batches that these view-changes select and this replica lacks.
-    ///
-    /// Each comes with the replicas that prepared it.
-    fn missing_batches(
-        &self,
-        view_changes: &[Verified<Signed<ViewChange>>],
-    ) -> BTreeMap<Digest, Vec<ReplicaId>> {
-        let outcome =
-            new_view::decide(self.epoch.start(), view_changes.iter().map(|signed| &signed.body));
-        let chosen: BTreeSet<Digest> = outcome
-            .chosen
-            .iter()
-            .filter(|(seq, digest)| *seq > self.executed() && !self.entries.has_batch(*digest))
-            .map(|(_, digest)| *digest)
-            .collect();
-        let mut missing: BTreeMap<Digest, Vec<ReplicaId>> = BTreeMap::new();
-        for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
-            if chosen.contains(&certificate.digest()) {
-                let voters = certificate.voters();
-                missing.entry(certificate.digest()).or_default().extend(voters);
-            }
-        }
-        missing
-    }
-
-    /// Whether the fetch of missing batches has taken half of the view-change timeout.
-    ///
-    /// The other half remains for the new-view to reach the backups.
-    fn has_batch_fetch_timed_out(&mut self) -> bool {
-        let (now, timeout) = (self.now.instant, self.progress.view_change_timeout.halved());
-        now.since(self.views.note_missing_batches(now)) >= timeout
     }
 
     /// Sends the new-view that follows from these view-changes, and enters the view.
@@ -363,4 +334,23 @@ impl Replica {
             }
         }
     }
+}
+
+/// Returns the missing batches that view-changes select, each with the replicas that prepared it.
+fn missing_batches(
+    start: Seq,
+    view_changes: &[Verified<Signed<ViewChange>>],
+    is_missing: impl Fn(Seq, Digest) -> bool,
+) -> BTreeMap<Digest, Vec<ReplicaId>> {
+    let outcome = new_view::decide(start, view_changes.iter().map(|signed| &signed.body));
+    let chosen = outcome.chosen.into_iter().filter(|(seq, digest)| is_missing(*seq, *digest));
+    let chosen: BTreeSet<Digest> = chosen.map(|(_, digest)| digest).collect();
+    let mut missing: BTreeMap<Digest, Vec<ReplicaId>> = BTreeMap::new();
+    for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
+        if chosen.contains(&certificate.digest()) {
+            let voters = certificate.voters();
+            missing.entry(certificate.digest()).or_default().extend(voters);
+        }
+    }
+    missing
 }
