@@ -91,7 +91,7 @@ impl Replica {
         self.fetch_decided();
         self.free_unused_states();
         if idle {
-            self.prune_fairness_records();
+            self.fairness.prune(self.pool.min_excused());
         }
     }
 
@@ -216,7 +216,7 @@ impl Replica {
         let now = self.now.instant;
         let long_ago = Instant(now.0.saturating_sub(self.settings.status_interval.0));
         // Large batches may still be on their way.
-        let max_transit = self.progress.view_change_timeout.halved().halved();
+        let max_transit = self.progress.timeout().halved().halved();
         let transit = self.progress.agreement_time().times(2).min(max_transit);
         let batch_pause = self.settings.status_interval.max(transit);
         let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);

@@ -411,7 +411,7 @@ impl Replica {
         self.delete_unused_batches();
         self.vote_guard.forget_settled(seq, self.view());
         self.compact_below = Some(seq);
-        self.prune_fairness_records();
+        self.fairness.prune(self.pool.min_excused());
         self.advance_all_slots();
         self.consider_rotation();
         self.propose();

@@ -107,8 +107,7 @@ impl Replica {
         if configuration.epoch > self.epoch.number() {
             return Some(configuration.start);
         }
-        let is_current = configuration.epoch == self.epoch.number();
-        self.executor.agreed().next_epoch.end().filter(|_| is_current)
+        self.executor.plan_of(self.epoch.number())?.end()
     }
 
     /// Whether this replica has lost its voting key, and waits for the next epoch.
@@ -123,8 +122,7 @@ impl Replica {
     /// It announces its next key after the first checkpoint of an epoch, so that an idle cluster stays
     /// idle. If the epoch ends earlier, it does so then.
     fn key_to_replace(&self) -> Option<PublicKey> {
-        let configuration = self.executor.configuration();
-        let next_epoch = &self.executor.agreed().next_epoch;
+        let next_epoch = self.executor.plan_of(self.epoch.number())?;
         let listed = next_epoch.key_of(self.id)?;
         let interval = self.epoch.parameters.checkpoint_interval;
         let is_begun = self.executed() >= self.epoch.start().plus(interval);
@@ -134,8 +132,7 @@ impl Replica {
         } else {
             !next_epoch.has_announced(self.id) && (is_begun || next_epoch.is_ending())
         };
-        let is_current = configuration.epoch == self.epoch.number() && self.transfer.is_none();
-        (is_owed && is_current && self.voting_keys.next.0 != listed).then_some(listed)
+        (is_owed && self.transfer.is_none() && self.voting_keys.next.0 != listed).then_some(listed)
     }
 
     /// Returns when this replica announces its next key.

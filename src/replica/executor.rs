@@ -15,7 +15,7 @@ use crate::service::{
     ClientKeys, ClientRecord, Clients, Limits, Moment, NumberStatus, Outcome, Refusal, RequestRef,
     Service, State, Tree,
 };
-use crate::types::{ClientId, Digest, RequestNumber, Seq, Timestamp};
+use crate::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
 use crate::wire::{self, Blob};
 use bincode::{Decode, Encode};
 use std::sync::Arc;
@@ -157,6 +157,11 @@ impl Executor {
     /// Whether an announcement of a key would have an effect now.
     pub(super) fn accepts_next_key(&self, next: &NextKey, now: Timestamp) -> bool {
         self.agreed.next_epoch.accepts(next, &self.configuration, now)
+    }
+
+    /// Returns the plan for the end of an epoch, if the state is in that epoch.
+    pub(super) fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
+        (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
     }
 
     /// Returns the state.

@@ -67,11 +67,19 @@ impl Fairness {
     }
 
     /// Deletes the records of batches up to this number.
-    pub(super) fn remove_through(&mut self, seq: Seq) {
+    fn remove_through(&mut self, seq: Seq) {
         let later = self.served.split_off(&seq.next());
         let removed = std::mem::replace(&mut self.served, later);
         self.requests -= removed.values().map(Vec::len).sum::<usize>();
         self.with_room = self.with_room.split_off(&seq.next());
+    }
+
+    /// Deletes the records that no waiting request needs, given the lowest excused number of these.
+    pub(super) fn prune(&mut self, min_excused: Option<Seq>) {
+        match min_excused {
+            Some(seq) => self.remove_through(seq),
+            None => self.clear(),
+        }
     }
 
     /// Deletes all records.

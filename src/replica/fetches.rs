@@ -24,9 +24,6 @@ use std::collections::BTreeMap;
 /// Maximum batches fetched at once, as a multiple of the window.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
 
-/// The limits of the grace period: the fetch timeout divided by these numbers.
-const GRACE_DIVISORS: (u64, u64) = (64, 8);
-
 /// Maximum times that the pause between two fetches of a proposal doubles.
 const MAX_DOUBLINGS: usize = 16;
 
@@ -222,18 +219,11 @@ impl Replica {
         let item = Missing::Proposal(seq);
         let voters = self.views.voters_for_missing_proposal(seq);
         let is_eager = self.fetches.eager_fetches > 0 && !self.fetches.contains(item);
-        let grace = if is_eager { Span(0) } else { self.grace_period() };
+        let grace = if is_eager { Span(0) } else { self.progress.grace_period() };
         self.fetches.add(item, voters, self.now.instant, grace);
         if is_eager {
             self.fetch_proposal(seq);
         }
-    }
-
-    /// Returns how long a proposal may arrive after the first vote for it.
-    fn grace_period(&self) -> Span {
-        let (least, most) = GRACE_DIVISORS;
-        let [least, most] = [least, most].map(|part| Span(self.settings.fetch_timeout.0 / part));
-        self.progress.lateness().clamp(least, most)
     }
 
     /// Asks the next voter for a proposal, unless it is no longer needed.
@@ -246,14 +236,14 @@ impl Replica {
             self.fetches.remove(item);
             return;
         }
-        let max_pause = self.progress.view_change_timeout;
+        let max_pause = self.progress.timeout();
         if seq.since(self.executed()) > self.pipeline().saturating_mul(2) {
             // A correct primary does not propose so far ahead yet.
             self.fetches.postpone(item, self.now.instant.plus(max_pause));
             return;
         }
         let doublings = (attempts + 1).min(MAX_DOUBLINGS);
-        let pause = self.grace_period().times(1 << doublings).min(max_pause);
+        let pause = self.progress.grace_period().times(1 << doublings).min(max_pause);
         self.ask_next(item, pause, Fetch::Proposal(self.view(), seq));
     }
 

@@ -205,9 +205,9 @@ impl Replica {
             if let Err(reject) = outcome {
                 self.out.notice(Notice::Rejected(from, reject));
             }
-            if self.progress.is_lagging {
+            if self.progress.is_lagging() {
                 // Each end of a lag counts, however short.
-                self.follow_lag();
+                self.progress.follow_lag(self.is_behind(), self.now.instant);
             }
         }
         self.begin_due_epoch();
@@ -358,7 +358,7 @@ impl Replica {
 
     /// The current view-change timeout (VC-8).
     pub fn view_change_timeout(&self) -> crate::types::Span {
-        self.progress.view_change_timeout
+        self.progress.timeout()
     }
 
     /// Whether this replica is fetching a state.

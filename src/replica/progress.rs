@@ -4,6 +4,7 @@
 //! needs. It also measures the primary, to detect one that is unfair or slow.
 
 use super::executor::Executed;
+use super::next_epoch::NextEpoch;
 use super::pool::{Pool, requester_of};
 use super::{Replica, Settings, ViewChangeReason};
 use crate::message::batch::ItemKey;
@@ -47,10 +48,14 @@ const MAX_EXCUSED_LAGS: u64 = 4;
 /// Maximum requests of each client that a replica forwards to a new primary.
 const MAX_FORWARDED_PER_CLIENT: usize = 64;
 
+/// The limits of the grace period: the fetch timeout divided by these numbers.
+const GRACE_DIVISORS: [u64; 2] = [64, 8];
+
 /// The view-change timeout of this replica, and the measurements behind it.
 pub(super) struct ProgressMonitor {
+    settings: Settings,
     /// The view-change timeout `T` (VC-8).
-    pub(super) view_change_timeout: Span,
+    view_change_timeout: Span,
     /// When a batch was last executed, or the timers were restarted.
     last_progress: Instant,
     /// When a client's operation was last executed, or the timers were restarted. Empty batches
@@ -60,7 +65,7 @@ pub(super) struct ProgressMonitor {
     /// again and again (VC-17).
     lags: u64,
     /// Whether it is still behind.
-    pub(super) is_lagging: bool,
+    is_lagging: bool,
     /// When the timeout last shrank.
     last_shrink: Instant,
     /// Whether an awaited request was executed since the last view change.
@@ -95,6 +100,7 @@ pub(super) struct ProgressMonitor {
 impl ProgressMonitor {
     pub(super) fn new(settings: &Settings, now: Instant) -> ProgressMonitor {
         ProgressMonitor {
+            settings: *settings,
             view_change_timeout: settings.view_change_timeout,
             last_progress: now,
             last_operation: now,
@@ -115,6 +121,50 @@ impl ProgressMonitor {
             checkpoints_in_view: 0,
             view_start: Seq::GENESIS,
         }
+    }
+
+    /// Returns the view-change timeout.
+    pub(super) fn timeout(&self) -> Span {
+        self.view_change_timeout
+    }
+
+    /// Whether this replica was behind when it last looked.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.is_lagging
+    }
+
+    /// Returns when the longest wait times out: for a decision, a request or an empty batch.
+    fn deadline(&self, undecided: Option<Instant>, request: Option<Instant>) -> Option<Instant> {
+        let undecided = undecided.map(|since| since.max(self.last_progress));
+        let request = request.map(|since| since.max(self.last_operation));
+        let empty = self.empty_batches_owed.map(|(since, _)| since);
+        let since = undecided.into_iter().chain(empty).chain(request).min()?;
+        Some(since.plus(self.view_change_timeout))
+    }
+
+    /// Restarts all timers and measurements for a view whose new-view chose up to `last_chosen`.
+    fn enter_view(&mut self, last_chosen: Seq, now: Instant) {
+        (self.lags, self.is_lagging) = (0, false);
+        self.restart_timers(now);
+        self.empty_batches_owed = None;
+        self.ordered_through = Seq::GENESIS;
+        self.ordering_times.clear();
+        self.agreement_times.clear();
+        self.samples_in_view = 0;
+        let min = self.settings.view_change_timeout.times(MIN_VIEW_TIMEOUTS);
+        self.follow_due = now.plus(min.max(self.view_change_timeout.times(2)));
+        self.checkpoints_in_view = 0;
+        self.view_start = last_chosen;
+    }
+
+    /// Counts a stable checkpoint. Returns whether the view has had `rotation` of them (VC-14).
+    fn count_checkpoint(&mut self, stable: Seq, rotation: u64) -> bool {
+        if stable > self.view_start {
+            self.checkpoints_in_view += 1;
+            // The view made progress, even if no request waited at this replica.
+            self.keep_timeout();
+        }
+        rotation > 0 && self.checkpoints_in_view >= rotation
     }
 
     /// Notes that a batch was executed, and whether it served a client. `fill` is its part of the maximum
@@ -147,7 +197,7 @@ impl ProgressMonitor {
 
     /// Restarts the timers while this replica is behind and when it has caught up, unless it has fallen behind
     /// too often.
-    fn follow_lag(&mut self, is_behind: bool, now: Instant) {
+    pub(super) fn follow_lag(&mut self, is_behind: bool, now: Instant) {
         if !is_behind && !self.is_lagging {
             return;
         }
@@ -160,18 +210,18 @@ impl ProgressMonitor {
     }
 
     /// Doubles the timeout if the view that ends made no progress (VC-8).
-    pub(super) fn on_view_change(&mut self, settings: &Settings) {
+    pub(super) fn on_view_change(&mut self) {
         if !self.had_progress {
             self.view_change_timeout =
-                self.view_change_timeout.times(2).min(settings.max_view_change_timeout);
+                self.view_change_timeout.times(2).min(self.settings.max_view_change_timeout);
         }
         self.had_progress = false;
     }
 
     /// Whether others may already follow the only replica that has left the view (VC-16). They may have entered it
     /// a little earlier.
-    pub(super) fn may_others_follow(&self, settings: &Settings, now: Instant) -> bool {
-        now.plus(settings.view_change_timeout.times(2)) >= self.follow_due
+    pub(super) fn may_others_follow(&self, now: Instant) -> bool {
+        now.plus(self.settings.view_change_timeout.times(2)) >= self.follow_due
     }
 
     /// Keeps the timeout at the next view change, which no failure of the primary caused.
@@ -184,24 +234,26 @@ impl ProgressMonitor {
     /// It stays above a few agreement times, or normal agreement would look like a failure. A
     /// primary cannot inflate that bound by delaying proposals: agreement is measured from the
     /// proposal on.
-    fn shrink_timeout(&mut self, settings: &Settings, now: Instant) {
+    fn shrink_timeout(&mut self, now: Instant) {
         self.had_progress = true;
         if now.since(self.last_shrink) >= self.view_change_timeout {
             self.last_shrink = now;
-            self.halve_timeout(settings);
+            self.halve_timeout();
         }
     }
 
-    fn halve_timeout(&mut self, settings: &Settings) {
+    fn halve_timeout(&mut self) {
         let has_samples = self.agreement_times_any_view.len() as u64 >= MIN_AGREEMENTS_PER_TIMEOUT;
         let agreement = if has_samples { median(&self.agreement_times_any_view) } else { Span(0) };
-        let min = settings.view_change_timeout.max(agreement.times(MIN_AGREEMENTS_PER_TIMEOUT));
+        let min =
+            self.settings.view_change_timeout.max(agreement.times(MIN_AGREEMENTS_PER_TIMEOUT));
         self.view_change_timeout =
             self.view_change_timeout.halved().max(min.min(self.view_change_timeout));
     }
 
-    /// Adds ordering times of requests that arrived here at these instants.
-    fn measure_ordering(&mut self, mut arrivals: Vec<Instant>, now: Instant) {
+    /// Adds the ordering times of the requests up to a number, given their arrivals here.
+    fn measure_ordering(&mut self, through: Seq, mut arrivals: Vec<Instant>, now: Instant) {
+        self.ordered_through = through;
         arrivals.sort_unstable();
         for arrival in arrivals.into_iter().take(MAX_SAMPLES_AT_ONCE) {
             push(&mut self.ordering_times, now.since(arrival));
@@ -231,13 +283,23 @@ impl ProgressMonitor {
         push(&mut self.lateness, lateness);
     }
 
-    /// Returns how long proposals usually arrive after the first votes for them.
-    pub(super) fn lateness(&self) -> Span {
-        median(&self.lateness)
+    /// Returns how long a proposal may arrive after the first vote for it (NC-11).
+    pub(super) fn grace_period(&self) -> Span {
+        let [least, most] = GRACE_DIVISORS.map(|part| Span(self.settings.fetch_timeout.0 / part));
+        median(&self.lateness).clamp(least, most)
+    }
+
+    /// Returns how long this replica waits for others to check a batch (OP-2).
+    ///
+    /// This is the usual agreement time, which covers the syncs and messages of the others. It has
+    /// a configured minimum, and a maximum of a quarter of the view-change timeout.
+    pub(super) fn check_timeout(&self) -> Span {
+        let max = Span(self.settings.view_change_timeout.0 / 4);
+        self.settings.shared_checks_timeout.max(self.agreement_time().min(max))
     }
 
     /// Whether the primary takes much longer to order requests than agreement takes (VC-14).
-    fn is_primary_slow(&self, settings: &Settings) -> bool {
+    fn is_primary_slow(&self) -> bool {
         if self.ordering_times.len() < MIN_SLOW_SAMPLES
             || self.agreement_times.len() < MIN_SLOW_SAMPLES
         {
@@ -246,8 +308,8 @@ impl ProgressMonitor {
         let agreement = median(&self.agreement_times);
         // A faulty primary can make agreement slow, too.
         let most = self.view_change_timeout.halved().max(agreement.times(MIN_SLOW_FACTOR));
-        let usual = agreement.times(settings.slow_primary_factor).min(most);
-        let allowed = usual.max(settings.slow_primary_min_delay);
+        let usual = agreement.times(self.settings.slow_primary_factor).min(most);
+        let allowed = usual.max(self.settings.slow_primary_min_delay);
         median(&self.ordering_times) > allowed.times(self.slow_tolerance)
     }
 
@@ -282,49 +344,28 @@ fn median(samples: &VecDeque<Span>) -> Span {
 impl Replica {
     // Timers.
 
-    /// Returns the start of the longest wait that the primary must end: for a request, for the
-    /// decision of a proposal, or for an empty batch.
-    fn longest_wait_start(&self) -> Option<Instant> {
-        // After a restart, executed batches must be decided again: a peer that lacks them may
-        // find the commit certificates nowhere else.
-        let slots = self.views.slots(self.provable_through().next());
-        let slots =
-            slots.filter(|(seq, _)| *seq > self.executed() || !self.entries.is_decided(*seq));
-        let undecided = slots.filter_map(|(_, slot)| slot.proposed()).min();
-        let undecided = undecided.map(|since| since.max(self.progress.last_progress));
-        let empty = self.progress.empty_batches_owed.map(|(since, _)| since);
-        let requests = self.pool.oldest().map(|since| since.max(self.progress.last_operation));
-        undecided.into_iter().chain(empty).chain(requests).min()
-    }
-
     /// Whether this replica is behind its peers, so that the primary is not at fault (VC-3).
     ///
     /// If this replica has executed its whole window, it waits for a checkpoint, not for the primary.
     /// The window ends with the epoch.
-    fn is_behind(&self) -> bool {
+    pub(super) fn is_behind(&self) -> bool {
         self.lacks_batches()
             || self.provable_through().max(self.checkpoints.highest_certified())
                 >= self.window_end()
     }
 
     /// Whether others have executed more than this replica.
-    fn lacks_batches(&self) -> bool {
-        self.checkpoints.highest_certified() > self.executed()
-            || self.transfer.is_some()
-            || self.has_gap()
-    }
-
-    /// Whether this replica lacks a batch that others have executed.
     ///
     /// A commit certificate above the executed number is not enough. The primary may have left a
     /// gap below it, and then no replica can execute it. After a state transfer, there may be no
     /// certificate yet. Replicas that have left the view do not count: the primary could send
     /// certificates only to one of them, and keep all others behind.
-    fn has_gap(&self) -> bool {
-        (self.progress.is_lagging
-            || self.entries.last_decided().is_some_and(|seq| seq > self.executed()))
-            && self.peers.count_ahead(self.view(), self.executed().next())
-                >= self.committee.weak_quorum()
+    fn lacks_batches(&self) -> bool {
+        let (executed, weak_quorum) = (self.executed(), self.committee.weak_quorum());
+        let may_have_gap = self.progress.is_lagging || self.entries.last_decided() > Some(executed);
+        self.checkpoints.highest_certified() > executed
+            || self.transfer.is_some()
+            || may_have_gap && self.peers.count_ahead(self.view(), executed.next()) >= weak_quorum
     }
 
     /// Measures the ordering time of proposals that follow the previous ones without a gap.
@@ -333,7 +374,7 @@ impl Replica {
     /// leaves a gap still has room, however many numbers it proposes above it.
     pub(super) fn measure_ordering(&mut self) {
         let now = self.now.instant;
-        let mut through = self.ordered_through();
+        let mut through = self.progress.ordered_through.max(self.executed());
         let mut arrivals = Vec::new();
         if !self.is_active() {
             return;
@@ -349,18 +390,13 @@ impl Replica {
             }
             through = next;
         }
-        self.progress.ordered_through = through;
-        self.progress.measure_ordering(arrivals, now);
-    }
-
-    fn ordered_through(&self) -> Seq {
-        self.progress.ordered_through.max(self.executed())
+        self.progress.measure_ordering(through, arrivals, now);
     }
 
     /// Whether the primary could propose a new request at once. This depends on the numbers in
     /// progress and the requests that already wait.
     pub(super) fn primary_has_room(&self) -> bool {
-        let ordered = self.ordered_through();
+        let ordered = self.progress.ordered_through.max(self.executed());
         let in_progress = ordered.since(self.executed());
         let (items, bytes) = self.pool.backlog();
         let parameters = &self.epoch.parameters;
@@ -376,8 +412,8 @@ impl Replica {
     /// excuse.
     fn neglects_backlog(&self) -> bool {
         let is_long = |since| self.now.instant.since(since) > self.settings.slow_primary_min_delay;
-        let is_idle =
-            self.ordered_through() == self.executed() && is_long(self.progress.last_progress);
+        let is_idle = self.progress.ordered_through <= self.executed()
+            && is_long(self.progress.last_progress);
         (is_idle || !self.fairness.is_latest_large()) && self.pool.oldest().is_some_and(is_long)
     }
 
@@ -386,19 +422,20 @@ impl Replica {
         if !self.watches_primary() || self.is_behind() {
             return None;
         }
-        Some(self.longest_wait_start()?.plus(self.progress.view_change_timeout))
-    }
-
-    /// Excuses the primary for a lag of this replica.
-    pub(super) fn follow_lag(&mut self) {
-        self.progress.follow_lag(self.is_behind(), self.now.instant);
+        // After a restart, executed batches must be decided again: a peer that lacks them may
+        // find the commit certificates nowhere else.
+        let slots = self.views.slots(self.provable_through().next());
+        let slots =
+            slots.filter(|(seq, _)| *seq > self.executed() || !self.entries.is_decided(*seq));
+        let undecided = slots.filter_map(|(_, slot)| slot.proposed()).min();
+        self.progress.deadline(undecided, self.pool.oldest())
     }
 
     /// Suspects the primary if it made no progress in time, or is unfair or slow.
     pub(super) fn tick_progress(&mut self) {
         let now = self.now.instant;
         self.update_empty_batch_timer();
-        self.follow_lag();
+        self.progress.follow_lag(self.is_behind(), self.now.instant);
         if !self.watches_primary() {
             return;
         }
@@ -411,7 +448,7 @@ impl Replica {
             self.suspect_primary(ViewChangeReason::NothingExecuted);
         } else if self.is_primary_unfair() {
             self.suspect_primary(ViewChangeReason::Unfair);
-        } else if self.progress.is_primary_slow(&self.settings) {
+        } else if self.progress.is_primary_slow() {
             self.progress.double_slow_tolerance();
             self.suspect_primary(ViewChangeReason::Slow);
         } else if self.views.has_any_left() && now >= self.progress.follow_due {
@@ -429,7 +466,7 @@ impl Replica {
         if self.lacks_batches() {
             return false;
         }
-        let (now, timeout) = (self.now.instant, self.progress.view_change_timeout);
+        let (now, timeout) = (self.now.instant, self.progress.timeout());
         let overdue = self
             .pool
             .oldest_of_each()
@@ -441,14 +478,6 @@ impl Replica {
     /// Whether this replica judges the primary: it votes, and is an active backup.
     fn watches_primary(&self) -> bool {
         self.may_vote() && self.is_active() && !self.views.is_primary()
-    }
-
-    /// Deletes the fairness records that no waiting request needs.
-    pub(super) fn prune_fairness_records(&mut self) {
-        match self.pool.min_excused() {
-            Some(seq) => self.fairness.remove_through(seq),
-            None => self.fairness.clear(),
-        }
     }
 
     // Empty batches (CP-4).
@@ -473,14 +502,9 @@ impl Replica {
     pub(super) fn needs_empty_batches(&self) -> bool {
         match self.epoch_end() {
             Some(end) => end > self.checkpoints.highest_certified(),
-            None => self.waits_for_keys(),
+            // While the end waits for keys, only batches let the agreed time pass.
+            None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
         }
-    }
-
-    /// Whether the end of the epoch waits for keys. Only batches let the agreed time pass.
-    fn waits_for_keys(&self) -> bool {
-        let is_current = self.executor.configuration().epoch == self.epoch.number();
-        is_current && self.executor.agreed().next_epoch.is_ending()
     }
 
     /// Returns when this primary may propose an empty batch, if one is needed.
@@ -509,7 +533,7 @@ impl Replica {
                 None => self.pool.remove_executed(item.key),
             };
             if is_removed {
-                self.progress.shrink_timeout(&self.settings, self.now.instant);
+                self.progress.shrink_timeout(self.now.instant);
             }
             if item.is_first_time && self.watches_primary() {
                 let (requester, number) = requester_of(item.key);
@@ -564,19 +588,9 @@ impl Replica {
     /// `last_chosen`.
     pub(super) fn restart_progress_monitor(&mut self, last_chosen: Seq) {
         let now = self.now.instant;
-        (self.progress.lags, self.progress.is_lagging) = (0, false);
         self.pool.restart_timers(now, last_chosen.plus(self.pipeline()));
         self.fairness.clear();
-        self.progress.restart_timers(now);
-        self.progress.empty_batches_owed = None;
-        self.progress.ordered_through = Seq::GENESIS;
-        self.progress.ordering_times.clear();
-        self.progress.agreement_times.clear();
-        self.progress.samples_in_view = 0;
-        let min = self.settings.view_change_timeout.times(MIN_VIEW_TIMEOUTS);
-        self.progress.follow_due = now.plus(min.max(self.progress.view_change_timeout.times(2)));
-        self.progress.checkpoints_in_view = 0;
-        self.progress.view_start = last_chosen;
+        self.progress.enter_view(last_chosen, now);
         self.update_empty_batch_timer();
     }
 
@@ -602,7 +616,7 @@ impl Replica {
         }
         let (now, start) = (self.now.instant, usize::from(self.id.0));
         let interval = self.settings.status_interval;
-        let max_interval = self.progress.view_change_timeout.halved();
+        let max_interval = self.progress.timeout().halved();
         let overdue = self.pool.take_overdue(now, interval, max_interval, start);
         overdue.into_iter().for_each(|item| self.forward_item(item));
     }
@@ -620,17 +634,11 @@ impl Replica {
 
     /// Counts a stable checkpoint, and leaves the view if the configured rotation is due (VC-14).
     pub(super) fn consider_rotation(&mut self) {
-        if self.stable() > self.progress.view_start {
-            self.progress.checkpoints_in_view += 1;
-            // The view made progress, even if no request waited at this replica.
-            self.progress.keep_timeout();
-        }
-        let interval = self.epoch.parameters.rotation;
-        let is_due = interval > 0 && self.progress.checkpoints_in_view >= interval;
+        let is_due = self.progress.count_checkpoint(self.stable(), self.epoch.parameters.rotation);
         if is_due && self.is_active() {
             // With short views, the timeout would otherwise double at each turn of a silent primary, and never
             // shrink in time.
-            self.progress.halve_timeout(&self.settings);
+            self.progress.halve_timeout();
             self.suspect_primary(ViewChangeReason::Rotation);
         }
     }
@@ -647,7 +655,7 @@ mod tests {
             Settings { view_change_timeout: Span::milliseconds(100), ..Settings::default() };
         let mut now = Instant(0);
         let mut monitor = ProgressMonitor::new(&settings, now);
-        (0..6).for_each(|_| monitor.on_view_change(&settings));
+        (0..6).for_each(|_| monitor.on_view_change());
         assert_eq!(monitor.view_change_timeout, Span::milliseconds(6_400));
         let slow = Span::milliseconds(400);
         for _ in 0..MIN_AGREEMENTS_PER_TIMEOUT {
@@ -657,7 +665,7 @@ mod tests {
             let ordered = now.plus(monitor.view_change_timeout);
             now = ordered.plus(agreement);
             monitor.measure_agreement(Some(ordered), now);
-            monitor.shrink_timeout(&settings, now);
+            monitor.shrink_timeout(now);
         };
         (0..20).for_each(|_| execute(&mut monitor, slow));
         assert_eq!(monitor.view_change_timeout, Span::milliseconds(1_600));

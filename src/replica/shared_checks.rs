@@ -10,9 +10,9 @@
 //!
 //! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
 
+use super::Replica;
 use super::fetches::Missing;
 use super::slot::{BatchState, UnacceptedProposal};
-use super::{Replica, Settings};
 use crate::message::{Checked, PrePrepare, Reject, Signed, Unchecked, Verified};
 use crate::types::{Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View};
 use std::collections::BTreeMap;
@@ -67,6 +67,11 @@ impl Checkers {
 /// Returns the `f` backups that check the batch of this number at once.
 fn checkers(committee: Committee, view: View, seq: Seq) -> impl Iterator<Item = ReplicaId> {
     committee.rotated_backups(view, seq.0).take(committee.faults())
+}
+
+/// Returns until when a checker is ignored that is silent or slow now.
+fn distrust_end(now: Instant, check_timeout: Span) -> Instant {
+    now.plus(check_timeout.times(DISTRUST_FACTOR))
 }
 
 impl Replica {
@@ -162,23 +167,13 @@ impl Replica {
         self.empty_batch_limit.try_charge(self.now.instant, EMPTY_BATCH_INTERVAL, burst)
     }
 
-    /// Returns how long this replica waits for others to check a batch.
-    ///
-    /// This is the usual agreement time, which covers the syncs and messages of the others. It has
-    /// a configured minimum, and a maximum of a quarter of the view-change timeout.
-    fn check_timeout(&self) -> Span {
-        let Settings { shared_checks_timeout, view_change_timeout: patience, .. } = self.settings;
-        let max = Span(patience.0 / 4);
-        shared_checks_timeout.max(self.progress.agreement_time().min(max))
-    }
-
     /// Whether this replica must check a batch itself now (OP-2).
     fn must_check(&self, seq: Seq, batch: &Unchecked, since: Instant) -> bool {
         let now = self.now.instant;
         let must_replace =
             |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
         batch.signatures() < self.settings.shared_checks_min_requests
-            || now.since(since) >= self.check_timeout()
+            || now.since(since) >= self.progress.check_timeout()
             || checkers(self.committee, self.view(), seq).any(|checker| must_replace(&checker))
     }
 
@@ -223,7 +218,7 @@ impl Replica {
     /// Returns when this replica stops waiting for others to check a batch.
     pub(super) fn shared_check_deadline(&self) -> Option<Instant> {
         let since = self.awaiting_others().map(|(_, unaccepted)| unaccepted.since).min();
-        since.map(|since| since.plus(self.check_timeout()))
+        since.map(|since| since.plus(self.progress.check_timeout()))
     }
 
     /// Returns the proposals that wait for others to check their signatures.
@@ -239,7 +234,7 @@ impl Replica {
         if self.shared_check_deadline().is_none_or(|due| due > self.now.instant) {
             return;
         }
-        let (now, timeout) = (self.now.instant, self.check_timeout());
+        let (now, timeout) = (self.now.instant, self.progress.check_timeout());
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
             .filter(|(_, unaccepted)| now.since(unaccepted.since) >= timeout)
@@ -253,7 +248,7 @@ impl Replica {
 
     /// Stops waiting for the checkers that did not vote for this batch, for some time.
     fn distrust_silent_checkers(&mut self, seq: Seq, digest: Digest) {
-        let until = self.distrusted_until();
+        let until = distrust_end(self.now.instant, self.progress.check_timeout());
         let votes =
             self.views.slot(seq).into_iter().flat_map(|slot| slot.prepares.matching(digest));
         let voters: Vec<ReplicaId> = votes.map(|vote| vote.body.by).collect();
@@ -264,10 +259,6 @@ impl Replica {
         }
     }
 
-    fn distrusted_until(&self) -> Instant {
-        self.now.instant.plus(self.check_timeout().times(DISTRUST_FACTOR))
-    }
-
     /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is slow.
     pub(super) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self.views.slot(seq).and_then(|slot| slot.unaccepted.as_ref());
@@ -275,7 +266,8 @@ impl Replica {
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
-            self.checkers.distrust(by, self.distrusted_until());
+            self.checkers
+                .distrust(by, distrust_end(self.now.instant, self.progress.check_timeout()));
         }
     }
 }

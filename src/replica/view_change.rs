@@ -35,7 +35,7 @@ impl Replica {
         if self.accusations.skips(self.view()) {
             self.progress.keep_timeout();
         }
-        self.progress.on_view_change(&self.settings);
+        self.progress.on_view_change();
         self.fairness.clear();
         self.views.leave_for(view);
         self.fetches.remove_proposals();
@@ -123,8 +123,7 @@ impl Replica {
     pub(super) fn process_view_changes(&mut self) {
         let has_primary_left = self.may_vote() && self.views.has_primary_left();
         if let Some(view) = self.views.view_to_join().filter(|_| self.may_vote()) {
-            let may_others_follow =
-                self.progress.may_others_follow(&self.settings, self.now.instant);
+            let may_others_follow = self.progress.may_others_follow(self.now.instant);
             if has_primary_left || self.is_active() && may_others_follow {
                 self.progress.keep_timeout();
             }
@@ -136,7 +135,7 @@ impl Replica {
             return;
         }
         if self.may_vote() {
-            let deadline = self.now.instant.plus(self.progress.view_change_timeout);
+            let deadline = self.now.instant.plus(self.progress.timeout());
             self.views.start_new_view_timer(deadline);
         }
         self.try_send_new_view();
@@ -211,7 +210,7 @@ impl Replica {
                 self.fetch_batch(*digest, voters.clone());
             }
             // The other half of the timeout remains for the new-view to reach the backups.
-            let (now, timeout) = (self.now.instant, self.progress.view_change_timeout.halved());
+            let (now, timeout) = (self.now.instant, self.progress.timeout().halved());
             if now.since(self.views.note_missing_batches(now)) < timeout {
                 return None;
             }
