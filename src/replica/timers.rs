@@ -18,7 +18,10 @@ const TIMERS: [Timer; 12] = [
     Timer { deadline: Replica::agreed_timer_deadline, run: Replica::tick_agreed_timers },
     Timer { deadline: |replica| Some(replica.peers.status_due()), run: Replica::tick_status },
     Timer { deadline: |replica| replica.fetches.deadline(), run: Replica::tick_fetches },
-    Timer { deadline: Replica::transfer_deadline, run: Replica::tick_transfer },
+    Timer {
+        deadline: |replica| replica.transfer.as_ref()?.deadline(),
+        run: Replica::tick_transfer,
+    },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
     Timer { deadline: Replica::faulty_primary_deadline, run: Replica::leave_faulty_primary },
     Timer { deadline: Replica::progress_deadline, run: Replica::tick_progress },

@@ -10,7 +10,7 @@ use super::{Notice, Replica, To};
 use crate::message::genesis;
 use crate::message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
 use crate::service::tree::{Part, PartError, Path, TreeDownload};
-use crate::types::{Instant, ReplicaId, Seq};
+use crate::types::{Instant, ReplicaId, Seq, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum parts fetched from each peer at a time.
@@ -51,30 +51,152 @@ struct Request {
     bytes: usize,
 }
 
+impl Transfer {
+    fn new(target: Verified<CheckpointCertificate>, assembly: TreeDownload) -> Transfer {
+        let (requested, late, excluded, slow, brief) = Default::default();
+        Transfer { target, assembly, requested, late, excluded, slow, brief }
+    }
+
+    /// Turns to a later checkpoint. Keeps the fetched parts, and the measurements of peers.
+    fn retarget(self, target: Verified<CheckpointCertificate>) -> Transfer {
+        let assembly = self.assembly.retarget(target.digest());
+        Transfer { slow: self.slow, brief: self.brief, ..Transfer::new(target, assembly) }
+    }
+
+    /// Returns the peers to ask. Those that were too slow within `pause` are asked only if all were.
+    fn choose_sources(
+        &mut self,
+        mut sources: Vec<ReplicaId>,
+        faults: usize,
+        now: Instant,
+        pause: Span,
+    ) -> Vec<ReplicaId> {
+        if sources.iter().all(|peer| self.excluded.contains(peer)) {
+            // Try all again: some may have reached the checkpoint since.
+            self.excluded.clear();
+        }
+        sources.retain(|peer| !self.excluded.contains(peer));
+        let is_recent = |times: &BTreeMap<ReplicaId, Instant>, peer: &ReplicaId| {
+            times.get(peer).is_some_and(|time| now.since(*time) < pause)
+        };
+        let is_slow = |peer: &ReplicaId| is_recent(&self.slow, peer);
+        let is_brief = |peer: &ReplicaId| is_recent(&self.brief, peer);
+        if sources.iter().all(is_slow) {
+            sources.sort_by_key(|peer| (self.slow.get(peer).copied(), *peer));
+        } else {
+            sources.retain(|peer| !is_slow(peer));
+            // More than `f` sources remain, so that no faulty one is the only one.
+            if sources.iter().filter(|peer| !is_brief(peer)).count() > faults {
+                sources.retain(|peer| !is_brief(peer));
+            }
+        }
+        sources
+    }
+
+    /// Requests the next missing parts from the sources with the fewest open requests.
+    fn request_parts(&mut self, sources: &[ReplicaId], due: Instant) -> Vec<(ReplicaId, Fetch)> {
+        let mut load: BTreeMap<ReplicaId, usize> = BTreeMap::new();
+        for request in self.requested.values() {
+            *load.entry(request.source).or_default() += 1;
+        }
+        let wanted = self.assembly.wanted(MAX_PARTS_EACH * sources.len() * 2);
+        let seq = self.target.seq();
+        let mut fetches = Vec::new();
+        for (path, _) in wanted {
+            if self.requested.contains_key(&path) {
+                continue;
+            }
+            let least = sources.iter().min_by_key(|peer| {
+                (load.get(peer).copied().unwrap_or(0), self.brief.get(peer).copied())
+            });
+            let Some(source) = least.copied() else { break };
+            let open = load.entry(source).or_default();
+            if *open >= MAX_PARTS_EACH {
+                break;
+            }
+            *open += 1;
+            let (since, bytes) = self.assembly.question(&path, PART_BYTES);
+            self.requested.insert(path.clone(), Request { source, due, bytes });
+            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            fetches.push((source, Fetch::Part(seq, path, since, bytes)));
+        }
+        fetches
+    }
+
+    /// Adds a part of the state. A peer that sends a wrong part is not asked again (SY-2).
+    fn add_part(
+        &mut self,
+        from: ReplicaId,
+        path: Path,
+        part: Part,
+        now: Instant,
+    ) -> Result<(), Reject> {
+        let request = self.requested.get(&path).filter(|request| request.source == from);
+        let bytes = request.map(|request| request.bytes);
+        let is_late = self.late.get(&path).is_some_and(|late| late.contains(&from));
+        if bytes.is_none() && !is_late {
+            return Err(Reject::Unrequested);
+        }
+        let accepted = match self.assembly.accept(&path, part) {
+            Ok(accepted) => accepted,
+            Err(PartError::Unrequested) => return Err(Reject::Unrequested),
+            Err(_) => {
+                self.exclude(from);
+                return Err(Reject::WrongPart);
+            }
+        };
+        self.requested.remove(&path);
+        self.late.remove(&path);
+        let is_small = bytes.is_some_and(|bytes| accepted.bytes < bytes / BRIEF_DIVISOR);
+        if is_small && self.assembly.lacks_below(&path) {
+            // Such answers would make the transfer take very long.
+            self.brief.insert(from, now);
+        }
+        Ok(())
+    }
+
+    /// Stops asking a peer.
+    fn exclude(&mut self, peer: ReplicaId) {
+        self.excluded.insert(peer);
+        self.requested.retain(|_, request| request.source != peer);
+    }
+
+    /// Returns when the first request times out.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.requested.values().map(|request| request.due).min()
+    }
+
+    /// Gives up the requests that timed out. Returns whether any did.
+    fn expire(&mut self, now: Instant) -> bool {
+        let open = self.requested.len();
+        self.requested.retain(|path, request| {
+            if request.due <= now {
+                self.late.entry(path.clone()).or_default().insert(request.source);
+                self.slow.insert(request.source, now);
+            }
+            request.due > now
+        });
+        self.requested.len() < open
+    }
+}
+
 impl Replica {
     /// Begins a state transfer to a certified checkpoint, or redirects the current one to it.
     pub(super) fn begin_transfer(&mut self, target: Verified<CheckpointCertificate>) {
-        let (assembly, slow, brief) = match self.transfer.take() {
-            Some(transfer) if transfer.target.seq() >= target.seq() => {
-                self.transfer = Some(transfer);
-                return;
-            }
-            Some(Transfer { assembly, slow, brief, .. }) => {
-                (assembly.retarget(target.digest()), slow, brief)
-            }
+        let seq = target.seq();
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.target.seq() >= seq) {
+            return;
+        }
+        self.transfer = Some(match self.transfer.take() {
+            Some(transfer) => transfer.retarget(target),
             None => {
-                let own = self.executor.state().tree().clone();
-                let assembly = if self.checkpoints.diverged {
-                    TreeDownload::new(target.digest(), own)
-                } else {
-                    TreeDownload::later(target.digest(), own)
-                };
-                (assembly, BTreeMap::new(), BTreeMap::new())
+                let (digest, own) = (target.digest(), self.executor.state().tree().clone());
+                let download =
+                    if self.checkpoints.diverged { TreeDownload::new } else { TreeDownload::later };
+                Transfer::new(target, download(digest, own))
             }
-        };
-        self.out.notice(Notice::TransferBegan(target.seq()));
-        let (requested, late, excluded) = Default::default();
-        self.transfer = Some(Transfer { target, assembly, requested, late, excluded, slow, brief });
+        });
+        self.out.notice(Notice::TransferBegan(seq));
         self.continue_transfer();
     }
 
@@ -86,65 +208,18 @@ impl Replica {
         }
     }
 
-    /// Fetches the next missing parts from the peers with the fewest open requests. Those
-    /// that were too slow recently are asked only if all were.
+    /// Fetches the next missing parts.
     fn fetch_parts(&mut self) {
-        let now = self.now.instant;
-        let due = now.plus(self.settings.fetch_timeout);
-        let (others, faults) = (self.others().collect::<Vec<_>>(), self.committee.faults());
+        let (now, timeout) = (self.now.instant, self.settings.fetch_timeout);
+        let (others, faults) = (self.others().collect(), self.committee.faults());
         let Some(transfer) = &mut self.transfer else { return };
-        if others.iter().all(|peer| transfer.excluded.contains(peer)) {
-            // Try all again: some may have reached the checkpoint since.
-            transfer.excluded.clear();
-        }
-        let mut sources: Vec<ReplicaId> =
-            others.into_iter().filter(|peer| !transfer.excluded.contains(peer)).collect();
-        let pause = self.settings.fetch_timeout.times(SLOW_TIMEOUTS);
-        let is_recent = |times: &BTreeMap<ReplicaId, Instant>, peer: &ReplicaId| {
-            times.get(peer).is_some_and(|time| now.since(*time) < pause)
-        };
-        let is_slow = |peer: &ReplicaId| is_recent(&transfer.slow, peer);
-        let is_brief = |peer: &ReplicaId| is_recent(&transfer.brief, peer);
-        if sources.iter().all(is_slow) {
-            sources.sort_by_key(|peer| (transfer.slow.get(peer).copied(), *peer));
-        } else {
-            sources.retain(|peer| !is_slow(peer));
-            // More than `f` sources remain, so that no faulty one is the only one.
-            if sources.iter().filter(|peer| !is_brief(peer)).count() > faults {
-                sources.retain(|peer| !is_brief(peer));
-            }
-        }
-        let mut load: BTreeMap<ReplicaId, usize> = BTreeMap::new();
-        for request in transfer.requested.values() {
-            *load.entry(request.source).or_default() += 1;
-        }
-        let wanted = transfer.assembly.wanted(MAX_PARTS_EACH * sources.len() * 2);
-        let seq = transfer.target.seq();
-        let mut fetches = Vec::new();
-        for (path, _) in wanted {
-            if transfer.requested.contains_key(&path) {
-                continue;
-            }
-            let least = sources.iter().min_by_key(|peer| {
-                (load.get(peer).copied().unwrap_or(0), transfer.brief.get(peer).copied())
-            });
-            let Some(source) = least.copied() else { break };
-            let open = load.entry(source).or_default();
-            if *open >= MAX_PARTS_EACH {
-                break;
-            }
-            *open += 1;
-            let (since, bytes) = transfer.assembly.question(&path, PART_BYTES);
-            transfer.requested.insert(path.clone(), Request { source, due, bytes });
-            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-            fetches.push((source, PeerMessage::Fetch(Fetch::Part(seq, path, since, bytes))));
-        }
-        for (source, fetch) in fetches {
-            self.out.send_now(To::Peer(source), fetch);
+        let sources = transfer.choose_sources(others, faults, now, timeout.times(SLOW_TIMEOUTS));
+        for (source, fetch) in transfer.request_parts(&sources, now.plus(timeout)) {
+            self.out.send_now(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
 
-    /// Adds a part of the state. A peer that sends a wrong part is not asked again (SY-2).
+    /// Handles a part of the state.
     pub(super) fn on_part(
         &mut self,
         from: ReplicaId,
@@ -152,43 +227,22 @@ impl Replica {
         path: Path,
         part: Part,
     ) -> Result<(), Reject> {
-        let now = self.now.instant;
-        let transfer = self.transfer.as_mut().ok_or(Reject::Unrequested)?;
-        let request = transfer.requested.get(&path).filter(|request| request.source == from);
-        let bytes = request.map(|request| request.bytes);
-        let is_late = transfer.late.get(&path).is_some_and(|late| late.contains(&from));
-        if transfer.target.seq() != seq || bytes.is_none() && !is_late {
-            return Err(Reject::Unrequested);
+        let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
+        let result =
+            transfer.ok_or(Reject::Unrequested)?.add_part(from, path, part, self.now.instant);
+        match result {
+            Ok(()) => self.continue_transfer(),
+            Err(Reject::WrongPart) => self.fetch_parts(),
+            Err(_) => {}
         }
-        let accepted = match transfer.assembly.accept(&path, part) {
-            Ok(accepted) => accepted,
-            Err(PartError::Unrequested) => return Err(Reject::Unrequested),
-            Err(_) => {
-                transfer.excluded.insert(from);
-                transfer.requested.retain(|_, request| request.source != from);
-                self.fetch_parts();
-                return Err(Reject::WrongPart);
-            }
-        };
-        transfer.requested.remove(&path);
-        transfer.late.remove(&path);
-        let is_small = bytes.is_some_and(|bytes| accepted.bytes < bytes / BRIEF_DIVISOR);
-        if is_small && transfer.assembly.lacks_below(&path) {
-            // Such answers would make the transfer take very long.
-            transfer.brief.insert(from, now);
-        }
-        self.continue_transfer();
-        Ok(())
+        result
     }
 
     /// Handles the answer of a peer that does not have the state.
     pub(super) fn on_no_state(&mut self, from: ReplicaId, seq: Seq) -> Result<(), Reject> {
-        let transfer = self.transfer.as_mut().ok_or(Reject::Unrequested)?;
-        if transfer.target.seq() != seq {
-            return Err(Reject::Unrequested);
-        }
-        transfer.excluded.insert(from);
-        transfer.requested.retain(|_, request| request.source != from);
+        let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
+        let transfer = transfer.ok_or(Reject::Unrequested)?;
+        transfer.exclude(from);
         let is_gone = transfer.excluded.len() + 1 >= self.committee.size();
         if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
             // The peers have later states. The transfer continues at the next tick, with the
@@ -213,31 +267,14 @@ impl Replica {
         }
     }
 
-    pub(super) fn transfer_deadline(&self) -> Option<Instant> {
-        let transfer = self.transfer.as_ref()?;
-        transfer.requested.values().map(|request| request.due).min()
-    }
-
     /// Handles the fetches of parts that timed out.
     pub(super) fn tick_transfer(&mut self) {
-        let now = self.now.instant;
         let Some(transfer) = &mut self.transfer else { return };
-        let seq = transfer.target.seq();
-        let expired: Vec<(Path, ReplicaId)> = transfer
-            .requested
-            .iter()
-            .filter(|(_, request)| request.due <= now)
-            .map(|(path, request)| (path.clone(), request.source))
-            .collect();
-        for (path, source) in &expired {
-            transfer.requested.remove(path);
-            transfer.late.entry(path.clone()).or_default().insert(*source);
-            transfer.slow.insert(*source, now);
-        }
-        if !expired.is_empty() || transfer.requested.is_empty() {
+        let (seq, has_expired) = (transfer.target.seq(), transfer.expire(self.now.instant));
+        if has_expired || transfer.requested.is_empty() {
             self.fetch_parts_or_retarget();
         }
-        if !expired.is_empty() {
+        if has_expired {
             self.out.send_now(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
         }
     }
