@@ -227,7 +227,7 @@ impl Replica {
         self.vote_reservation = VoteReservation::default();
         self.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
-        self.reset_read_barrier();
+        self.reads.reset_barrier(seq);
         self.compact_below = None;
         let (below, head) = (seq.min(self.checkpoints.last_saved()), self.compacted_head());
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });

@@ -308,7 +308,7 @@ impl Replica {
             self.out.record(record);
         }
         self.entries.add_prepared(certificate);
-        self.raise_read_barrier(self.view(), seq);
+        self.reads.raise_barrier(self.view(), seq);
         let vote = self.vote_guard.sign(body);
         self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
         self.views.slot_mut(seq, self.now.instant).commits.count_own(vote);

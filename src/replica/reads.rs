@@ -108,6 +108,45 @@ impl Reads {
         self.barriers.values().max().copied().unwrap_or_default()
     }
 
+    /// Raises the read barrier to a number that may have been decided in this view.
+    ///
+    /// The log does not say which numbers were decided, only which were prepared. So after a start,
+    /// the barrier covers the prepared certificates of this replica and of the start answers
+    /// (RD-4).
+    pub(super) fn raise_barrier(&mut self, view: View, seq: Seq) {
+        let barrier = self.barriers.entry(view).or_default();
+        *barrier = seq.max(*barrier);
+    }
+
+    /// Lowers the read barrier after entering a view whose new-view chose numbers up to
+    /// `last_chosen`.
+    ///
+    /// A prepared batch need not be decided. If the new-view left it out, its number may never be
+    /// executed, and reads would wait forever.
+    pub(super) fn lower_barrier(
+        &mut self,
+        view: View,
+        last_chosen: Seq,
+        executed: Seq,
+        is_ruled_out: impl Fn(View, Seq) -> bool,
+    ) {
+        if self.barrier() <= executed {
+            self.barriers.clear();
+        }
+        self.barriers.retain(|prepared_in, seq| !is_ruled_out(*prepared_in, *seq));
+        self.raise_barrier(view, last_chosen);
+        let barrier = self.barrier();
+        for pending in &mut self.pending {
+            pending.barrier = pending.barrier.min(barrier);
+        }
+    }
+
+    /// Begins an epoch. All that was decided before is in the state at its start.
+    pub(super) fn reset_barrier(&mut self, start: Seq) {
+        self.barriers = BTreeMap::from([(View::FIRST, start)]);
+        self.pending.iter_mut().for_each(|pending| pending.barrier = start);
+    }
+
     /// Adds a waiting query, or returns it if there is no room.
     fn push(&mut self, pending: PendingQuery, max_bytes_each: u64) -> Result<(), PendingQuery> {
         if !self.has_room(&pending, max_bytes_each) {
@@ -312,44 +351,6 @@ impl Replica {
             && self.transfer.is_none()
             && !self.checkpoints.diverged
             && !self.has_executed_epoch()
-    }
-
-    /// Raises the read barrier to a number that may have been decided in this view.
-    ///
-    /// The log does not say which numbers were decided, only which were prepared. So after a start,
-    /// the barrier covers the prepared certificates of this replica and of the start answers
-    /// (RD-4).
-    pub(super) fn raise_read_barrier(&mut self, view: View, seq: Seq) {
-        let barrier = self.reads.barriers.entry(view).or_default();
-        *barrier = seq.max(*barrier);
-    }
-
-    /// Lowers the read barrier after entering a view whose new-view chose numbers up to
-    /// `last_chosen`.
-    ///
-    /// A prepared batch need not be decided. If the new-view left it out, its number may never be
-    /// executed, and reads would wait forever.
-    pub(super) fn lower_read_barrier(&mut self, view: View, last_chosen: Seq) {
-        if self.reads.barrier() <= self.executed() {
-            self.reads.barriers.clear();
-        }
-        let mut barriers = std::mem::take(&mut self.reads.barriers);
-        barriers.retain(|prepared_in, seq| !self.views.is_ruled_out(*prepared_in, *seq));
-        self.reads.barriers = barriers;
-        self.raise_read_barrier(view, last_chosen);
-        let barrier = self.reads.barrier();
-        for pending in &mut self.reads.pending {
-            pending.barrier = pending.barrier.min(barrier);
-        }
-    }
-
-    /// Begins an epoch. All that was decided before is in the state at its start.
-    pub(super) fn reset_read_barrier(&mut self) {
-        self.reads.barriers = BTreeMap::from([(View::FIRST, self.epoch.start())]);
-        let barrier = self.reads.barrier();
-        for pending in &mut self.reads.pending {
-            pending.barrier = barrier;
-        }
     }
 }
 

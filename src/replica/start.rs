@@ -164,7 +164,7 @@ impl Replica {
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
-        replica.reset_read_barrier();
+        replica.reads.reset_barrier(start);
         replica.restore(disk.records, disk.states);
         replica.on_tick();
         replica.begin_due_epoch();
@@ -188,7 +188,7 @@ impl Replica {
         let prepared = self.highest_open_prepared().map(|open| open.seq());
         let chosen = self.views.entered().map(|entered| self.views.chosen_by(entered));
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
-        self.raise_read_barrier(self.views.last_entered(), barrier);
+        self.reads.raise_barrier(self.views.last_entered(), barrier);
         self.update_empty_batch_timer();
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         self.check_restored_state();
@@ -400,11 +400,11 @@ impl Replica {
             .highest
             .filter(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()));
         if let Some(certificate) = highest.filter(|_| is_first) {
-            self.raise_read_barrier(certificate.view(), certificate.seq());
+            self.reads.raise_barrier(certificate.view(), certificate.seq());
         }
         if let Some(certificate) = answer.stable {
             if is_first {
-                self.raise_read_barrier(answer.view, certificate.seq());
+                self.reads.raise_barrier(answer.view, certificate.seq());
             }
             self.learn_certificate(certificate);
         }

@@ -294,7 +294,7 @@ impl Replica {
         if self.checkpoints.diverged {
             // This replica may have answered reads with later numbers, and must reach them first
             // (RD-5).
-            self.raise_read_barrier(self.views.last_entered(), previous.executed());
+            self.reads.raise_barrier(self.views.last_entered(), previous.executed());
         }
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);

@@ -303,7 +303,8 @@ impl Replica {
         }
         let chosen_up_to = self.views.chosen_by(&entered);
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
-        self.lower_read_barrier(body.view, chosen_up_to);
+        let is_ruled_out = |view, seq| self.views.is_ruled_out(view, seq);
+        self.reads.lower_barrier(body.view, chosen_up_to, self.executor.executed(), is_ruled_out);
         self.restart_progress_monitor(chosen_up_to);
         if let Some(certificate) = entered.stable() {
             self.learn_certificate(certificate);
