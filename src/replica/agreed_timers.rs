@@ -4,7 +4,7 @@
 //! started the timer. After a restart or a state transfer, it measures the whole time again.
 
 use super::catch_up::IDLE_FACTOR;
-use super::{Participation, Replica, To};
+use super::{Replica, To};
 use crate::message::{
     Item, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
 };
@@ -40,8 +40,29 @@ pub(super) struct AgreedTimers {
 }
 
 impl AgreedTimers {
+    /// Measures all timers of a state from the beginning.
+    pub(super) fn new(state: &State, now: Instant) -> AgreedTimers {
+        let mut timers = AgreedTimers { updated: now, ..AgreedTimers::default() };
+        timers.follow(state, now);
+        timers
+    }
+
+    /// Returns when this replica must report a timer or repeat a report.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let end = self.ends.first().map(|(end, _)| self.updated.plus(end.minus(self.measured)));
+        let next = if self.report.is_some() { Some(self.updated) } else { end };
+        next.map(|next| next.max(self.report_due))
+    }
+
+    /// Forgets the sent report once it was executed, so that the next one may follow at once.
+    pub(super) fn settle_report(&mut self, is_open: impl Fn(&TimerReport) -> bool, now: Instant) {
+        if self.report.take_if(|sent| !is_open(&sent.body)).is_some() {
+            self.report_due = now;
+        }
+    }
+
     /// Learns the timers that were started since.
-    fn follow(&mut self, state: &State, now: Instant) {
+    pub(super) fn follow(&mut self, state: &State, now: Instant) {
         let latest = state.last_timer_change();
         if self.followed == Some(latest) {
             return;
@@ -72,7 +93,7 @@ impl AgreedTimers {
     }
 
     /// Reports all ended timers again: reports count only in their epoch.
-    fn begin_epoch(&mut self, state: &State) {
+    pub(super) fn begin_epoch(&mut self, state: &State) {
         self.report = None;
         for (id, timer) in state.timers_since(None) {
             // This replica has measured all others to their ends.
@@ -112,45 +133,11 @@ impl AgreedTimers {
 }
 
 impl Replica {
-    /// Measures the timers of an executed batch or of a fetched state.
-    pub(super) fn follow_timers(&mut self) {
-        self.agreed_timers.follow(self.executor.state(), self.now.instant);
-        let sent = self.agreed_timers.report.as_ref();
-        if sent.is_some_and(|sent| !self.executor.accepts_report(&sent.body)) {
-            // The report was executed, so the next one may follow at once.
-            self.agreed_timers.report = None;
-            self.agreed_timers.report_due = self.now.instant;
-        }
-    }
-
-    /// Measures all timers from the beginning, because the state was replaced.
-    pub(super) fn restart_agreed_timers(&mut self) {
-        let updated = self.now.instant;
-        self.agreed_timers = AgreedTimers { updated, ..AgreedTimers::default() };
-        self.follow_timers();
-    }
-
-    /// Reports ended timers again, for the new epoch.
-    pub(super) fn repeat_timer_reports(&mut self) {
-        self.agreed_timers.begin_epoch(self.executor.state());
-    }
-
-    /// Returns when this replica must report a timer or repeat a report.
-    pub(super) fn agreed_timer_deadline(&self) -> Option<Instant> {
-        // Only members report.
-        self.epoch.member(self.id)?;
-        let timers = &self.agreed_timers;
-        let end =
-            timers.ends.first().map(|(end, _)| timers.updated.plus(end.minus(timers.measured)));
-        let next = if timers.report.is_some() { Some(timers.updated) } else { end };
-        next.map(|next| next.max(timers.report_due))
-    }
-
     /// Reports the timers that have ended.
     pub(super) fn tick_agreed_timers(&mut self) {
         let now = self.now.instant;
         let max_pause = self.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
-        let is_connected = self.participation == Participation::Voting
+        let is_connected = self.may_vote()
             && self.is_active()
             && self.transfer.is_none()
             && self.peers.count_heard(self.committee, now, max_pause) + 1

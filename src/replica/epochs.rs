@@ -233,7 +233,7 @@ impl Replica {
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
         // Announcements and reports are signed for one epoch.
         self.pool.remove_void_of_replicas(|_| true);
-        self.repeat_timer_reports();
+        self.agreed_timers.begin_epoch(self.executor.state());
         self.restart_progress_monitor(seq);
         if self.executed() < seq || self.checkpoints.diverged {
             self.begin_transfer(start);

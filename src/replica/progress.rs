@@ -553,8 +553,9 @@ impl Replica {
             self.remove_void_items();
         }
         if executed.changed_timers {
-            self.follow_timers();
-            let executor = &self.executor;
+            let (executor, now) = (&self.executor, self.now.instant);
+            self.agreed_timers.follow(executor.state(), now);
+            self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
             self.pool.remove_void_of_replicas(|item| match item {
                 Item::TimerReport(report) => !executor.accepts_report(&report.body),
                 Item::Request(_) | Item::NextKey(_) => false,

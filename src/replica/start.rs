@@ -135,6 +135,7 @@ impl Replica {
             voting_keys,
             links: disk.links,
             vote_guard: VoteGuard::new(options.epoch.id(), signer),
+            agreed_timers: AgreedTimers::new(executor.state(), now.instant),
             executor,
             views: Views::new(options.id, committee, start),
             entries: Entries::new(start),
@@ -145,7 +146,6 @@ impl Replica {
             peers: Peers::new(now.instant),
             fetches: Fetches::default(),
             transfer: None,
-            agreed_timers: AgreedTimers::default(),
             accusations: Accusations::new(options.id, Arc::clone(&options.epoch)),
             batching_delay: Default::default(),
             empty_batch_limit: RateLimit::default(),
@@ -157,7 +157,6 @@ impl Replica {
             out: Effects::in_epoch(options.epoch.number()),
             epoch: options.epoch,
         };
-        replica.restart_agreed_timers();
         // A crash at the first start may have cut the next secret off the log (EP-2).
         if is_new || *replica.voting_keys.next_secret() != logged {
             replica.epoch_records().into_iter().for_each(|record| replica.out.record(record));

@@ -15,7 +15,11 @@ struct Timer {
 const TIMERS: [Timer; 12] = [
     Timer { deadline: Replica::start_deadline, run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
-    Timer { deadline: Replica::agreed_timer_deadline, run: Replica::tick_agreed_timers },
+    // Only members report the ends of agreed timers.
+    Timer {
+        deadline: |replica| replica.epoch.member(replica.id).and(replica.agreed_timers.deadline()),
+        run: Replica::tick_agreed_timers,
+    },
     Timer { deadline: |replica| Some(replica.peers.status_due()), run: Replica::tick_status },
     Timer { deadline: |replica| replica.fetches.deadline(), run: Replica::tick_fetches },
     Timer {

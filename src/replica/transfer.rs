@@ -5,6 +5,7 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 
+use super::agreed_timers::AgreedTimers;
 use super::deferred::DeferredAnswer;
 use super::{Notice, Replica, To};
 use crate::message::genesis;
@@ -299,7 +300,7 @@ impl Replica {
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
-        self.restart_agreed_timers();
+        self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
         self.progress.note_fetched(seq.since(previous.executed()));
         let waiting = self.pool.oldest();
         self.remove_settled_requests();
