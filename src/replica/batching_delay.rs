@@ -8,7 +8,7 @@ use super::Replica;
 use super::executor::ExecutedItem;
 use super::pool::{Requester, requester_of};
 use crate::message::Parameters;
-use crate::types::{Instant, Seq, Span};
+use crate::types::{Instant, Seq};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
@@ -37,17 +37,29 @@ pub(super) struct BatchingDelay {
     since: Option<Instant>,
 }
 
-impl Replica {
+impl BatchingDelay {
     /// Counts the clients that will probably send a request soon, after a batch was executed.
-    pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem]) {
+    ///
+    /// These are the `waiting` requesters, and the served clients that do not wait.
+    pub(super) fn count_expected_clients(
+        &mut self,
+        executed: &[ExecutedItem],
+        waiting: usize,
+        is_waiting: impl Fn(Requester) -> bool,
+    ) {
         let served: BTreeSet<Requester> =
             executed.iter().map(|item| requester_of(item.key).0).collect();
-        let is_client = |requester: &Requester| matches!(requester, Requester::Client(_));
-        let clients = served.into_iter().filter(is_client);
-        let without_item = clients.filter(|client| !self.pool.has_item_of(*client)).count();
-        self.batching_delay.expected_clients = without_item + self.pool.requesters();
+        let clients = served.into_iter().filter(|served| matches!(served, Requester::Client(_)));
+        self.expected_clients = waiting + clients.filter(|client| !is_waiting(*client)).count();
     }
 
+    /// Ends the delay, because the requests are proposed.
+    pub(super) fn end(&mut self) {
+        self.since = None;
+    }
+}
+
+impl Replica {
     /// Whether to hold the batch for this number back until more requests arrive.
     pub(super) fn should_delay_batch(&mut self, seq: Seq) -> bool {
         let (items, bytes) = self.pool.backlog();
@@ -67,11 +79,6 @@ impl Replica {
         self.batching_deadline().is_some_and(|due| self.now.instant < due)
     }
 
-    /// Ends the delay, because the requests are proposed.
-    pub(super) fn end_batching_delay(&mut self) {
-        self.batching_delay.since = None;
-    }
-
     /// Returns when this primary must propose a batch, even if no further request arrives.
     pub(super) fn proposal_deadline(&self) -> Option<Instant> {
         self.empty_batch_deadline().into_iter().chain(self.batching_deadline()).min()
@@ -82,15 +89,12 @@ impl Replica {
         let since = self.batching_delay.since?;
         let seq = self.next_seq_to_propose().filter(|seq| self.allows_small_batch(*seq));
         let has_requests = self.pool.ready_requesters() > 0;
-        (seq.is_some() && has_requests).then(|| since.plus(self.max_batching_delay()))
+        let max_delay = || self.settings.batching_delay.min(self.progress.agreement_time());
+        (seq.is_some() && has_requests).then(|| since.plus(max_delay()))
     }
 
     /// Whether few enough batches are in progress that this one may be small.
     fn allows_small_batch(&self, seq: Seq) -> bool {
         seq.previous().since(self.executed()) < self.settings.eager_batches
-    }
-
-    fn max_batching_delay(&self) -> Span {
-        self.settings.batching_delay.min(self.progress.agreement_time())
     }
 }

@@ -442,7 +442,7 @@ impl Replica {
 
     /// The first records of a log that begins at the stable checkpoint.
     pub(super) fn compacted_head(&self) -> Vec<Record> {
-        let mut head = self.epoch_records();
+        let mut head = self.voting_keys.records(self.epoch.number());
         if let Some(certificate) = &self.checkpoints.certificate {
             head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
         }

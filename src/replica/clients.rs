@@ -45,18 +45,13 @@ impl Replica {
         if body.client != from {
             return Err(Reject::NotFromAuthor);
         }
-        if let Err((refusal, reject)) =
-            self.executor.require_open(body, self.epoch.parameters.client_window)
-        {
-            if let Some(refusal) = refusal {
-                self.out.reply(from, ToClient::Refused(body.first, refusal));
-            }
-            self.report_acknowledged(body);
-            self.resend_results(body);
-            return Err(reject);
+        let open = self.executor.require_open(body, self.epoch.parameters.client_window);
+        if let Err((Some(refusal), _)) = open {
+            self.out.reply(from, ToClient::Refused(body.first, refusal));
         }
         self.report_acknowledged(body);
         self.resend_results(body);
+        open.map_err(|(_, reject)| reject)?;
         let item = Item::Request(request.into_inner());
         let (key, now) = (item.key(), self.now.instant);
         let result = self.enqueue_item(item.clone());

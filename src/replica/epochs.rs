@@ -94,9 +94,10 @@ impl VotingKeys {
         &self.next.1
     }
 
-    /// The secrets, the oldest first.
-    fn secrets(&self) -> impl Iterator<Item = &VotingSecret> {
-        self.current.iter().chain([&self.next.1])
+    /// The records with which each log of an epoch begins. The oldest secret comes first.
+    pub(super) fn records(&self, epoch: Epoch) -> Vec<Record> {
+        let secrets = self.current.iter().chain([&self.next.1]).cloned().map(Record::VotingSecret);
+        std::iter::once(Record::Epoch(epoch)).chain(secrets).collect()
     }
 }
 
@@ -299,19 +300,13 @@ impl Replica {
         self.vote_guard.vote_signer()
     }
 
-    /// The records of the epoch and of the voting keys, with which each log begins.
-    pub(super) fn epoch_records(&self) -> Vec<Record> {
-        let secrets = self.voting_keys.secrets().cloned().map(Record::VotingSecret);
-        std::iter::once(Record::Epoch(self.epoch.number())).chain(secrets).collect()
-    }
-
     // Helping others.
 
     /// Handles a message of another epoch. A replica in an earlier one gets the links (EP-8).
     pub(super) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
         let pause = self.settings.status_interval.halved();
         if epoch < self.epoch.number() && self.peers.try_send_links(from, self.now.instant, pause) {
-            self.out.send_links(To::Peer(from), epoch, self.links_after(epoch));
+            self.out.send_links(To::Peer(from), epoch, links_after(&self.links, epoch));
         }
         Err(Reject::OtherEpoch)
     }
@@ -337,7 +332,7 @@ impl Replica {
 
     /// Sends a client the links that follow an epoch.
     pub(super) fn on_client_links(&mut self, from: ClientId, epoch: Epoch) -> Result<(), Reject> {
-        let links = self.links_after(epoch);
+        let links = links_after(&self.links, epoch);
         if links.is_empty() {
             return Err(Reject::NotHere);
         }
@@ -349,10 +344,10 @@ impl Replica {
     pub fn links(&self) -> &[Arc<Link>] {
         &self.links
     }
+}
 
-    fn links_after(&self, epoch: Epoch) -> Vec<Link> {
-        let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
-        let links = self.links.iter().skip(index).take(MAX_LINKS);
-        links.map(|link| Link::clone(link)).collect()
-    }
+/// Returns the links that follow an epoch, as many as fit into a message.
+fn links_after(links: &[Arc<Link>], epoch: Epoch) -> Vec<Link> {
+    let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
+    links.iter().skip(index).take(MAX_LINKS).map(|link| Link::clone(link)).collect()
 }

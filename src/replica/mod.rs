@@ -286,14 +286,6 @@ impl Replica {
         }
     }
 
-    /// The time at which this replica needs an [`Input::Tick`], if no other input comes first.
-    pub fn next_deadline(&self) -> Instant {
-        if self.participation == Participation::Halted {
-            return Instant(u64::MAX);
-        }
-        self.earliest_deadline().expect("the next status always has a deadline")
-    }
-
     // Accessors for status, metrics and tests.
 
     /// When this replica asks for the next view, unless there is progress.

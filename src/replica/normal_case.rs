@@ -23,7 +23,7 @@ impl Replica {
             }
             let (max_items, max_bytes) = batch_limits(&self.epoch.parameters);
             let items = self.pool.pick(max_items, max_bytes);
-            self.end_batching_delay();
+            self.batching_delay.end();
             if items.is_empty() && !self.is_empty_batch_due() {
                 return;
             }
@@ -379,7 +379,9 @@ impl Replica {
         self.progress.note_execution(executed.served, fill, self.now.instant);
         self.fairness.record_fill(seq, fill);
         self.on_batch_executed(seq, &executed);
-        self.count_expected_clients(&executed.items);
+        let (waiting, is_waiting) =
+            (self.pool.requesters(), |client| self.pool.has_item_of(client));
+        self.batching_delay.count_expected_clients(&executed.items, waiting, is_waiting);
         self.send_replies(executed.answers);
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);

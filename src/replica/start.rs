@@ -159,7 +159,8 @@ impl Replica {
         };
         // A crash at the first start may have cut the next secret off the log (EP-2).
         if is_new || *replica.voting_keys.next_secret() != logged {
-            replica.epoch_records().into_iter().for_each(|record| replica.out.record(record));
+            let records = replica.voting_keys.records(replica.epoch.number());
+            records.into_iter().for_each(|record| replica.out.record(record));
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);

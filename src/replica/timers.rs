@@ -1,6 +1,6 @@
 //! The timers of a replica. This is the only list of its deadlines.
 
-use super::Replica;
+use super::{Participation, Replica};
 use crate::types::Instant;
 
 /// A deadline, and the work that it causes.
@@ -41,8 +41,12 @@ impl Replica {
         TIMERS.iter().for_each(|timer| (timer.run)(self));
     }
 
-    /// Returns the earliest deadline of all timers.
-    pub(super) fn earliest_deadline(&self) -> Option<Instant> {
-        TIMERS.iter().filter_map(|timer| (timer.deadline)(self)).min()
+    /// The time at which this replica needs a [tick](super::Input::Tick), if no other input comes first.
+    pub fn next_deadline(&self) -> Instant {
+        if self.participation == Participation::Halted {
+            return Instant(u64::MAX);
+        }
+        let deadlines = TIMERS.iter().filter_map(|timer| (timer.deadline)(self));
+        deadlines.min().expect("the next status always has a deadline")
     }
 }
