@@ -153,10 +153,10 @@ impl Replica {
             let state = executor.state();
             let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
             let ended = self.agreed_timers.take_ended(is_open);
-            let (identity, signer) = &self.voting_keys.identity;
-            let body = TimerReport { replica: id, identity: *identity, ended: ended.into() };
+            let identity = self.voting_keys.identity();
+            let body = TimerReport { replica: id, identity, ended: ended.into() };
             let is_needed = !body.ended.is_empty();
-            is_needed.then(|| Verified::sign(body, &self.epoch.id(), signer.as_ref()))
+            is_needed.then(|| self.voting_keys.sign(body, &self.epoch.id()))
         });
         let Some(report) = report else { return };
         self.agreed_timers.report_due = now.plus(self.settings.status_interval);

@@ -24,12 +24,8 @@ fn max_answer_bytes(parameters: &Parameters) -> usize {
 }
 
 impl Replica {
-    /// Sends a message that a peer fetched, or lacks according to its status.
-    pub(super) fn answer(&mut self, to: ReplicaId, message: PeerMessage) {
-        self.answer_all(to, vec![message]);
-    }
-
-    fn answer_all(&mut self, to: ReplicaId, messages: Vec<PeerMessage>) {
+    /// Sends messages that a peer fetched, or lacks according to its status.
+    pub(super) fn answer(&mut self, to: ReplicaId, messages: Vec<PeerMessage>) {
         if !messages.is_empty() {
             self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
                 messages
@@ -42,12 +38,12 @@ impl Replica {
         match fetch {
             Fetch::Batch(digest) => {
                 let batch = self.entries.batch(digest).cloned().ok_or(Reject::NotHere)?;
-                self.answer(from, PeerMessage::Batch(batch));
+                self.answer(from, vec![PeerMessage::Batch(batch)]);
             }
             Fetch::Proposal(view, seq) => {
                 let slot = self.views.slot(seq).filter(|_| self.view() == view);
                 let message = slot.and_then(|slot| self.entries.proposal_message(slot));
-                self.answer(from, message.ok_or(Reject::NotHere)?);
+                self.answer(from, vec![message.ok_or(Reject::NotHere)?]);
             }
             // These batches are deleted.
             Fetch::Decided(start) if start <= self.stable() => self.send_stable(from),
@@ -57,7 +53,7 @@ impl Replica {
                 if messages.is_empty() {
                     return Err(Reject::NotHere);
                 }
-                self.answer_all(from, messages);
+                self.answer(from, messages);
             }
             Fetch::NewView(view)
                 if self.views.entered().is_some_and(|new| new.body.view >= view) =>
@@ -86,23 +82,15 @@ impl Replica {
         self.peers.schedule_status(now.plus(self.settings.status_interval.times(factor)));
         let status = self.status();
         self.out.send_now(To::Everyone, PeerMessage::Status(status));
-        self.repeat_first_checkpoint();
+        // The status does not show that the first certificate of the epoch is missing.
+        if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
+            self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
+        }
         self.forward_overdue_requests();
         self.fetch_decided();
         self.free_unused_states();
         if idle {
             self.fairness.prune(self.pool.min_excused());
-        }
-    }
-
-    /// Repeats the vote for the checkpoint at the start of the epoch until it has a certificate.
-    ///
-    /// The status does not show that this certificate is missing.
-    fn repeat_first_checkpoint(&mut self) {
-        let stable = self.stable();
-        let own = self.checkpoints.votes_of(self.id, stable).find(|vote| vote.body.seq == stable);
-        if let Some(vote) = own.filter(|_| self.checkpoints.certificate.is_none()) {
-            self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
     }
 
@@ -177,12 +165,12 @@ impl Replica {
             return;
         }
         for message in self.views.view_changes_for(status) {
-            self.answer(from, PeerMessage::ViewChange(message.into_inner()));
+            self.answer(from, vec![PeerMessage::ViewChange(message.into_inner())]);
         }
         // Or the primary is proven faulty, and the peer lacks the evidence.
         let evidence = self.accusations.against(self.committee.primary(status.view));
         if let Some(evidence) = evidence.filter(|_| status.view < self.view()).cloned() {
-            self.answer(from, PeerMessage::Evidence(evidence.into_inner()));
+            self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
         }
     }
 
@@ -194,7 +182,7 @@ impl Replica {
             self.send_stable(from);
         }
         let own = self.checkpoints.votes_of(self.id, status.stable.next());
-        self.answer_all(from, own.cloned().map(PeerMessage::Checkpoint).collect());
+        self.answer(from, own.cloned().map(PeerMessage::Checkpoint).collect());
     }
 
     /// Sends the highest known checkpoint certificate, even if this replica lacks its state: the
@@ -204,7 +192,7 @@ impl Replica {
         let known = known.max_by_key(|certificate| certificate.seq());
         if let Some(certificate) = known.cloned() {
             let message = PeerMessage::Stable(certificate.into_inner());
-            self.answer(to, message);
+            self.answer(to, vec![message]);
         }
     }
 
@@ -249,7 +237,7 @@ impl Replica {
         if bytes > 0 {
             self.peers.pause_batches(from, now.plus(batch_pause));
         }
-        self.answer_all(from, messages);
+        self.answer(from, messages);
     }
 
     // Decided batches.

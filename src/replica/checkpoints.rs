@@ -188,6 +188,12 @@ impl Checkpoints {
             .filter_map(move |(_, tally)| tally.vote_of(by).map(|vote| &**vote))
     }
 
+    /// The vote of a replica for the start of the epoch, until that checkpoint has a certificate.
+    pub(super) fn uncertified_vote(&self, by: ReplicaId) -> Option<&Signed<Checkpoint>> {
+        let tally = self.votes.get(&self.stable).filter(|_| self.certificate.is_none())?;
+        tally.vote_of(by).map(|vote| &**vote)
+    }
+
     /// The vote that this replica owes for a checkpoint: once its state is on disk (CP-1).
     fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
         let own = self.own.get(&seq).filter(|own| own.saved)?;

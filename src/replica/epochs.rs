@@ -14,11 +14,11 @@ use super::views::Views;
 use super::vote_guard::VoteGuard;
 use super::vote_reservation::VoteReservation;
 use super::{Compaction, Notice, Participation, Record, Replica, To};
-use crate::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
+use crate::crypto::{ClusterId, PublicKey, Signer, SignerFactory, VotingSecret};
 use crate::message::epoch::CONFIGURATION;
 use crate::message::verify::MAX_LINKS;
 use crate::message::{
-    CheckedLink, CheckpointCertificate, Confirmation, Contact, Item, Learner, Link, Member,
+    Body, CheckedLink, CheckpointCertificate, Confirmation, Contact, Item, Learner, Link, Member,
     NextKey, PeerMessage, Reject, Signed, ToClient, Verified,
 };
 use crate::service::KeyRange;
@@ -40,7 +40,7 @@ pub(super) struct VotingKeys {
     /// Creates the signer of a key.
     create: SignerFactory,
     /// The permanent key, and its signer. It signs announcements of keys.
-    pub(super) identity: (PublicKey, Arc<dyn Signer>),
+    identity: (PublicKey, Arc<dyn Signer>),
     /// When this replica may repeat its announcement.
     announce_due: Instant,
 }
@@ -92,6 +92,16 @@ impl VotingKeys {
 
     pub(super) fn next_secret(&self) -> &VotingSecret {
         &self.next.1
+    }
+
+    /// The permanent key.
+    pub(super) fn identity(&self) -> PublicKey {
+        self.identity.0
+    }
+
+    /// Signs an announcement or a report with the permanent key.
+    pub(super) fn sign<T: Body>(&self, body: T, epoch: &ClusterId) -> Verified<Signed<T>> {
+        Verified::sign(body, epoch, self.identity.1.as_ref())
     }
 
     /// The records with which each log of an epoch begins. The oldest secret comes first.
@@ -148,9 +158,9 @@ impl Replica {
         let Some(replaces) = self.key_to_replace().filter(|_| is_due) else { return };
         self.voting_keys.announce_due = now.plus(self.settings.status_interval);
         let (key, disk_was_lost) = (self.voting_keys.next.0, self.awaits_next_epoch());
-        let (identity, signer) = self.voting_keys.identity.clone();
+        let identity = self.voting_keys.identity();
         let body = NextKey { replica: self.id, identity, replaces, key, disk_was_lost };
-        let signed = Verified::sign(body, &self.epoch.id(), signer.as_ref());
+        let signed = self.voting_keys.sign(body, &self.epoch.id());
         self.out.send(To::Everyone, PeerMessage::NextKey(Signed::clone(&signed)));
         // The other replicas judge whether it may be ordered now.
         let _ = self.on_next_key(signed);
@@ -258,7 +268,7 @@ impl Replica {
 
     /// Whether this replica has left, and a quorum of the present members has the state.
     pub fn is_removed(&self) -> bool {
-        let identity = self.voting_keys.identity.0;
+        let identity = self.voting_keys.identity();
         let mut former = self.epoch.former_members().iter();
         let checkpoints = &self.checkpoints;
         let others_have_state = checkpoints.certificate.is_some() || checkpoints.best().is_some();
@@ -268,7 +278,8 @@ impl Replica {
     /// Whether a replica may have the data: it is a member, or may join (EP-13).
     pub(super) fn may_have_data(&self, replica: ReplicaId) -> bool {
         let is_joining = |next_epoch: &NextEpoch| next_epoch.key_of(replica).is_some();
-        self.committee.has(replica) || self.present_plan().is_some_and(is_joining)
+        self.committee.has(replica)
+            || self.executor.present_plan(self.epoch.number()).is_some_and(is_joining)
     }
 
     /// The replicas that have left. They get links and certificates, but no data.
@@ -280,19 +291,12 @@ impl Replica {
     /// The replicas that may connect: those that have just left, the members, and those that may join.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
         let (former, members) = (self.epoch.former_members(), &*self.epoch.members);
-        let next_epoch = self.present_plan();
+        let next_epoch = self.executor.present_plan(self.epoch.number());
         let joining = next_epoch.into_iter().flat_map(|next_epoch| {
             let learners = next_epoch.learners().iter().map(Learner::contact);
             next_epoch.joined().map(Member::contact).chain(learners)
         });
         former.iter().chain(members).map(Member::contact).chain(joining)
-    }
-
-    /// The plan for the next epoch, unless this replica still fetches the state. An older state may list
-    /// a member's number for a replica that never joined.
-    fn present_plan(&self) -> Option<&NextEpoch> {
-        let is_current = self.executor.configuration().epoch >= self.epoch.number();
-        is_current.then(|| &self.executor.agreed().next_epoch)
     }
 
     /// The signer of this replica's votes, if it has the listed key.

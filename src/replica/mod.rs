@@ -19,7 +19,7 @@
 //! | `evidence` | evidence against faulty replicas, and leaving their views (EV) |
 //! | `start` | starting from the log (ST) |
 //! | `epochs` | voting keys, and the beginning of the next epoch (EP) |
-//! | `catch_up` | status, retransmission, fetching decided batches (VC-15, SY-1) |
+//! | `catch_up` | status, retransmission, answers to fetches, fetching decided batches (VC-15, SY-1) |
 //! | `timers` | the list of all deadlines |
 //! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
 //! | `clients` | requests and receipts (CL) |
@@ -27,8 +27,10 @@
 //! | `vote_reservation` | votes that are sent before they are on disk (OP-3 to OP-5) |
 //! | `deferred` | answers that another thread prepares |
 //!
-//! These modules are parts of [`Replica`]. Its state is in components that do not know the replica,
-//! and do not call each other:
+//! These modules are parts of [`Replica`], which coordinates components. A component owns its state
+//! and its rules, and returns results. It does not know the replica, and calls no other component.
+//! Most modules above begin with their component, e.g. `Checkpoints` or `Accusations`. These
+//! components have files of their own:
 //!
 //! | component | holds |
 //! | --- | --- |
@@ -36,7 +38,7 @@
 //! | `entries` | prepared and decided certificates, and their batches |
 //! | `peers` | the statuses and latest messages of other replicas |
 //! | `pool`, `fairness` | waiting requests, and the recently executed ones |
-//! | `vote_guard` | the signed votes, to prevent conflicting ones |
+//! | `vote_guard` | the kinds of votes, and the signed ones, to prevent conflicts |
 //! | `executor`, `next_epoch` | the replicated state |
 //!
 //! `slot`, `tally`, `effects`, `outgoing` and `settings` have their data types.

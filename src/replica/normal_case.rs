@@ -159,7 +159,7 @@ impl Replica {
     ///
     /// The proposal must be this replica's own, chosen by the new-view, or have a checked batch.
     fn accept_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>, batch: Option<Batch>) {
-        self.compare_with_rejected(&proposal);
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let seq = proposal.body.seq;
         let (mut known_since, mut bytes) = (Vec::new(), 0);
         if let Some(batch) = batch {
@@ -181,18 +181,11 @@ impl Replica {
 
     /// Rejects a proposal with an invalid batch, and keeps it as possible evidence.
     pub(super) fn reject_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>) {
-        self.compare_with_rejected(&proposal);
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let slot = self.views.slot_mut(proposal.body.seq, self.now.instant);
         let unaccepted = slot.unaccepted.as_ref();
         let evidence = unaccepted.and_then(|unaccepted| proposal.conflict(&unaccepted.proposal));
         slot.rejected.get_or_insert(proposal);
-        self.report_evidence(evidence);
-    }
-
-    /// Reports evidence if another proposal for this number was rejected before.
-    pub(super) fn compare_with_rejected(&mut self, proposal: &Verified<Signed<PrePrepare>>) {
-        let slot = self.views.slot(proposal.body.seq);
-        let evidence = slot.and_then(|slot| proposal.conflict(slot.rejected.as_ref()?));
         self.report_evidence(evidence);
     }
 

@@ -103,6 +103,13 @@ impl Reads {
         self.pending.len() + self.watches.len()
     }
 
+    /// Returns when waiting queries can be answered or rejected: now, if the last step left some.
+    fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
+        let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
+        let has_news = !self.watches.is_empty() && self.watches_checked < executed;
+        first.map(|_| now).into_iter().chain(has_news.then_some(self.watches_due)).min()
+    }
+
     /// Returns the number that must be executed before a new query is answered.
     fn barrier(&self) -> Seq {
         self.barriers.values().max().copied().unwrap_or_default()
@@ -282,15 +289,9 @@ impl Replica {
         }
     }
 
-    /// Returns the current time if the last step left queries that can be answered.
+    /// Returns when this replica must look at the waiting queries.
     pub(super) fn read_deadline(&self) -> Option<Instant> {
-        let is_open =
-            |first: &&PendingQuery| first.barrier <= self.executed() || !self.may_answer_reads();
-        let first = self.reads.pending.front().filter(is_open).map(|_| self.now.instant);
-        let has_news =
-            !self.reads.watches.is_empty() && self.reads.watches_checked < self.executed();
-        let has_news = has_news.then_some(self.reads.watches_due);
-        first.into_iter().chain(has_news).min()
+        self.reads.deadline(self.executed(), self.may_answer_reads(), self.now.instant)
     }
 
     /// Tells a client that this replica cannot answer its read now.

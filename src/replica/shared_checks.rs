@@ -48,8 +48,9 @@ impl Checkers {
         self.distrusted.get(&checker).is_none_or(|until| *until <= now)
     }
 
-    fn distrust(&mut self, checker: ReplicaId, until: Instant) {
-        self.distrusted.insert(checker, until);
+    /// Ignores a silent or slow checker for a multiple of the timeout.
+    fn distrust(&mut self, checker: ReplicaId, now: Instant, timeout: Span) {
+        self.distrusted.insert(checker, now.plus(timeout.times(DISTRUST_FACTOR)));
         self.usual.remove(&checker);
     }
 
@@ -69,11 +70,6 @@ fn checkers(committee: Committee, view: View, seq: Seq) -> impl Iterator<Item = 
     committee.rotated_backups(view, seq.0).take(committee.faults())
 }
 
-/// Returns until when a checker is ignored that is silent or slow now.
-fn distrust_end(now: Instant, check_timeout: Span) -> Instant {
-    now.plus(check_timeout.times(DISTRUST_FACTOR))
-}
-
 impl Replica {
     /// Handles a proposal of the current view for a number without an accepted proposal.
     pub(super) fn on_unchecked_batch(
@@ -83,7 +79,7 @@ impl Replica {
         batch: Unchecked,
     ) -> Result<(), Reject> {
         let (seq, time, now) = (proposal.body.seq, batch.time(), self.now.instant);
-        self.compare_with_rejected(&proposal);
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let refused = self.views.slot(seq).and_then(|slot| slot.rejected.as_ref());
         if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
             // This batch already failed verification.
@@ -99,10 +95,10 @@ impl Replica {
                 return Err(Reject::Conflict);
             }
         }
-        if !is_known && batch.is_empty() && !self.accepts_empty_batch() {
-            return Err(Reject::EmptyBatchTooSoon);
-        }
         if !is_known {
+            if batch.is_empty() && !self.accepts_empty_batch() {
+                return Err(Reject::EmptyBatchTooSoon);
+            }
             let is_from_primary = from == proposal.body.by;
             if is_from_primary {
                 let lateness = self.fetches.missing_for(Missing::Proposal(seq), now);
@@ -113,16 +109,13 @@ impl Replica {
             self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
         }
         self.try_accept(seq);
-        let is_accepted = self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some());
-        if is_accepted {
-            Ok(())
-        } else if !self.is_time_near(time) {
-            Err(Reject::BadTime)
-        } else if is_known {
-            Err(Reject::Duplicate)
-        } else {
-            Ok(())
+        if self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some()) {
+            return Ok(());
         }
+        if !self.is_time_near(time) {
+            return Err(Reject::BadTime);
+        }
+        if is_known { Err(Reject::Duplicate) } else { Ok(()) }
     }
 
     /// Accepts a pending proposal if its batch and time are known to be good. Otherwise starts the
@@ -241,21 +234,14 @@ impl Replica {
             .map(|(seq, unaccepted)| (seq, unaccepted.body.digest()))
             .collect();
         for (seq, digest) in overdue {
-            self.distrust_silent_checkers(seq, digest);
-            self.try_accept(seq);
-        }
-    }
-
-    /// Stops waiting for the checkers that did not vote for this batch, for some time.
-    fn distrust_silent_checkers(&mut self, seq: Seq, digest: Digest) {
-        let until = distrust_end(self.now.instant, self.progress.check_timeout());
-        let votes =
-            self.views.slot(seq).into_iter().flat_map(|slot| slot.prepares.matching(digest));
-        let voters: Vec<ReplicaId> = votes.map(|vote| vote.body.by).collect();
-        for checker in checkers(self.committee, self.view(), seq) {
-            if checker != self.id && !voters.contains(&checker) {
-                self.checkers.distrust(checker, until);
+            let slot = self.views.slot(seq);
+            let votes = || slot.into_iter().flat_map(|slot| slot.prepares.matching(digest));
+            let is_silent =
+                |id: &ReplicaId| *id != self.id && !votes().any(|vote| vote.body.by == *id);
+            for checker in checkers(self.committee, self.view(), seq).filter(is_silent) {
+                self.checkers.distrust(checker, now, self.progress.check_timeout());
             }
+            self.try_accept(seq);
         }
     }
 
@@ -266,8 +252,7 @@ impl Replica {
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
-            self.checkers
-                .distrust(by, distrust_end(self.now.instant, self.progress.check_timeout()));
+            self.checkers.distrust(by, self.now.instant, self.progress.check_timeout());
         }
     }
 }
@@ -284,8 +269,9 @@ mod tests {
         assert!((0..9).all(|_| !checkers.record(fast, Span::milliseconds(3))));
         assert!(!checkers.record(fast, Span::milliseconds(30)), "only once");
         assert!(checkers.record(slow, Span::milliseconds(45)));
-        checkers.distrust(slow, Instant(9));
-        assert!(!checkers.is_trusted(slow, Instant(8)) && checkers.is_trusted(slow, Instant(9)));
+        checkers.distrust(slow, Instant(0), Span(1));
+        let (before, end) = (Instant(DISTRUST_FACTOR - 1), Instant(DISTRUST_FACTOR));
+        assert!(!checkers.is_trusted(slow, before) && checkers.is_trusted(slow, end));
         assert!(checkers.is_trusted(fast, Instant(0)));
     }
 

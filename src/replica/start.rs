@@ -90,6 +90,14 @@ fn max_waiting_bytes(epoch: &ActiveEpoch) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
+impl Participation {
+    /// Returns when the start query is repeated.
+    pub(super) fn query_deadline(&self) -> Option<Instant> {
+        let Participation::Starting { retry_at, .. } = self else { return None };
+        Some(*retry_at)
+    }
+}
+
 impl Replica {
     /// Starts a replica from the contents of its disk. The effects hold its first messages.
     pub fn start(
@@ -320,27 +328,14 @@ impl Replica {
 
     // Asking the peers for this replica's latest signatures (ST-4).
 
-    pub(super) fn start_deadline(&self) -> Option<Instant> {
-        match self.participation {
-            Participation::Starting { retry_at, .. } => Some(retry_at),
-            Participation::AwaitingNextEpoch | Participation::Voting | Participation::Halted => {
-                None
-            }
-        }
-    }
-
     /// Repeats the start query until enough peers have answered.
     pub(super) fn tick_start(&mut self) {
-        let now = self.now.instant;
-        let next = now.plus(self.settings.status_interval);
-        let message = match &mut self.participation {
-            Participation::Starting { nonce, retry_at, .. } if *retry_at <= now => {
-                *retry_at = next;
-                PeerMessage::StartQuery(*nonce)
-            }
-            _ => return,
-        };
-        self.out.send_now(To::Everyone, message);
+        if let Participation::Starting { nonce, retry_at, .. } = &mut self.participation
+            && *retry_at <= self.now.instant
+        {
+            *retry_at = self.now.instant.plus(self.settings.status_interval);
+            self.out.send_now(To::Everyone, PeerMessage::StartQuery(*nonce));
+        }
     }
 
     /// Answers a start query. All replicas do so, also those that may not vote.

@@ -13,7 +13,7 @@ struct Timer {
 
 /// All timers, in the order in which they run.
 const TIMERS: [Timer; 12] = [
-    Timer { deadline: Replica::start_deadline, run: Replica::tick_start },
+    Timer { deadline: |replica| replica.participation.query_deadline(), run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
     // Only members report the ends of agreed timers.
     Timer {

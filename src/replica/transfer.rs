@@ -335,7 +335,7 @@ impl Replica {
     ) {
         let bytes = usize::try_from(bytes).unwrap_or(PART_BYTES).min(PART_BYTES);
         let Some(tree) = self.checkpoints.state_for(from, seq, self.now.instant) else {
-            return self.answer(from, PeerMessage::NoState(seq));
+            return self.answer(from, vec![PeerMessage::NoState(seq)]);
         };
         self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {
             let part = tree.part_since(&path, since, bytes);

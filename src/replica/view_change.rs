@@ -78,7 +78,7 @@ impl Replica {
         &mut self,
         view_change: Verified<Signed<ViewChange>>,
     ) -> Result<(), Reject> {
-        let by = view_change.body.by;
+        let ViewChange { view, by, .. } = view_change.body;
         if by == self.id {
             return Err(Reject::FromSelf);
         }
@@ -86,34 +86,21 @@ impl Replica {
         if let Some(certificate) = view_change.stable() {
             self.learn_certificate(certificate);
         }
-        if let Some(earlier) = self.views.view_change_of(by) {
-            self.require_later_view_change(&view_change, &earlier.clone())?;
+        if let Some(earlier) = self.views.view_change_of(by)
+            && view <= earlier.body.view
+        {
+            if let Some(evidence) = view_change.conflict(earlier) {
+                self.report_evidence(Some(evidence));
+                return Err(Reject::Conflict);
+            }
+            return Err(if view < earlier.body.view { Reject::OldView } else { Reject::Duplicate });
         }
-        if self.views.has_reached(view_change.body.view) {
+        if self.views.has_reached(view) {
             return Err(Reject::OldView);
         }
         self.views.add_view_change(view_change);
         self.process_view_changes();
         Ok(())
-    }
-
-    /// Rejects a view-change unless it follows an earlier one of the same replica.
-    fn require_later_view_change(
-        &mut self,
-        view_change: &Verified<Signed<ViewChange>>,
-        earlier: &Verified<Signed<ViewChange>>,
-    ) -> Result<(), Reject> {
-        if view_change.body.view > earlier.body.view {
-            return Ok(());
-        }
-        match view_change.conflict(earlier) {
-            Some(evidence) => {
-                self.report_evidence(Some(evidence));
-                Err(Reject::Conflict)
-            }
-            None if view_change.body.view < earlier.body.view => Err(Reject::OldView),
-            None => Err(Reject::Duplicate),
-        }
     }
 
     /// Acts on the view-changes received so far.

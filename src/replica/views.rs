@@ -1,7 +1,7 @@
 //! The view state: the current view with its slots, and the view-changes received so far.
 
 use super::slot::{Slot, UnacceptedProposal};
-use crate::message::{NewView, PrePrepare, Signed, Status, Verified, ViewChange};
+use crate::message::{Evidence, NewView, PrePrepare, Signed, Status, Verified, ViewChange};
 use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -186,6 +186,14 @@ impl Views {
         let slot = self.slot_mut(seq, now);
         (slot.proposal, slot.unaccepted, slot.accepted_at) = (Some(proposal), None, Some(now));
         slot
+    }
+
+    /// Returns evidence if this replica rejected another proposal for the same number.
+    pub(super) fn conflict_with_rejected(
+        &self,
+        proposal: &Verified<Signed<PrePrepare>>,
+    ) -> Option<Verified<Evidence>> {
+        proposal.conflict(self.slot(proposal.body.seq)?.rejected.as_ref()?)
     }
 
     /// Returns the next number that this replica proposes as the primary.
