@@ -7,8 +7,8 @@ use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
 use super::{Exit, Failure};
 use crate::client::{Error, KeyValueClient, Lock as LockGuard};
-use crate::service::KeyRange;
 use crate::service::kv::{Event, KvRefusal, LeaseOperation};
+use crate::service::{KeyRange, pause_in};
 use crate::types::Span;
 use crate::wire::Blob;
 use clap::{Args, Subcommand};
@@ -66,8 +66,8 @@ pub enum Lease {
     },
     /// Renew a lease until this command is stopped
     ///
-    /// Prints a line for each renewal, and keeps trying during an outage of the cluster. Meanwhile, other
-    /// commands need the configuration of another client: this one is in use.
+    /// Prints a line for each renewal, and keeps trying during an outage of the cluster or above the client's
+    /// maximum rate. Meanwhile, other commands need the configuration of another client: this one is in use.
     #[command(after_help = "Examples:
   quorate lease keep-alive 5f0c22a1
   quorate lease keep-alive 5f0c22a1 --once -o json
@@ -231,7 +231,7 @@ impl Lease {
         self.print(common, id, answer)
     }
 
-    /// Renews a lease three times in its time to live, until the cluster refuses.
+    /// Renews a lease three times in its time to live, until a renewal fails permanently.
     async fn keep_alive(
         &self,
         client: &KeyValueClient,
@@ -246,7 +246,7 @@ impl Lease {
                     }
                     Duration::from_micros(ttl.0 / 3)
                 }
-                Err(error) if error.is_outage() => {
+                Err(error) if should_retry_renewal(&error) => {
                     note!("quorate: cannot renew the lease, trying again: {error}");
                     Duration::from_micros(RETRY.0)
                 }
@@ -278,6 +278,14 @@ impl Lease {
         });
         common.output().print(&text, &json)
     }
+}
+
+/// Whether a renewal failed because of an outage or the client's maximum rate (CM-8).
+///
+/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (CM-9).
+fn should_retry_renewal(error: &Error) -> bool {
+    error.is_outage()
+        || matches!(error, Error::Service(KvRefusal::ByState { reason }) if pause_in(reason).is_some())
 }
 
 impl Lock {
@@ -395,5 +403,19 @@ pub(super) async fn wait_for_lock(
                 return Ok(None);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_is_retried_after_rate_refusal_but_not_after_other_refusals() {
+        let refused = |reason: &str| Error::Service(KvRefusal::ByState { reason: reason.into() });
+        let too_fast = refused("billing may execute 2 operations per second: wait 60500 ms");
+        assert!(should_retry_renewal(&too_fast));
+        assert!(!should_retry_renewal(&refused("billing has no right to write the key \"a\"")));
+        assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease { lease: 7 })));
     }
 }
