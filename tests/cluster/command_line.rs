@@ -274,6 +274,10 @@ fn dead_machine_is_replaced_in_three_commands() {
     let key = text.split("--tls-key ").nth(1).and_then(|rest| rest.split_whitespace().next());
     let key = key.expect("the command prints the key");
     let admin_key = path(&cluster.layout.admins[0]);
+    // Replica 2 could be away while it moves, and replicas 0 and 1 are no quorum.
+    let unsafe_move = format!("member move 2 --address {address} --admin-key keys/admin-0.key");
+    let refusal = processes.expect(1, &unsafe_move);
+    assert!(refusal.contains("of the other members take part, and 3 are needed"), "{refusal}");
     let replace = ["member", "replace", "3", "--by", "4", "--address", &address];
     let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
     assert!(processes.run(&replace).status.success());
