@@ -282,6 +282,14 @@ fn dead_machine_is_replaced_in_three_commands() {
     let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
     assert!(processes.run(&replace).status.success());
     assert_eq!(processes.run(&replace).status.code(), Some(1), "the number is in use");
+    until_found("the status names the change", || {
+        let status = String::from_utf8(processes.run(&["status"]).stdout).ok()?;
+        status.contains("Change in progress:\n  replica 4 may join: start it").then_some(())
+    });
+    until_found("the metrics report the change", || {
+        let (_, metrics) = quorate::cluster::admin::get(processes.admin(0), "/metrics").ok()?;
+        metrics.lines().any(|line| line == "quorate_change_in_progress 1").then_some(())
+    });
     let mut added = quorate()
         .args(["node", "--until-stdin-closes", "--config"])
         .arg(format!("{new}/config/replica-4.toml"))

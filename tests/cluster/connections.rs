@@ -46,6 +46,7 @@ async fn node_reports_health_status_and_metrics() {
         "quorate_executed_seq ",
         "quorate_log_sync_seconds_count",
         "quorate_consensus_phase_seconds_count",
+        "quorate_service{name=\"revision\"} ",
     ] {
         assert!(metrics.lines().any(|line| line.starts_with(name)), "{name}\n{metrics}");
     }
