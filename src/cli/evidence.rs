@@ -432,3 +432,70 @@ pub(super) fn describe(record: &SavedEvidence) -> String {
 fn both(first: Digest, second: Digest) -> String {
     format!("{} and {}", first.min(second).short(), first.max(second).short())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crypto::SecretKey;
+    use crate::message::epoch::CONFIGURATION;
+    use crate::message::{ActiveEpoch, Configuration, Genesis, Link, Parameters, Verified};
+    use crate::service::state::system_key;
+    use crate::service::{KeyRange, Tree};
+
+    /// EP-9: the verifier knows only the genesis.
+    #[test]
+    fn record_of_later_epoch_is_valid_only_with_its_links() {
+        let verifier = first_verifier();
+        let (first, by) = (verifier.epoch(), ReplicaId(1));
+        let mut next = Configuration::clone(first);
+        next.epoch = first.number().next();
+        next.previous = first.id();
+        next.start = Seq(first.parameters.checkpoint_interval);
+        next.members.0[1].key = key(9).public();
+        let vote = |content: &[u8]| {
+            let (seq, digest) = (next.start.plus(1), Digest::of(content));
+            Signed::sign(Prepare { view: View(0), seq, digest, by }, &next.id(), &key(9))
+        };
+        let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
+        let verify = |links: Vec<Link>| {
+            let record = SavedEvidence { links: links.into(), evidence: evidence.clone() };
+            verify_record(&wire::encode(&record), &verifier)
+        };
+        let record = verify(vec![link(first, &next)]).expect("a valid record");
+        assert!(describe(&record).ends_with(" in epoch 1"));
+        assert!(verify(Vec::new()).is_err_and(|error| error.contains("BadSignature")));
+    }
+
+    fn key(seed: u8) -> SecretKey {
+        SecretKey::from_seed(&[seed; 32])
+    }
+
+    fn first_verifier() -> Verifier<Ed25519> {
+        let replicas: Vec<_> = (0..4).map(|seed| key(seed).public()).collect();
+        let genesis = Genesis {
+            name: b"test".to_vec().into(),
+            replicas: replicas.clone().into(),
+            identities: replicas.into(),
+            clients: vec![key(200).public()].into(),
+            client_identities: vec![key(200).public()].into(),
+            admins: Default::default(),
+            parameters: Parameters::default(),
+        };
+        Verifier::new(genesis.checked().expect("a valid genesis"), Ed25519)
+    }
+
+    /// The link from epoch 0 to the next one, signed by three replicas.
+    fn link(first: &ActiveEpoch, next: &Configuration) -> Link {
+        let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+        state.put(&entry, wire::encode(next).into(), next.start);
+        let (seq, digest) = (next.start, state.digest());
+        let sign = |id: u8| {
+            let by = ReplicaId(u16::from(id));
+            Verified::sign(Checkpoint { seq, digest, by }, &first.id(), &key(id))
+        };
+        let votes = [0, 1, 2].map(sign);
+        let certificate = CheckpointCertificate::new(first.committee(), seq, digest, &votes);
+        let certificate = certificate.expect("a quorum").into_inner();
+        Link { certificate, configuration: state.prove(&KeyRange::single(&entry)) }
+    }
+}
