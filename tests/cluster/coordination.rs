@@ -3,12 +3,15 @@
 use crate::support::{
     Cluster, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of, until, within,
 };
+use futures_core::Stream;
 use quorate::client::{Error, KeyValueClient, Watch};
 use quorate::cluster::{Processes, ports};
 use quorate::config::{InitOptions, Ports};
 use quorate::message::Parameters;
 use quorate::service::KeyRange;
 use quorate::service::kv::KvRefusal;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -44,13 +47,16 @@ async fn watch_returns_each_change_once_and_in_order() {
 
     let mut again = reader.watch_after(KeyRange::prefix(b"a/"), first);
     for number in 0..120u32 {
-        let event = within("a past change", again.next()).await.expect("a change");
+        let event = within("a past change", next_of_stream(&mut again)).await;
+        let event = event.expect("no end").expect("a change");
         assert_eq!(event.item.expect("a value").value[..], number.to_be_bytes());
         assert_eq!(event.previous.is_some(), number >= 5);
     }
     reader.compact(first + 50).await.expect("compacted");
-    let too_early = reader.watch_after(KeyRange::all(), first).next().await;
-    assert!(matches!(too_early, Err(Error::Service(KvRefusal::Compacted))), "{too_early:?}");
+    let mut too_early = reader.watch_after(KeyRange::all(), first);
+    let refused = next_of_stream(&mut too_early).await;
+    assert_eq!(refused, Some(Err(Error::Service(KvRefusal::Compacted))));
+    assert_eq!(next_of_stream(&mut too_early).await, None, "the stream ends with its error");
 }
 
 /// Each value fills more than half of an answer.
@@ -67,7 +73,7 @@ async fn long_range_is_read_at_one_revision() {
     client.put(b"a/2", b"new").await.expect("written");
     client.delete(b"a/3").await.expect("deleted");
     for _ in 0..3 {
-        found.push(items.next().await.expect("read"));
+        found.push(next_of_stream(&mut items).await.transpose().expect("read"));
     }
     let expected = keys.map(|key| Some((key.into(), old.len()))).into_iter().chain([None]);
     let found = found.into_iter().map(|item| item.map(|item| (item.key, item.value.len())));
@@ -218,6 +224,11 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     let turns: u64 = within("all locks", contenders.join_all()).await.iter().sum();
     println!("{written} writes, {turns} locks taken");
     processes.require_alive(DECEIVER).expect("the replica runs");
+}
+
+/// Waits for the next item through the `Stream` trait, not through the type's own `next`.
+async fn next_of_stream<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
+    poll_fn(|context| Pin::new(&mut *stream).poll_next(context)).await
 }
 
 /// Writes rising numbers to ten keys in turn, and finally deletes the keys. Returns the number of writes.
