@@ -103,6 +103,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn rights_have_at_most_64_ranges() {
+        let right = Right { keys: KeyRange::prefix(b"a"), read: true, write: false };
+        let rights =
+            |count| Rights { keys: vec![right.clone(); count].into(), ..Rights::default() };
+        assert!(rights(64).are_valid());
+        assert!(!rights(65).are_valid());
+    }
+
     fn range() -> impl Strategy<Value = KeyRange> {
         (0..8u8, prop::option::of(0..8u8)).prop_map(|(from, until)| KeyRange {
             from: vec![from].into(),
