@@ -338,6 +338,11 @@ fn change_needs_both_of_two_administrators() {
     sign(0, second);
     assert_eq!(in_epoch(2)["parameters"]["window"], 64);
     assert!(sign(1, second).contains("in the meantime"), "a replay");
+
+    processes.expect(0, &format!("member admins {new} {first} {second}"));
+    in_epoch(3);
+    let by_removed = processes.expect(1, &format!("member set window=32 {first}"));
+    assert!(by_removed.contains("1 administrators, and has 0"), "{by_removed}");
 }
 
 /// The commands of "Change the clients" in docs/operations.md.
