@@ -56,6 +56,9 @@ pub struct Watch {
   quorate lease revoke 5f0c22a1")]
 pub enum Lease {
     /// Create a lease, and print its number. It ends if it is not renewed for this time
+    #[command(after_help = "Examples:
+  quorate lease grant 30s
+  quorate lease grant 5m -o json")]
     Grant {
         /// Time to live, e.g. 30s
         #[arg(value_parser = humantime::parse_duration)]
@@ -83,10 +86,18 @@ Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another clie
         lease: OneLease,
     },
     /// End a lease, and delete its keys
+    #[command(after_help = "Examples:
+  quorate lease revoke 5f0c22a1")]
     Revoke(OneLease),
     /// Print the remaining time and the keys of a lease
+    #[command(after_help = "Examples:
+  quorate lease show 5f0c22a1
+  quorate lease show 5f0c22a1 -o json | jq .remaining_ms")]
     Show(OneLease),
     /// List the numbers of all leases
+    #[command(after_help = "Examples:
+  quorate lease list
+  quorate lease list -o json")]
     List {
         /// Options of all commands.
         #[command(flatten)]
@@ -117,6 +128,8 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
 ///
 /// Within the command, use 'quorate' with the configuration of another client: this one is in use. If this
 /// process is killed with SIGKILL, the command continues without the lock.
+///
+/// '-o json' affects only the errors of 'quorate lock', not the output of the command.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate lock backup -- ./backup.sh

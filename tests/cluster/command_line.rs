@@ -543,7 +543,8 @@ fn keep_alive_keeps_trying_during_outage() {
 fn each_help_page_has_examples() {
     let commands = "init config config-check demo node byzantine-node put get del txn list status \
                     evidence evidence-list evidence-show evidence-verify receipt receipt-verify \
-                    watch lease lock elect simulate bench completions";
+                    watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
+                    member client simulate bench completions";
     for words in std::iter::once("").chain(commands.split_whitespace()) {
         let words = match words {
             "byzantine-node" | "" => words.split_whitespace().collect(),
