@@ -19,6 +19,15 @@ use std::time::Duration;
 const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 
 /// How to read.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// use quorate::client::{Freshness, ReadMode};
+///
+/// let latest = client.get_as(b"motd", ReadMode::Quorum).await?;
+/// let recent = client.get_as(b"motd", ReadMode::Proved(Freshness::default())).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ReadMode {
     /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice.
@@ -31,6 +40,14 @@ pub enum ReadMode {
 }
 
 /// When an operation was executed.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let written = client.put(b"motd", b"hello").await?;
+/// // Later writes do not change this answer.
+/// let item = client.get_at(b"motd", written.revision).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
     /// The revision of the store after the operation.
@@ -40,6 +57,17 @@ pub struct Written {
 }
 
 /// The result of a compare-and-set.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// use quorate::client::CasResult;
+///
+/// match client.compare_and_set(b"owner", None, b"mary").await? {
+///     CasResult::Set(at) => println!("set at revision {}", at.revision),
+///     CasResult::Mismatch { found, .. } => println!("another owner: {found:?}"),
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CasResult {
     /// The key had the expected value, and has the new one now.
@@ -54,6 +82,8 @@ pub enum CasResult {
 }
 
 /// The result of a transaction.
+///
+/// [`Txn`] has an example.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TxnResult {
     /// Whether all comparisons were successful.
@@ -65,6 +95,15 @@ pub struct TxnResult {
 }
 
 /// The result of a read.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// let read = client.get(b"motd").await?;
+/// if let Some(item) = read.found {
+///     println!("{:?}, read as {:?}", item.value, read.how);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, PartialEq, Debug)]
 pub struct ReadResult<T> {
     /// The data.
@@ -77,6 +116,19 @@ pub struct ReadResult<T> {
 pub type GetResult = ReadResult<Option<Item>>;
 
 /// Part of a list of keys, in order.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// use quorate::client::ReadMode;
+///
+/// let first = client.list(b"users/", None, 100, ReadMode::Quorum).await?.found;
+/// println!("{:?}", first.items);
+/// if let Some(next) = first.next {
+///     let second = client.list(b"users/", Some(&next[..]), 100, ReadMode::Quorum).await?.found;
+///     println!("{:?}", second.items);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListResult {
     /// The keys and their values.

@@ -96,6 +96,8 @@ pub enum LeaseOperation {
 }
 
 /// An action on one key or a range of keys.
+///
+/// [`KeyValueClient::txn`](crate::client::KeyValueClient::txn) has an example.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Action {
     /// Reads keys.
@@ -109,6 +111,16 @@ pub enum Action {
 }
 
 /// Reads the keys of a range, in order.
+///
+/// ```no_run
+/// # async fn example(client: quorate::client::KeyValueClient) -> Result<(), quorate::client::Error> {
+/// use quorate::client::ReadMode;
+/// use quorate::service::{KeyRange, kv::Range};
+///
+/// let first_ten = Range { limit: 10, ..Range::of(KeyRange::prefix(b"users/")) };
+/// println!("{:?}", client.range(first_ten, ReadMode::Quorum).await?.found.items);
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Range {
     /// The keys.
@@ -205,6 +217,8 @@ pub struct Block {
 }
 
 /// Compares a field of a key, or of each key in a range.
+///
+/// [`KeyValueClient::txn`](crate::client::KeyValueClient::txn) has an example.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Compare {
     /// The keys. If there is none, all numbers are 0, and no value compares successfully.
