@@ -25,7 +25,7 @@ const MAX_DELAY: Span = Span::seconds(1);
 
 /// If the first replicas that are asked for earlier data do not answer in this part of `read_timeout`, the
 /// others are asked, too.
-const PATIENCE_DIVISOR: u64 = 3;
+const ASK_OTHERS_DIVISOR: u64 = 3;
 
 /// Time for which a replica that did not answer in time is asked last.
 const SLOW_FOR: Span = Span::seconds(60);
@@ -195,7 +195,7 @@ impl Reads {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
             first_asked.iter().for_each(|id| out.send(Recipient::One(*id), question.clone()));
-            others_at = Some(now.plus(Span(self.settings.read_timeout.0 / PATIENCE_DIVISOR)));
+            others_at = Some(now.plus(Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR)));
         } else {
             out.send(Recipient::All, question);
         }

@@ -107,7 +107,7 @@ pub struct Access {
 }
 
 /// Called with each message of a replica before the session checks it, for example to show which
-/// replica is faulty. Do not rely on the content: a single replica may lie.
+/// replica is faulty. Do not rely on the content: a single replica may misbehave.
 pub type AnswerObserver = Arc<dyn Fn(ReplicaId, &ToClient) + Send + Sync>;
 
 impl Access {

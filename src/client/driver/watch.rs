@@ -1,4 +1,4 @@
-//! Watches: the changes of keys, as enough replicas report them alike.
+//! Watches: the changes of keys, from matching replies of enough replicas.
 
 use super::KeyValueClient;
 use super::error::Error;
