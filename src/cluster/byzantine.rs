@@ -250,10 +250,10 @@ fn describe_result(result: &[u8]) -> String {
             },
             Outcome::Put { .. } => "written".to_owned(),
             Outcome::Deleted { .. } => "deleted".to_owned(),
-            Outcome::Txn(blocks) => match blocks.first().is_some_and(|block| block.has_matched) {
-                true => "compared and executed".to_owned(),
-                false => "compared and not executed".to_owned(),
-            },
+            Outcome::Txn(blocks) if blocks.first().is_some_and(|block| block.has_matched) => {
+                "compared and executed".to_owned()
+            }
+            Outcome::Txn(_) => "compared and not executed".to_owned(),
             Outcome::Nested(_)
             | Outcome::Revision
             | Outcome::Size { .. }

@@ -174,9 +174,10 @@ impl Directory {
         epoch: &ActiveEpoch,
     ) {
         let with_address = |Contact { id, identity, address }| {
-            let address = match address.is_empty() {
-                true => self.address_in_file(&identity).unwrap_or_default().to_owned(),
-                false => String::from_utf8_lossy(address).into_owned(),
+            let address = if address.is_empty() {
+                self.address_in_file(&identity).unwrap_or_default().to_owned()
+            } else {
+                String::from_utf8_lossy(address).into_owned()
             };
             (id, Listed { address, tls_key: identity })
         };

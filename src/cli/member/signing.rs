@@ -214,9 +214,12 @@ fn require_free_address(
     let next = overview.next.iter().map(|next| next.member.contact());
     let contacts = next.chain(overview.learners.iter().map(Learner::contact));
     let mut others = contacts.filter(|other| other.id != *id);
-    let has_it = |other: &Contact<'_>| match other.address.is_empty() {
-        true => in_file(other.id) == Some(&**address),
-        false => other.address == address,
+    let has_it = |other: &Contact<'_>| {
+        if other.address.is_empty() {
+            in_file(other.id) == Some(&**address)
+        } else {
+            other.address == address
+        }
     };
     match others.find(has_it) {
         None => Ok(()),

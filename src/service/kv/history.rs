@@ -332,9 +332,10 @@ fn change(data: &mut Data<'_>, summary: &mut Summary, key: &[u8], next: &Record<
     let is_written = next.version > 0;
     let bytes = next.to_bytes();
     let present = key_in(PRESENT, &[key]);
-    let before = match is_written {
-        true => data.put(&present, bytes.clone()).map(|entry| entry.value),
-        false => data.remove(&present),
+    let before = if is_written {
+        data.put(&present, bytes.clone()).map(|entry| entry.value)
+    } else {
+        data.remove(&present)
     };
     let replaced = before.as_ref().map(|before| Record::from_bytes(before));
     lease::follow_key(data, key, replaced.as_ref(), next);
