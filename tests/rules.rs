@@ -318,15 +318,26 @@ fn violations(file: &str, source: &str) -> Vec<Violation> {
     found
 }
 
-fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(directory).expect("a readable directory") {
-        let path = entry.expect("a readable directory").path();
-        match path.extension() {
-            _ if path.is_dir() => sources(&path, found),
-            Some(extension) if extension == "rs" => found.push(path),
-            _ => {}
+/// The text of all Rust files below a directory of the project, by their paths relative to it.
+fn sources(directory: &str) -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let (mut paths, mut found) = (vec![root.clone()], BTreeMap::new());
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            let entries = fs::read_dir(&path).expect("a readable directory");
+            paths.extend(entries.map(|entry| entry.expect("a readable directory").path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let file = path.strip_prefix(&root).expect("below it").to_string_lossy();
+            let source = fs::read_to_string(&path).expect("a readable source");
+            found.insert(file.replace('\\', "/"), source);
         }
     }
+    found
+}
+
+/// The files below `src`, except those of unit tests.
+fn sources_without_tests() -> impl Iterator<Item = (String, String)> {
+    sources("src").into_iter().filter(|(file, _)| !is_tests(file))
 }
 
 /// Whether a file contains unit tests, by its name.
@@ -336,18 +347,9 @@ fn is_tests(file: &str) -> bool {
 
 #[test]
 fn modules_import_only_allowed_names() {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
-    files.sort();
     let mut found = Vec::new();
     let mut seen = Vec::new();
-    for path in &files {
-        let file = path.strip_prefix(&root).expect("below it").to_string_lossy().replace('\\', "/");
-        if is_tests(&file) {
-            continue;
-        }
-        let source = fs::read_to_string(path).expect("a readable source");
+    for (file, source) in sources_without_tests() {
         found.extend(violations(&file, &source).iter().map(Violation::to_string));
         seen.push(module_of(&file).to_owned());
     }
@@ -360,18 +362,11 @@ fn modules_import_only_allowed_names() {
 /// The client's driver counts as a module of its own: only it imports the configuration and nodes.
 #[test]
 fn modules_have_no_circular_imports() {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
     let mut modules: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for path in &files {
-        let file = path.strip_prefix(&root).expect("below it").to_string_lossy().replace('\\', "/");
-        if is_tests(&file) {
-            continue;
-        }
+    for (file, source) in sources_without_tests() {
         let is_driver = file.starts_with("client/driver/");
         let module = if is_driver { "client/driver" } else { module_of(&file) };
-        let code = code_of(&fs::read_to_string(path).expect("a readable source"));
+        let code = code_of(&source);
         let imported = imports(&code).into_iter().map(|(_, name)| name.to_owned());
         let others = imported.filter(|name| name != module);
         modules.entry(module.to_owned()).or_default().extend(others);
@@ -382,16 +377,9 @@ fn modules_have_no_circular_imports() {
 /// A folder counts as one file among its siblings. Names that a parent re-exports are not followed.
 #[test]
 fn sibling_files_have_no_circular_imports() {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
     let mut siblings: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for path in &files {
-        let file = path.strip_prefix(&root).expect("below it").to_string_lossy().replace('\\', "/");
-        if is_tests(&file) {
-            continue;
-        }
-        let code = code_of(&fs::read_to_string(path).expect("a readable source"));
+    for (file, source) in sources_without_tests() {
+        let code = code_of(&source);
         for (from, to) in sibling_imports(&file, &code) {
             siblings.entry(from).or_default().insert(to);
         }
@@ -416,16 +404,9 @@ fn import_exceptions_for_service_are_needed() {
 /// No other file has code for tests. So a build without test tooling shows that a node needs none.
 #[test]
 fn feature_for_testing_is_named_only_where_test_tooling_begins() {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
-    let has_feature = |path: &PathBuf| {
-        let source = fs::read_to_string(path).expect("a readable source");
-        source.contains("feature = \"testing\"")
-    };
-    files.retain(has_feature);
-    files.sort();
-    assert_eq!(files, [root.join("cli/mod.rs"), root.join("lib.rs")]);
+    let mut files = sources("src");
+    files.retain(|_, source| source.contains("feature = \"testing\""));
+    assert_eq!(files.into_keys().collect::<Vec<_>>(), ["cli/mod.rs", "lib.rs"]);
 }
 
 #[test]
@@ -444,12 +425,10 @@ fn protocol_rules_are_short_and_have_distinct_numbers() {
 #[test]
 fn store_guide_shows_the_tested_recipes() {
     let page = include_str!("../docs/store.md");
-    let mut recipes = Vec::new();
-    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/recipes"), &mut recipes);
+    let recipes = sources("tests/cluster/recipes");
     assert!(!recipes.is_empty());
-    for path in recipes {
-        let code = fs::read_to_string(&path).expect("a readable file");
-        assert!(page.contains(&format!("```rust\n{code}```")), "copy {path:?} to docs/store.md");
+    for (file, code) in recipes {
+        assert!(page.contains(&format!("```rust\n{code}```")), "copy {file} to docs/store.md");
     }
 }
 
