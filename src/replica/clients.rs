@@ -46,8 +46,9 @@ impl Replica {
             return Err(Reject::NotFromAuthor);
         }
         let open = self.executor.require_open(body, self.epoch.parameters.client_window);
-        if let Err((Some(refusal), _)) = open {
-            self.out.reply(from, ToClient::Refused(body.first, refusal));
+        if let Err((Some(_), _)) = open {
+            // Without a refusal, the client repeats its request.
+            let _ = self.on_query(from, Query::Refusal(Box::new(body.clone())));
         }
         self.report_acknowledged(body);
         self.resend_results(body);

@@ -11,7 +11,7 @@
 
 use super::deferred::DeferredAnswer;
 use super::{Notice, Replica};
-use crate::message::{Reject, ToClient};
+use crate::message::{Reject, Request, ToClient};
 use crate::service::KeyRange;
 use crate::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
 use crate::wire::Blob;
@@ -44,6 +44,8 @@ pub(super) enum Query {
     Read(RequestNumber, Blob),
     /// Asks which numbers the client has used (CL-9).
     Session(Nonce),
+    /// A request that this replica has not queued. Its client is told why, if the reason still holds (CL-12).
+    Refusal(Box<Request>),
 }
 
 impl Query {
@@ -51,6 +53,9 @@ impl Query {
         match self {
             Query::Read(_, operation) => operation.len(),
             Query::Session(_) => 0,
+            Query::Refusal(request) => {
+                request.operations.iter().map(|operation| size_of::<Blob>() + operation.len()).sum()
+            }
         }
     }
 }
@@ -341,6 +346,13 @@ impl Replica {
                 let view = self.views.for_clients();
                 self.out
                     .reply(from, ToClient::Session { nonce, epoch, acknowledged, highest, view });
+            }
+            Query::Refusal(request) => {
+                let open =
+                    self.executor.require_open(&request, self.epoch.parameters.client_window);
+                if let Err((Some(refusal), _)) = open {
+                    self.out.reply(from, ToClient::Refused(request.first, refusal));
+                }
             }
         }
         false

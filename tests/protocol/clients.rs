@@ -1,4 +1,4 @@
-//! Clients: rules CL-1 to CL-10.
+//! Clients: rules CL-1 to CL-12.
 
 use crate::support::{Behind, Out, SESSION, Solo, get, put};
 use crate::world::parameters;
@@ -60,6 +60,39 @@ fn rejects_request_only_if_far_beyond_client_window() {
         Refusal::BeyondWindow { last: RequestNumber(window) },
     );
     assert_eq!(out.to_clients(), [(ClientId(0), refused)]);
+}
+
+/// CL-12: the client may know the result of a batch that this replica has only committed.
+#[test]
+fn refusal_waits_for_committed_batches() {
+    let mut solo = Solo::new(1);
+    let window = solo.genesis.parameters.client_window;
+    let batch = solo.batch_of(&[&solo.request(0, 2 * window, window, &[&put("a", "b")])]);
+    solo.prepare_batch(0, 1, &batch);
+    let [next, too_far] = [3 * window + 1, 9 * window];
+    for number in [next, too_far] {
+        let request = solo.request(0, number, 3 * window, &[&put("a", "b")]);
+        assert_eq!(solo.submit(&request).to_clients(), []);
+    }
+    let refused = |(_, message): (ClientId, ToClient)| match message {
+        ToClient::Refused(number, _) => Some(number.0),
+        _ => None,
+    };
+    let answers = solo.decide(0, 1, &batch).to_clients();
+    assert_eq!(answers.into_iter().filter_map(refused).collect::<Vec<_>>(), [too_far]);
+}
+
+/// CL-12: the replica has not executed its log again.
+#[test]
+fn restarted_replica_does_not_refuse_next_request_of_client() {
+    let mut solo = Solo::new(1);
+    let window = solo.genesis.parameters.client_window;
+    let batch = solo.batch_of(&[&solo.request(0, 2 * window, window, &[&put("a", "b")])]);
+    solo.prepare_batch(0, 1, &batch);
+    solo.decide(0, 1, &batch);
+    solo.restart();
+    let next = solo.request(0, 3 * window + 1, 3 * window, &[&put("a", "b")]);
+    assert_eq!(solo.submit(&next).to_clients(), []);
 }
 
 /// CL-4: the last number of the window is executed, the next one is refused.
