@@ -202,7 +202,7 @@ impl Replica {
             return Err(Reject::BadLink);
         };
         let end = first.certificate();
-        if end.seq() <= self.executed() && !self.checkpoints.diverged {
+        if end.seq() == self.executed() && !self.checkpoints.diverged {
             // The state will be on disk soon. Then this replica begins the next epoch with it.
             self.learn_certificate(end);
             return Ok(());
