@@ -145,7 +145,7 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
     }
 }
 
-/// Sends proofs of other states or keys, damaged proofs, and invalid certificates.
+/// Sends proofs of other states or keys, damaged proofs and links, and invalid certificates.
 #[derive(Default)]
 pub(super) struct Prover {
     earlier: Vec<(Proof, Proof)>,
@@ -161,6 +161,9 @@ impl Behaviour for Prover {
         _: ClientId,
         message: ToClient,
     ) -> Vec<ToClient> {
+        if matches!(message, ToClient::Links(_)) {
+            return forgery::flip_bit(sender, &message).into_iter().collect();
+        }
         let ToClient::Proved { number, epoch, certificate, proof, time } = message else {
             return vec![message];
         };
