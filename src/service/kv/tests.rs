@@ -432,8 +432,9 @@ proptest! {
 
     /// The model keeps the whole content at each revision.
     #[test]
-    fn store_matches_model(seed: u64, count in 1..80u64) {
-        let (mut state, mut model, mut random) = (state(), Model::default(), Random::new(seed));
+    fn store_matches_model(seed: u64, count in 1..80u64, history_bytes in 1_000..20_000u64) {
+        let (mut state, mut model, mut random) = (state(), Model::new(history_bytes), Random::new(seed));
+        state.set_limits(Limits { history_bytes, ..Limits::default() }, Seq(0));
         for seq in 1..=count {
             let latest = Summary::of(&View::new(state.tree())).revision;
             let operation = operations::draw(&mut random, "", latest);
@@ -449,6 +450,8 @@ proptest! {
             let result = execute(&mut state, seq, &bytes).result;
             let expected = model.execute(&bytes, seq, seq);
             prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
+            let summary = Summary::of(&View::new(state.tree()));
+            prop_assert_eq!((summary.first, summary.history_bytes), model.retained_at(seq));
         }
     }
 

@@ -6,7 +6,9 @@ use super::store::is_within;
 use crate::crypto::PublicKey;
 use crate::message::{Genesis, Request};
 use crate::service::kv::{Action, KvOperation};
-use crate::service::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Rights};
+use crate::service::{
+    ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Refusal, Rights,
+};
 use crate::types::{ClientId, Timestamp};
 use crate::wire::Blob;
 use std::collections::BTreeMap;
@@ -35,6 +37,19 @@ impl Clients {
     fn present(&mut self, id: ClientId) -> Result<&mut ClientRecord, ClientRefusal> {
         let record = self.records.get_mut(id.0 as usize).filter(|record| !record.is_revoked);
         record.ok_or(ClientRefusal::Unknown(id))
+    }
+
+    /// Returns all clients, by number.
+    pub fn records(&self) -> &[ClientRecord] {
+        &self.records
+    }
+
+    /// Returns why a client gets no answer to a quorum read. Its rate does not count (CM-8).
+    pub fn refusal_of_read(&self, client: ClientId, operation: &[u8]) -> Option<Blob> {
+        match self.records.get(client.0 as usize).filter(|record| !record.is_revoked) {
+            Some(record) => forbidden(record, operation),
+            None => Some(Refusal::Unlisted.to_string().as_str().into()),
+        }
     }
 
     /// Whether a client was revoked.

@@ -6,6 +6,7 @@ use super::members::{id_of, quorum};
 use super::{Checker, Invariant};
 use crate::crypto::{ClusterId, PublicKey};
 use crate::message::{ActiveEpoch, CheckedStartAnswer, Configuration, Held, PeerMessage};
+use crate::replica::{Record, Replica};
 use crate::types::{Epoch, ReplicaId, Seq};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,12 +80,14 @@ impl Checker {
     }
 
     /// Records that a replica began an epoch. It forgets everything about the one before.
-    pub(super) fn record_epoch(&mut self, id: ReplicaId, epoch: &ActiveEpoch) {
+    pub(super) fn record_epoch(&mut self, id: ReplicaId, replica: &Replica) {
+        let epoch = replica.epoch();
         let (number, before) = (epoch.number(), self.epoch_of(id));
         if number <= before {
             let problem = format!("{id:?} began {number:?} after {before:?}");
             self.fail(Invariant::Monotony, problem);
         }
+        self.check_waiting_requests(id, replica);
         self.observations.remove(&id);
         self.start_answers.remove(&id);
         self.shown_evidence.remove(&id);
@@ -92,6 +95,23 @@ impl Checker {
         self.reserved.remove(&id);
         self.primaries.forget(id);
         self.enter_epoch(id, epoch);
+    }
+
+    /// Checks that a replica keeps its waiting requests in a new epoch (EP-7).
+    fn check_waiting_requests(&mut self, id: ReplicaId, replica: &Replica) {
+        let Some(before) = self.observations.get(&id) else { return };
+        // The announcements and reports of the replicas become void.
+        let kept = replica.memory_usage().waiting + 2 * self.identities.len();
+        if before.executed == replica.executed().0 && kept < before.held.waiting {
+            self.fail(Invariant::Progress, format!("{id:?} dropped requests in a new epoch"));
+        }
+    }
+
+    /// Checks that a new log has only the present voting secret and the next one (EP-2).
+    pub fn check_erased_secrets(&mut self, id: ReplicaId, head: &[Record]) {
+        if head.iter().filter(|record| matches!(record, Record::VotingSecret(_))).count() > 2 {
+            self.fail(Invariant::Honesty, format!("{id:?} keeps the secret of a former epoch"));
+        }
     }
 
     /// Records the epoch of a replica that began it or was started in it.

@@ -1,18 +1,22 @@
 //! Checks that answers to clients match the agreed history.
 
 use super::ledger::VoteContent;
+use super::members::max_faulty;
 use super::replay::{self, StateSummary};
 use super::{Checker, Invariant, ledger};
 use crate::client::receipt::Receipt as Receipted;
 use crate::client::{Answer, Answers, Done, OperationOutcome, Outcome, ReadSource, Ticket};
 use crate::message::{CheckedClient, Receipt, ReplyOutcome, ToClient};
-use crate::replica::Replica;
-use crate::service::kv::{Action, KeyValue, KvOperation, KvResult, Range};
-use crate::service::{KeyRange, Service, View};
+use crate::replica::{Participation, Replica};
+use crate::service::kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
+use crate::service::{KeyRange, Refusal, Service, View};
 use crate::sim::history::{self as clients, Judgement};
 use crate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId};
 use crate::wire::Blob;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum waiting reads that a replica answers in one step.
+pub(super) const MAX_ANSWERED: usize = 64;
 
 /// A client's question about the current state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -61,6 +65,8 @@ pub(super) struct Sessions {
     taken: BTreeMap<(Blob, Seq, Blob), usize>,
     /// Whether a request of this session had a result.
     pub(super) has_result: bool,
+    /// The members of each epoch whose confirmation reached the client since its start (EP-14).
+    pub(super) confirmed: BTreeMap<Epoch, BTreeSet<ReplicaId>>,
     /// Former sessions, of which no operation may be executed after these numbers (CL-9).
     settled: BTreeMap<SessionId, Seq>,
 }
@@ -147,13 +153,20 @@ impl Checker {
         let data = View::new(replica.state().tree());
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
-        let first = self.replay.first_revision(seq);
-        let range = Range { revision: first, ..Range::of(KeyRange::prefix(b"")) };
-        let operation = KvOperation::Do(Action::Range(range)).to_bytes();
-        let content = KeyValue.query(ClientId(0), &operation, &data);
-        if *content != *self.replay.query(&operation, seq) {
-            let problem = format!("revision {first} of {id:?} at s{seq} differs from the history");
+        let (summary, expected) = (Summary::of(&data), self.replay.retained(seq));
+        if (summary.first, summary.history_bytes) != expected {
+            let problem = format!("{id:?} has {summary:?} at s{seq}, expected {expected:?}");
             self.fail(Invariant::Validity, problem);
+        }
+        let first = expected.0.max(1);
+        let range = Range { revision: first, ..Range::of(KeyRange::all()) };
+        let changes = Watch { keys: KeyRange::all(), after: first - 1, until: first, skip: 0 };
+        for operation in [KvOperation::Do(Action::Range(range)), KvOperation::Watch(changes)] {
+            let bytes = operation.to_bytes();
+            if *KeyValue.query(ClientId(0), &bytes, &data) != *self.replay.query(&bytes, seq) {
+                let problem = format!("{id:?} at s{seq} has a wrong answer to {operation:?}");
+                self.fail(Invariant::Validity, problem);
+            }
         }
     }
 
@@ -191,11 +204,9 @@ impl Checker {
             }
             ToClient::ReadAnswer { operation, result, changed, .. } => {
                 let operation = self.queries.get(operation);
-                operation.is_none_or(|operation| {
-                    self.replay.executed() < executed
-                        || self.replay.query(operation, executed) == *result
-                            && (self.replay.last_change(operation, executed)..=executed)
-                                .contains(&changed.0)
+                operation.filter(|_| self.replay.executed() >= executed).is_none_or(|operation| {
+                    let (expected, since) = self.replay.read(client, operation, executed);
+                    expected == *result && (since..=executed).contains(&changed.0)
                 })
             }
             ToClient::Session { acknowledged, highest, .. } => {
@@ -225,6 +236,23 @@ impl Checker {
             let problem =
                 format!("{id:?} at s{executed} sent {client:?} a wrong answer: {message:?}");
             self.fail(Invariant::Clients, problem);
+        }
+    }
+
+    /// Checks that a replica refuses a request for its key or its numbers only if it may answer reads (CL-12).
+    pub(super) fn check_refusal(&mut self, id: ReplicaId, replica: &Replica, message: &ToClient) {
+        if let ToClient::Refused(_, Refusal::Unlisted | Refusal::BeyondWindow { .. }) = message {
+            let may_vote = *replica.participation() == Participation::Voting;
+            self.check_may_answer_reads(id, replica.executed().0, may_vote);
+        }
+    }
+
+    /// Checks that only watches wait on a replica that has executed all proposals.
+    pub(super) fn check_waiting_reads(&mut self, id: ReplicaId, replica: &Replica, held: usize) {
+        let is_current = replica.executed().0 >= self.highest_voted;
+        if is_current && held > replica.waiting_watches() {
+            let problem = format!("{id:?} has executed all proposals, but lets reads wait");
+            self.fail(Invariant::Progress, problem);
         }
     }
 
@@ -273,9 +301,23 @@ impl Checker {
             let given = (*epoch, *changed, result.clone(), from);
             self.read_answers.entry((client, *number)).or_default().insert(given);
         }
+        if let ToClient::Confirmed(epoch, _) = message {
+            let sessions = self.sessions.entry(client).or_default();
+            sessions.confirmed.entry(*epoch).or_default().insert(from);
+        }
     }
 
-    /// Checks that a quorum gave the accepted answer to a read of the latest data (RD-3).
+    /// Checks that a quorum has confirmed an epoch to a client that accepts a result (EP-14).
+    fn check_confirmation(&mut self, client: ClientId) {
+        let mut confirmed = self.sessions.get(&client).into_iter().flat_map(|all| &all.confirmed);
+        let is_confirmed = confirmed.any(|(epoch, by)| by.len() >= self.quorum(*epoch));
+        if !is_confirmed && !self.configuration(Epoch::FIRST).admins.keys.is_empty() {
+            let problem = format!("{client:?} accepted a result without a confirmation");
+            self.fail(Invariant::Clients, problem);
+        }
+    }
+
+    /// Checks that a quorum gave the accepted answer to a read (RD-2). For the past, `W` are enough (RD-8, RD-9).
     fn check_read_quorum(
         &mut self,
         client: ClientId,
@@ -291,9 +333,11 @@ impl Checker {
         given.iter().filter(|given| is_accepted(given)).for_each(|(epoch, ..)| {
             *votes.entry(*epoch).or_default() += 1;
         });
-        if is_about_latest(operation)
-            && !votes.iter().any(|(epoch, count)| *count >= self.quorum(*epoch))
-        {
+        let needed = |epoch| {
+            let weak_quorum = max_faulty(self.configuration(epoch).members.len()) + 1;
+            if is_about_latest(operation) { self.quorum(epoch) } else { weak_quorum }
+        };
+        if !votes.iter().any(|(epoch, count)| *count >= needed(*epoch)) {
             let problem = format!("{client:?} accepted a read without a quorum: {answer:?}");
             self.fail(Invariant::Clients, problem);
         }
@@ -321,6 +365,7 @@ impl Checker {
         let Submission { operations, known, is_second } = submission;
         match (ticket, outcome) {
             (Ticket::Submitted(..), Outcome::Done(done)) => {
+                self.check_confirmation(client);
                 if let Some(last) = done.last() {
                     let sessions = self.sessions.entry(client).or_default();
                     sessions.record_result(is_second, last.seq);

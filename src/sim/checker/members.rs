@@ -10,7 +10,7 @@ use crate::message::{
 };
 use crate::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use crate::wire::{self, Blob};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.
 const KEY_WAIT: u64 = 120_000_000;
@@ -329,7 +329,9 @@ impl Members {
         if !command.changes.is_empty() {
             let rules = [&present.admins, &self.draft.admins];
             let counts = |key: &PublicKey| rules.iter().all(|admins| admins.keys.contains(key));
-            let found = signed.signatures.iter().filter(|(key, _)| counts(key)).count();
+            let signers: BTreeSet<PublicKey> =
+                signed.signatures.iter().map(|(key, _)| *key).collect();
+            let found = signers.into_iter().filter(counts).count();
             let found = u16::try_from(found).unwrap_or(u16::MAX);
             let needed = rules.iter().map(|admins| admins.needed).max().unwrap_or(0);
             if needed == 0 || found < needed {

@@ -15,6 +15,8 @@
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | backups leave a failed primary and keep a working one |
 //! | `replay` | executes the agreed history again, with a simple model |
+//! | `store`, `retention`, `clients` | model the store, the size of its history, and the clients |
+//! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
 
 mod certificates;
@@ -27,6 +29,7 @@ mod ledger;
 mod members;
 mod primaries;
 mod replay;
+mod retention;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
@@ -52,7 +55,7 @@ use crate::types::{
 use crate::wire::{self, Blob};
 use decisions::Deciders;
 use epochs::{EpochFacts, Epochs};
-use history::{Question, ReadAnswer, Sessions, Submission};
+use history::{MAX_ANSWERED, Question, ReadAnswer, Sessions, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
 use replay::{Replay, StateSummary};
@@ -165,6 +168,8 @@ pub struct Checker {
     recorded_views: BTreeMap<ReplicaId, u64>,
     /// Highest checkpoint known to have a quorum.
     known_stable: u64,
+    /// Highest number for which any replica has voted.
+    highest_voted: u64,
     decided: BTreeMap<Seq, Digest>,
     /// Whether replicas keep a primary that is proven faulty.
     allows_faulty_primaries: bool,
@@ -237,6 +242,7 @@ impl Checker {
             reserved: BTreeMap::new(),
             recorded_views: BTreeMap::new(),
             known_stable: 0,
+            highest_voted: 0,
             decided: BTreeMap::new(),
             final_decisions: BTreeSet::new(),
             allows_faulty_primaries: false,
@@ -377,14 +383,19 @@ impl Checker {
 
     /// Records that a client was restarted.
     pub fn record_client_restart(&mut self, client: ClientId) {
-        self.sessions.entry(client).or_default().end();
+        let sessions = self.sessions.entry(client).or_default();
+        sessions.end();
+        sessions.confirmed.clear();
+    }
+
+    /// Records the operation of a read whose outcome no client reports.
+    pub fn record_query(&mut self, operation: &Blob) {
+        self.queries.insert(Digest::of(operation), operation.clone());
     }
 
     /// Records the operations that a client submitted under a ticket.
     pub fn record_submission(&mut self, client: ClientId, ticket: Ticket, operations: Vec<Blob>) {
-        for operation in &operations {
-            self.queries.insert(Digest::of(operation), operation.clone());
-        }
+        operations.iter().for_each(|operation| self.record_query(operation));
         let is_second = self.sessions.entry(client).or_default().has_result;
         let submission = Submission { operations, known: self.highest_learned, is_second };
         self.tickets.insert((client, ticket), submission);
@@ -409,6 +420,7 @@ impl Checker {
             for outgoing in effects.messages() {
                 if let Outgoing::Client(client, message) = outgoing {
                     self.check_answer(id, executed, *client, message);
+                    self.check_refusal(id, replica, message);
                     if has_no_key && matches!(message, ToClient::Reply(_)) {
                         let problem = format!("{id:?} sent a result without a voting key");
                         self.fail(Invariant::Clients, problem);
@@ -424,7 +436,7 @@ impl Checker {
             // Notices before a new epoch are about the former one. The records are about the new one.
             for notice in effects.notices() {
                 match notice {
-                    Notice::BeganEpoch(..) => self.record_epoch(id, epoch),
+                    Notice::BeganEpoch(..) => self.record_epoch(id, replica),
                     notice => self.check_notice(id, notice),
                 }
             }
@@ -458,6 +470,7 @@ impl Checker {
             for vote in votes_in(*epoch, message) {
                 if vote.by == id {
                     self.ledger.record_signed(&vote);
+                    self.highest_voted = self.highest_voted.max(vote.seq);
                     if self.honest.contains(&id) {
                         self.check_epoch_of_vote(&vote, present);
                         self.check_window(&vote);
@@ -817,7 +830,12 @@ impl Checker {
         if may_vote && !before.may_vote {
             self.check_start_answers(id);
         }
-        self.check_timers(id, before.executed, executed, instant);
+        let is_serving = may_vote && replica.is_active() && !replica.is_in_transfer();
+        let measured = self.measurements.measure(id, instant, is_serving);
+        self.check_timers(id, before.executed, executed, measured);
+        if before.held.questions < MAX_ANSWERED {
+            self.check_waiting_reads(id, replica, held.questions);
+        }
         self.check_wait(id, &observation);
         if before.executed != observation.executed {
             self.check_summary(

@@ -3,6 +3,7 @@
 //! The sessions, answers and agreed time of all correct replicas are compared with it. The model
 //! shares encodings with the service, but no other code.
 
+use super::clients::Clients;
 use super::members::{Members, max_faulty};
 use super::store::Store;
 use crate::message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
@@ -43,6 +44,8 @@ pub struct StateSummary {
 /// State of the model.
 pub struct Replay {
     pub(super) members: Members,
+    /// The clients, by the sequence numbers that changed any of them.
+    clients: BTreeMap<u64, Clients>,
     executed: u64,
     summaries: Vec<StateSummary>,
     sessions: Vec<Session>,
@@ -70,12 +73,15 @@ impl Replay {
 
     fn from(members: Members, summary: StateSummary) -> Replay {
         let sessions = vec![Session::default(); summary.sessions.len()];
+        let store = Store::new(members.present().parameters.history_bytes);
+        let clients = BTreeMap::from([(0, members.clients().clone())]);
         Replay {
             members,
+            clients,
             executed: 0,
             summaries: vec![summary],
             sessions,
-            store: Store::default(),
+            store,
             answers: BTreeMap::new(),
             refused: BTreeSet::new(),
             last_executions: BTreeMap::new(),
@@ -117,6 +123,9 @@ impl Replay {
             }
         }
         self.members.end_batch(self.executed, time.0);
+        if self.clients_at(self.executed).records() != self.members.clients().records() {
+            self.clients.insert(self.executed, self.members.clients().clone());
+        }
         let before = &self.summaries[self.summaries.len() - 1];
         let summary = StateSummary {
             time,
@@ -136,9 +145,30 @@ impl Replay {
         self.members.epoch(epoch)
     }
 
-    /// Returns the lowest revision that could be read after a sequence number.
-    pub fn first_revision(&self, seq: u64) -> u64 {
-        self.store.first_at(seq).max(1)
+    /// Returns the lowest revision that could be read after a sequence number, and the size of the history.
+    pub fn retained(&self, seq: u64) -> (u64, u64) {
+        self.store.retained_at(seq)
+    }
+
+    fn clients_at(&self, seq: u64) -> &Clients {
+        self.clients.range(..=seq).next_back().expect("the genesis has clients").1
+    }
+
+    /// Returns the answer to a client's read after a number, and the lowest last change that it may name (CM-5).
+    pub fn read(&self, client: ClientId, operation: &[u8], at: u64) -> (Blob, u64) {
+        let index = client.0 as usize;
+        let clients = self.clients_at(at);
+        let is_same = |(_, earlier): &(&u64, &Clients)| {
+            earlier.records().get(index) == clients.records().get(index)
+        };
+        let unchanged = self.clients.range(..=at).rev().take_while(is_same);
+        let changed = unchanged.last().map_or(0, |(seq, _)| *seq);
+        match clients.refusal_of_read(client, operation) {
+            Some(reason) => {
+                (KvResult::Refused(KvRefusal::ByState { reason }).to_bytes().into(), changed)
+            }
+            None => (self.query(operation, at), changed.max(self.last_change(operation, at))),
+        }
     }
 
     /// Returns the last number of an epoch, if it is known.
@@ -252,7 +282,7 @@ impl Replay {
     }
 
     /// Returns the last number up to `at` that changed any key that a query may read.
-    pub fn last_change(&self, operation: &[u8], at: u64) -> u64 {
+    fn last_change(&self, operation: &[u8], at: u64) -> u64 {
         match KvOperation::from_bytes(operation) {
             Ok(KvOperation::Do(Action::Range(range)))
                 if range.limit == 0 && range.revision == 0 =>

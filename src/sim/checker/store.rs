@@ -2,6 +2,7 @@
 //!
 //! It shares types and the checks of malformed operations with the store, but no other code.
 
+use super::retention::Retention;
 use crate::message::TimerReport;
 use crate::service::KeyRange;
 use crate::service::kv::{
@@ -22,8 +23,9 @@ pub struct Store {
     revisions: Vec<Rc<Keys>>,
     /// The changed keys of each revision, in the order of the changes.
     orders: Vec<Vec<Blob>>,
-    /// The lowest revision that can be read, by the sequence number that set it; 0 at the beginning.
-    first: BTreeMap<u64, u64>,
+    retention: Retention,
+    /// The lowest revision that can be read and the size of the history, after each sequence number.
+    retained: BTreeMap<u64, (u64, u64)>,
     /// Sequence numbers that changed keys, with the number of revisions afterwards and the changed keys.
     changes: BTreeMap<u64, (usize, BTreeSet<Blob>)>,
     leases: BTreeMap<u64, Lease>,
@@ -48,6 +50,8 @@ struct Draft {
     order: Vec<Blob>,
     /// The lowest revision that can be read.
     first: u64,
+    /// The latest revision before the operation.
+    latest: u64,
 }
 
 impl Draft {
@@ -62,30 +66,31 @@ impl Draft {
     }
 }
 
-impl Default for Store {
-    fn default() -> Store {
+impl Store {
+    /// Starts an empty store whose history has this maximum size.
+    pub fn new(history_bytes: u64) -> Store {
         Store {
             revisions: vec![Rc::default()],
             orders: vec![Vec::new()],
-            first: BTreeMap::new(),
+            retention: Retention::new(history_bytes),
+            retained: BTreeMap::new(),
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
         }
     }
-}
 
-impl Store {
     fn latest(&self) -> u64 {
         self.revisions.len() as u64
     }
 
     fn draft(&self, keys: &Keys, seq: u64) -> Draft {
-        Draft { keys: keys.clone(), order: Vec::new(), first: self.first_at(seq) }
+        let (first, latest) = (self.retained_at(seq).0, self.revision_at(seq));
+        Draft { keys: keys.clone(), order: Vec::new(), first, latest }
     }
 
-    /// The lowest revision that could be read after a sequence number.
-    pub fn first_at(&self, seq: u64) -> u64 {
-        self.first.range(..=seq).next_back().map_or(0, |(_, first)| *first)
+    /// The lowest revision that could be read after a sequence number, and the size of the history.
+    pub fn retained_at(&self, seq: u64) -> (u64, u64) {
+        self.retained.range(..=seq).next_back().map_or((0, 0), |(_, retained)| *retained)
     }
 
     /// Executes an ordered operation.
@@ -93,29 +98,32 @@ impl Store {
         let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
         let mut after = self.draft(&before, seq);
         let outcome = match checked(operation) {
-            Err(refusal) => Err(refusal),
+            Err(refusal) => return KvResult::Refused(refusal),
             Ok(KvOperation::Revision | KvOperation::Size) => Ok(Outcome::Revision),
             Ok(KvOperation::Lease(operation)) => {
                 self.execute_lease(operation, &before, &mut after, time, seq)
             }
-            Ok(KvOperation::Compact(to)) if to <= self.first_at(seq) => Err(KvRefusal::Compacted),
+            Ok(KvOperation::Compact(to)) if to <= after.first => Err(KvRefusal::Compacted),
             Ok(KvOperation::Compact(to)) if to > self.latest() => Err(KvRefusal::Future),
             Ok(KvOperation::Compact(to)) => {
-                self.first.insert(seq, to);
+                self.retention.first = to;
                 Ok(Outcome::Revision)
             }
             Ok(operation) => self.run(&operation, &before, &mut after),
         };
-        let outcome = match outcome {
-            Ok(outcome) => outcome,
-            Err(refusal) => return KvResult::Refused(refusal),
-        };
-        self.commit(after, seq);
-        KvResult::Done { revision: self.latest(), outcome }
+        if outcome.is_err() {
+            after.order.clear();
+        }
+        self.commit(after, seq, operation.len() as u64);
+        let done = |outcome| KvResult::Done { revision: self.latest(), outcome };
+        outcome.map_or_else(KvResult::Refused, done)
     }
 
-    /// Adds a revision, if any key has changed.
-    fn commit(&mut self, after: Draft, seq: u64) {
+    /// Adds a revision, if any key has changed. Then removes old changes.
+    fn commit(&mut self, after: Draft, seq: u64, operation_bytes: u64) {
+        let (before, next) = (&self.revisions[self.revisions.len() - 1], self.latest() + 1);
+        let add = |key| self.retention.add(next, key, before.get(key), after.keys.get(key));
+        let written: u64 = after.order.iter().map(add).sum();
         let changed: BTreeSet<Blob> = after.order.iter().cloned().collect();
         if !changed.is_empty() {
             self.revisions.push(Rc::new(after.keys));
@@ -124,6 +132,8 @@ impl Store {
             *revisions = self.revisions.len();
             all.extend(changed);
         }
+        self.retention.remove_old(self.latest(), written.max(operation_bytes));
+        self.retained.insert(seq, (self.retention.first, self.retention.bytes()));
     }
 
     /// Executes an operation on leases. All clients with leases may write everything.
@@ -191,7 +201,7 @@ impl Store {
                 let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
                 let mut after = self.draft(&before, seq);
                 after.delete(|item| item.lease == *id);
-                self.commit(after, seq);
+                self.commit(after, seq, 0);
             }
         }
     }
@@ -257,7 +267,7 @@ impl Store {
                 self.block(blocks, 0, before, now, &mut outcomes)?;
                 Ok(Outcome::Txn(outcomes.into()))
             }
-            KvOperation::Watch(watch) => self.watch(watch, now.first),
+            KvOperation::Watch(watch) => self.watch(watch, now),
             KvOperation::Compact(_)
             | KvOperation::Revision
             | KvOperation::Size
@@ -266,15 +276,16 @@ impl Store {
     }
 
     /// Finds the changes after a revision, or says that there are none yet.
-    fn watch(&self, watch: &Watch, first: u64) -> Result<Outcome, KvRefusal> {
+    fn watch(&self, watch: &Watch, now: &Draft) -> Result<Outcome, KvRefusal> {
         let Watch { keys, after, until, skip } = watch;
+        let Draft { first, latest, .. } = *now;
         if after + 1 < first {
             return Err(KvRefusal::Compacted);
         }
         let waits = *until == 0;
         let end = if waits { after + MAX_SKIPPED } else { *until };
         let (mut events, mut known) = (Vec::new(), *skip as usize);
-        for revision in (after + 1).max(2)..=end.min(self.latest()) {
+        for revision in (after + 1).max(2)..=end.min(latest) {
             let index = revision as usize - 1;
             let (before, now) = (&self.revisions[index - 1], &self.revisions[index]);
             let changed = self.orders[index].iter().filter(|key| is_within(keys, key));
@@ -293,7 +304,7 @@ impl Store {
                 return Ok(Outcome::Events { events: events.into(), through: revision });
             }
         }
-        if end > self.latest() {
+        if end > latest {
             return Err(KvRefusal::Future);
         }
         Ok(Outcome::Events { events: events.into(), through: end })

@@ -183,6 +183,8 @@ fn nothing() -> KvResult {
 
 /// Client 0 submits the put of [`execute_put`] and accepts its result.
 fn accept_put_result(checker: &mut Checker) {
+    let sessions = checker.sessions.entry(ClientId(0)).or_default();
+    sessions.confirmed.insert(Epoch::FIRST, (0..3).map(ReplicaId).collect());
     let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
     checker.record_submission(ClientId(0), ticket, put(1).body.operations.to_vec());
     let result = put_result().to_bytes().into();

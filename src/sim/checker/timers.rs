@@ -1,22 +1,38 @@
-//! Checks the agreed timers: a correct replica measures the whole time before it reports an end (TM-2).
+//! Checks the agreed timers: a correct replica measures the whole time before it reports an end (TM-2, TM-4).
 
 use super::{Checker, Invariant};
 use crate::message::TimerReport;
-use crate::types::{Instant, ReplicaId};
+use crate::types::{Instant, ReplicaId, Span};
 use std::collections::BTreeMap;
 
-/// Executed batches by replica, with the time on its monotonic clock, and new reports.
+/// Executed batches by replica, with the time that it could have measured until then, and new reports.
 #[derive(Default)]
 pub(super) struct Measurements {
     executed: BTreeMap<ReplicaId, BTreeMap<u64, Instant>>,
     reports: Vec<(ReplicaId, TimerReport)>,
+    /// The total length of each replica's former outages, and the beginning of the present one.
+    outages: BTreeMap<ReplicaId, (Span, Option<Instant>)>,
+    /// The end of an outage that a replica may measure, because it only looks at its ticks.
+    tolerance: Span,
 }
 
 impl Measurements {
-    /// Forgets a replica that restarts: it measures anew.
+    /// Forgets a replica that restarts: it measures from the beginning.
     pub(super) fn forget(&mut self, id: ReplicaId) {
         self.executed.remove(&id);
+        self.outages.remove(&id);
         self.reports.retain(|(by, _)| *by != id);
+    }
+
+    /// Returns the time on a replica's monotonic clock, without its outages.
+    pub(super) fn measure(&mut self, id: ReplicaId, now: Instant, is_serving: bool) -> Instant {
+        let (total, since) = self.outages.entry(id).or_default();
+        if !is_serving {
+            since.get_or_insert(now);
+        } else if let Some(since) = since.take() {
+            *total = total.plus(now.since(since).minus(self.tolerance));
+        }
+        Instant(since.unwrap_or(now).0 - total.0)
     }
 
     /// Records a report until the time of this step is known.
@@ -26,6 +42,11 @@ impl Measurements {
 }
 
 impl Checker {
+    /// Allows replicas to measure this much of each outage: the longest time between two of their ticks.
+    pub fn tolerate_outage(&mut self, span: Span) {
+        self.measurements.tolerance = span;
+    }
+
     /// Whether any lease exists. Each of them ends some time after the last renewal.
     pub fn has_leases(&self) -> bool {
         self.replay.has_leases()

@@ -164,6 +164,7 @@ fn parameters(random: &mut Random) -> Parameters {
         recovery_spacing: Span::milliseconds(one_of(random, &[100, 300, 1_000, 4_000])),
         rotation,
         time_tolerance: Span::milliseconds(random.between(500, 10_000)),
+        history_bytes: one_of(random, &[2_000, 8_000, 1 << 20]),
         ..Parameters::default()
     }
 }

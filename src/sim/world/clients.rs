@@ -251,7 +251,9 @@ impl World {
                 let drawn = if client.left == 3 && plan.parameters.bundle_operations >= 6 {
                     operations::move_between_leases("t/")
                 } else {
-                    vec![operations::draw(&mut client.random, "t/", client.revision)]
+                    let count = client.random.between(1, plan.parameters.bundle_operations);
+                    let draw = |_| operations::draw(&mut client.random, "t/", client.revision);
+                    (0..count).map(draw).collect()
                 };
                 operations =
                     drawn.iter().map(|operation| Blob::from(operation.to_bytes())).collect();

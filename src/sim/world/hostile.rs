@@ -3,16 +3,17 @@
 //! They sign any request with their own keys and ignore all answers. They write only their own
 //! keys, which the checker does not compare with a history.
 
+use super::members::ADMIN_KEYS;
 use super::{Task, World};
 use crate::crypto::Signer;
-use crate::message::{Change, ClientMessage, Command, Request, Signed, SignedCommand};
+use crate::message::{Change, ClientMessage, Command, Request, Signed};
 use crate::service::ClientChange;
 use crate::service::kv::KvOperation;
 use crate::sim::operations;
 use crate::sim::plan::{ClientAttack, ClientEdit};
 use crate::sim::random::Random;
 use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Span};
-use crate::wire::{Blob, List};
+use crate::wire::Blob;
 use std::rc::Rc;
 
 /// Number of times that a hostile client attacks.
@@ -135,6 +136,7 @@ impl World {
             }
             ClientAttack::ProbesRights => {
                 self.send_hostile_request(nth, number, number - 1, "", &all);
+                self.send_hostile_read(nth, number, &all);
                 self.hostile[nth].number += 1;
             }
             ClientAttack::Unlisted | ClientAttack::Revokes => {
@@ -143,6 +145,25 @@ impl World {
             }
         }
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
+    }
+
+    /// Sends a quorum read, within or beyond the client's rights.
+    fn send_hostile_read(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
+        let Hostile { id, ref mut random, .. } = self.hostile[nth];
+        let prefix = random.pick(&["h/", "h/a", "h/b", "h/c"]).expect("several prefixes");
+        let operation = Blob::from(KvOperation::list_prefix(prefix.as_bytes(), 0).to_bytes());
+        self.checker.record_query(&operation);
+        let message = Rc::new(ClientMessage::Read(RequestNumber(number), operation));
+        to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
+    }
+
+    /// Returns an operation that revokes another client. At most one administrator signs, perhaps twice.
+    fn draw_revocation(&mut self, nth: usize) -> Blob {
+        let Hostile { id, ref mut random, .. } = self.hostile[nth];
+        let keys = vec![ADMIN_KEYS[0]; usize::try_from(random.below(3)).unwrap_or(0)];
+        let change = Change::Client(ClientChange::Revoke(ClientId(u32::from(id.0 == 0))));
+        let command = Command { after: Digest::default(), changes: vec![change].into() };
+        self.sign_command(command, &keys).to_operation()
     }
 
     /// Signs a request and sends it to these replicas.
@@ -159,11 +180,12 @@ impl World {
             ClientAttack::ProbesRights => {
                 operations::draw_without_leases(&mut hostile.random, "h/").to_bytes().into()
             }
-            ClientAttack::Revokes => revocation(ClientId(u32::from(hostile.id.0 == 0))),
+            ClientAttack::Revokes => self.draw_revocation(nth),
             _ => KvOperation::put(format!("hostile{nth}").as_bytes(), value.as_bytes())
                 .to_bytes()
                 .into(),
         };
+        let hostile = &mut self.hostile[nth];
         let &(id, ref signer) = hostile.random.pick(&hostile.keys).expect("the first key stays");
         let body = Request {
             client: id,
@@ -180,11 +202,4 @@ impl World {
         let message = Rc::new(ClientMessage::Request(request));
         to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
     }
-}
-
-/// An operation that revokes a client, without the signature of an administrator.
-fn revocation(client: ClientId) -> Blob {
-    let changes = vec![Change::Client(ClientChange::Revoke(client))].into();
-    let command = Command { after: Digest::default(), changes };
-    SignedCommand { command, signatures: List::default() }.to_operation()
 }

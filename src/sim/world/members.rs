@@ -15,8 +15,8 @@ use crate::types::{ClientId, Digest, Epoch, ReplicaId, Span};
 use crate::wire::{self, Blob, List};
 use std::collections::BTreeSet;
 
-/// Index of the administrator's key.
-const ADMIN_KEY: usize = 63;
+/// Indexes of the administrators' keys. Both must sign each command.
+pub(super) const ADMIN_KEYS: [usize; 2] = [62, 63];
 
 /// Index of the first permanent key of an admitted replica. Lower ones belong to the genesis.
 const FIRST_NEW_KEY: usize = 32;
@@ -59,10 +59,21 @@ pub(super) fn admins(plan: &Plan) -> Admins {
     if plan.changes.is_empty() {
         return Admins::default();
     }
-    Admins { keys: vec![public_keys(ADMIN_KEY + 1)[ADMIN_KEY]].into(), needed: 1 }
+    let keys = BTreeSet::from(ADMIN_KEYS.map(|key| public_keys(key + 1)[key]));
+    Admins { keys: keys.into_iter().collect(), needed: 2 }
 }
 
 impl World {
+    /// Signs a command with the keys that have these indexes.
+    pub(super) fn sign_command(&self, command: Command, keys: &[usize]) -> SignedCommand {
+        let signers = keys.iter().map(|key| self.plan.signatures.signer(*key));
+        let mut signatures: Vec<_> = signers
+            .map(|signer| (signer.key(), command.sign(&self.genesis.cluster(), signer.as_ref())))
+            .collect();
+        signatures.sort_by_key(|(key, _)| *key);
+        SignedCommand { command, signatures: signatures.into() }
+    }
+
     /// Returns the index of a replica's permanent key.
     pub(super) fn identity_index(&self, id: ReplicaId) -> usize {
         let is_new = id.0 >= self.plan.replicas;
@@ -93,11 +104,7 @@ impl World {
             Some(after) => {
                 self.log(|| format!("** the administrator commands {change:?}"));
                 let changes = vec![self.describe_change(index)].into();
-                let command = Command { after, changes };
-                let signer = self.plan.signatures.signer(ADMIN_KEY);
-                let signature = command.sign(&self.genesis.cluster(), signer.as_ref());
-                let key = public_keys(ADMIN_KEY + 1)[ADMIN_KEY];
-                SignedCommand { command, signatures: vec![(key, signature)].into() }
+                self.sign_command(Command { after, changes }, &ADMIN_KEYS)
             }
         };
         let client = index % self.clients.len();

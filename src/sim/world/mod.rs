@@ -63,6 +63,9 @@ const GRACE_DELAYS: u64 = 1_000;
 /// Further time for each change of the members: a faulty one may withhold its next key (EP-16).
 const EPOCH_CHANGE: Span = Span::seconds(130);
 
+/// Maximum time between two ticks that a replica measures for its agreed timers, in status intervals.
+const MAX_TICK_PAUSE: u64 = 10;
+
 /// Separates the random stream of a run from that of its plan.
 const RUNNING: u64 = 0x7275_6e6e_696e_6721;
 
@@ -218,6 +221,7 @@ impl World {
         if world.plan.keeps_faulty_primaries {
             world.checker.allow_faulty_primaries();
         }
+        world.checker.tolerate_outage(world.plan.settings.status_interval.times(MAX_TICK_PAUSE));
         world.add_participants(&mut random);
         for (at, fault) in world.plan.faults.clone() {
             world.schedule_at(at, Task::InjectFault { fault: Box::new(fault) });

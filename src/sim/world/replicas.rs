@@ -391,6 +391,9 @@ impl World {
         let compacts = parts.compaction.is_some();
         let writes_states = compacts || !parts.saves.is_empty();
         let node = &mut self.nodes[host];
+        if let Some(compaction) = &parts.compaction {
+            self.checker.check_erased_secrets(node.id, &compaction.head);
+        }
         node.disk.add_links(parts.links);
         if let Err(error) = node.disk.append(parts.compaction, parts.records) {
             return self.handle_disk_failure(host, &error);
