@@ -3,7 +3,8 @@
 
 Builds one simulator that contains all of them: each function that a patch changes gets one body for
 each bug. The environment variable SEEDED_BUG selects the bug. Then each bug is simulated until a seed
-violates an invariant. For a bug that no seed finds, the tests run, and the first that fails is named.
+violates an invariant: first with random seeds, then with directed schedules. For a bug that neither
+finds, the tests run, and the first that fails is named.
 
 Exits with 1 if neither finds a bug, and with 2 if a patch does not apply or the code does not build.
 """
@@ -26,7 +27,7 @@ SOURCE = WORK / "source"
 VISIBILITY = re.compile(r"\bpub(\(\w+\))? ")
 FUNCTION = re.compile(r"^( *)(pub(\(\w+\))? )?(const )?(async )?fn ")
 TESTS = [["--test", "protocol"], ["--test", "scenarios"], ["--test", "messages"], ["--lib"]]
-TESTS += [["--test", "cluster", "coordination"]]
+TESTS += [["--test", "cluster"]]
 # Lines outside of functions that a patch may add without an effect on other bugs.
 HARMLESS = re.compile(r"^\s*(//.*|use .*|#\[.*\])?$")
 
@@ -172,26 +173,28 @@ def build(*arguments):
         sys.exit(2)
 
 
-def simulate(simulator, number, seeds, limit):
-    """Simulates seeds until one violates an invariant. Returns whether one did, and a description."""
-    command = [simulator, "simulate", "--seeds", f"0..{seeds}"]
+def simulate(number, limit, *arguments):
+    """Simulates until a run violates an invariant. Returns its description, or None."""
+    command = [WORK / "target/release/quorate", "simulate", *arguments]
     environment = os.environ | {"SEEDED_BUG": str(number)}
     try:
         result = subprocess.run(
             command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=limit, check=False
         )
     except subprocess.TimeoutExpired:
-        return False, f"NOT FOUND in {limit} seconds"
+        return None
     output = result.stdout.decode(errors="replace")
-    found = re.findall(r"^seed \d+(?: violates |: a replica panicked).*", output, re.MULTILINE)
+    found = re.findall(r"^(?:seed|schedule) [\d.]+(?: violates |: a replica panicked).*", output, re.MULTILINE)
     if result.returncode == 0:
-        return False, f"NOT FOUND in {seeds} seeds"
-    return True, found[-1][:100] if found else f"exit code {result.returncode}: {output[-200:]}"
+        return None
+    return found[-1][:100] if found else f"exit code {result.returncode}: {output[-200:]}"
 
 
-def failed_test(number):
-    """The first test that fails with this bug."""
-    for tests in TESTS:
+def failed_test(name, number):
+    """The first test that fails with this bug. Begins with the test that the table of results names."""
+    known = re.search(rf"^\| `{name}` \| +\| `(\w+)`", (PATCHES / "README.md").read_text(), re.MULTILINE)
+    first = [[*sum(TESTS, []), "--", known[1]]] if known else []
+    for tests in first + TESTS:
         output = cargo("test", *tests, SEEDED_BUG=str(number)).stdout
         if failed := re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE):
             return failed[1]
@@ -201,7 +204,8 @@ def failed_test(number):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seeds", type=int, default=200, help="maximum seeds for each bug [200]")
-    parser.add_argument("--seconds", type=int, default=600, help="maximum time for each bug [600]")
+    parser.add_argument("--search", type=int, default=200, help="schedules in each of two searches [200]")
+    parser.add_argument("--seconds", type=int, default=600, help="maximum time of each simulation [600]")
     parser.add_argument("names", nargs="*", metavar="NAME", help="names of bugs [all]")
     options = parser.parse_args()
     names = options.names or sorted(patch.stem for patch in PATCHES.glob("*.patch"))
@@ -220,15 +224,16 @@ def main():
     missed = []
     for name, number in numbers.items():
         began = time.monotonic()
-        found, result = simulate(WORK / "target/release/quorate", number, options.seeds, options.seconds)
-        if not found:
+        result = simulate(number, options.seconds, "--seeds", f"0..{options.seeds}")
+        result = result or simulate(number, options.seconds, "--seeds", "0..2", "--search", str(options.search))
+        if not result:
             missed.append(name)
-        print(f"{name:<52} {time.monotonic() - began:4.0f} s  {result}", flush=True)
+        print(f"{name:<52} {time.monotonic() - began:4.0f} s  {result or 'NOT FOUND'}", flush=True)
     if missed:
         build("test", "--no-run", *sum(TESTS, []))
     unseen = 0
     for name in missed:
-        test = failed_test(numbers[name])
+        test = failed_test(name, numbers[name])
         unseen += test is None
         print(f"{name:<52} {test or 'NO TEST FAILS'}", flush=True)
     print(f"{len(names)} bugs: the simulator found {len(numbers) - len(missed)}, tests found {len(missed) - unseen}")
