@@ -2,7 +2,7 @@
 
 use super::Replica;
 use super::deferred::DeferredAnswer;
-use super::executor::PROTOCOL;
+use super::executor::{PROTOCOL, RequestHead};
 use super::reads::Query;
 use crate::message::{
     CheckedClient, CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request,
@@ -45,14 +45,15 @@ impl Replica {
         if body.client != from {
             return Err(Reject::NotFromAuthor);
         }
-        let open = self.executor.require_open(body, self.epoch.parameters.client_window);
-        if let Err((Some(_), _)) = open {
+        let head = RequestHead::of(body)?;
+        let open = self.executor.require_open(&head, self.epoch.parameters.client_window);
+        if let Err(Reject::UnknownClient | Reject::BeyondWindow) = open {
             // Without a refusal, the client repeats its request.
-            let _ = self.on_query(from, Query::Refusal(Box::new(body.clone())));
+            let _ = self.on_query(from, Query::Refusal(head));
         }
         self.report_acknowledged(body);
         self.resend_results(body);
-        open.map_err(|(_, reject)| reject)?;
+        open?;
         let item = Item::Request(request.into_inner());
         let (key, now) = (item.key(), self.now.instant);
         let result = self.enqueue_item(item.clone());
@@ -71,7 +72,7 @@ impl Replica {
     /// Handles a request that another replica forwards.
     pub(super) fn on_relay(&mut self, request: Verified<Signed<Request>>) -> Result<(), Reject> {
         let window = self.epoch.parameters.client_window;
-        self.executor.require_open(&request.body, window).map_err(|(_, reject)| reject)?;
+        self.executor.require_open(&RequestHead::of(&request.body)?, window)?;
         self.enqueue_item(Item::Request(request.into_inner()))
     }
 

@@ -5,6 +5,7 @@
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
 use super::next_epoch::NextEpoch;
+use crate::crypto::PublicKey;
 use crate::message::batch::{ItemKey, NULL};
 use crate::message::epoch::CONFIGURATION;
 use crate::message::{
@@ -93,6 +94,25 @@ pub struct Executed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the state has no protocol data: it is damaged, or another version wrote it")]
 pub struct NotAState;
+
+/// A request without its operations.
+#[derive(Clone, Copy)]
+pub(super) struct RequestHead {
+    client: ClientId,
+    key: PublicKey,
+    pub(super) first: RequestNumber,
+    last: RequestNumber,
+    acknowledged: RequestNumber,
+}
+
+impl RequestHead {
+    /// Returns the head of a request, unless it has no operations or its numbers overflow.
+    pub(super) fn of(request: &Request) -> Result<RequestHead, Reject> {
+        let Request { client, key, first, acknowledged, .. } = *request;
+        let last = request.last().ok_or(Reject::OutOfRange)?;
+        Ok(RequestHead { client, key, first, last, acknowledged })
+    }
+}
 
 /// The replicated state, and the service that executes operations on it.
 pub struct Executor {
@@ -273,30 +293,34 @@ impl Executor {
         client.is_some_and(|client| client.signs_with(&request.key, self.agreed.time))
     }
 
-    /// Requires that some number of a request may still be executed (CL-4).
+    /// Returns why this replica does not queue a request (CL-12).
     ///
     /// This replica may be behind. So it accepts numbers up to two windows above the acknowledged
     /// number, instead of one. The acknowledgement in the request itself counts too.
-    pub(super) fn require_open(
-        &self,
-        body: &Request,
-        window: u64,
-    ) -> Result<(), (Option<Refusal>, Reject)> {
-        let state = &self.state;
-        if !self.is_signed(body) {
-            return Err((Some(Refusal::Unlisted), Reject::UnknownClient));
+    pub(super) fn refusal(&self, head: &RequestHead, window: u64) -> Option<Refusal> {
+        let (state, client) = (&self.state, head.client);
+        if !state
+            .client(client)
+            .is_some_and(|record| record.signs_with(&head.key, self.agreed.time))
+        {
+            return Some(Refusal::Unlisted);
         }
-        let Some(last) = body.last() else { return Err((None, Reject::OutOfRange)) };
         // Execution accepts an acknowledgement only up to this number.
-        let max_acknowledged = RequestNumber(state.highest(body.client).0.saturating_add(window));
-        let floor = state.floor(body.client).max(body.acknowledged.min(max_acknowledged));
+        let max_acknowledged = RequestNumber(state.highest(client).0.saturating_add(window));
+        let floor = state.floor(client).max(head.acknowledged.min(max_acknowledged));
         let end = RequestNumber(floor.0.saturating_add(window));
-        if last.0 > end.0.saturating_add(window) {
-            return Err((Some(Refusal::BeyondWindow { last: end }), Reject::BeyondWindow));
+        (head.last.0 > end.0.saturating_add(window)).then_some(Refusal::BeyondWindow { last: end })
+    }
+
+    /// Requires that some number of a request may still be executed (CL-4).
+    pub(super) fn require_open(&self, head: &RequestHead, window: u64) -> Result<(), Reject> {
+        let mut numbers = (head.first.0..=head.last.0).map(RequestNumber);
+        match self.refusal(head, window) {
+            Some(Refusal::Unlisted) => Err(Reject::UnknownClient),
+            Some(_) => Err(Reject::BeyondWindow),
+            None if numbers.any(|number| self.may_execute(head.client, number)) => Ok(()),
+            None => Err(Reject::Acknowledged),
         }
-        let mut numbers = (body.first.0..=last.0).map(RequestNumber);
-        let is_open = numbers.any(|number| self.may_execute(body.client, number));
-        if is_open { Ok(()) } else { Err((None, Reject::Acknowledged)) }
     }
 
     /// Whether a number of a client is neither executed nor acknowledged.
@@ -310,7 +334,8 @@ impl Executor {
     /// Whether a request, announcement or report may still have an effect.
     pub(super) fn is_open(&self, item: &Item, window: u64, now: Timestamp) -> bool {
         match item {
-            Item::Request(request) => self.require_open(&request.body, window).is_ok(),
+            Item::Request(request) => RequestHead::of(&request.body)
+                .is_ok_and(|head| self.require_open(&head, window).is_ok()),
             Item::NextKey(next) => self.accepts_next_key(&next.body, now),
             Item::TimerReport(report) => self.accepts_report(&report.body),
         }

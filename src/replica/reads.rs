@@ -10,8 +10,9 @@
 //! restart, the barrier comes from the log and from the start answers of other replicas.
 
 use super::deferred::DeferredAnswer;
+use super::executor::RequestHead;
 use super::{Notice, Replica};
-use crate::message::{Reject, Request, ToClient};
+use crate::message::{Reject, ToClient};
 use crate::service::KeyRange;
 use crate::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
 use crate::wire::Blob;
@@ -45,17 +46,14 @@ pub(super) enum Query {
     /// Asks which numbers the client has used (CL-9).
     Session(Nonce),
     /// A request that this replica has not queued. Its client is told why, if the reason still holds (CL-12).
-    Refusal(Box<Request>),
+    Refusal(RequestHead),
 }
 
 impl Query {
     fn bytes(&self) -> usize {
         match self {
             Query::Read(_, operation) => operation.len(),
-            Query::Session(_) => 0,
-            Query::Refusal(request) => {
-                request.operations.iter().map(|operation| size_of::<Blob>() + operation.len()).sum()
-            }
+            Query::Session(_) | Query::Refusal(_) => 0,
         }
     }
 }
@@ -347,11 +345,10 @@ impl Replica {
                 self.out
                     .reply(from, ToClient::Session { nonce, epoch, acknowledged, highest, view });
             }
-            Query::Refusal(request) => {
-                let open =
-                    self.executor.require_open(&request, self.epoch.parameters.client_window);
-                if let Err((Some(refusal), _)) = open {
-                    self.out.reply(from, ToClient::Refused(request.first, refusal));
+            Query::Refusal(head) => {
+                let window = self.epoch.parameters.client_window;
+                if let Some(refusal) = self.executor.refusal(&head, window) {
+                    self.out.reply(from, ToClient::Refused(head.first, refusal));
                 }
             }
         }
