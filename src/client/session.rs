@@ -327,7 +327,10 @@ impl<S: Scheme> Session<S> {
         if !may_be_later && !self.committee.has(from) {
             return Err(Reject::UnknownAuthor);
         }
-        if let ToClient::ReadAnswer { epoch, .. } | ToClient::Session { epoch, .. } = &message {
+        if let ToClient::ReadAnswer { epoch, .. }
+        | ToClient::Session { epoch, .. }
+        | ToClient::Refused(epoch, ..) = &message
+        {
             self.require_latest(now, from, *epoch)?;
         }
         if !self.confirmation.is_valid(now) && counts_members(&message) {
@@ -349,7 +352,7 @@ impl<S: Scheme> Session<S> {
                 }
                 self.requests.on_reply(now, from, reply, &mut self.out)
             }
-            ToClient::Refused(number, refusal) => {
+            ToClient::Refused(_, number, refusal) => {
                 self.requests.on_not_queued(from, number, refusal, &mut self.out)
             }
             ToClient::ReadAnswer { result, .. }

@@ -224,7 +224,7 @@ pub fn describe_answer(message: &ToClient) -> String {
             format!("a proof against checkpoint {}", certificate.seq())
         }
         ToClient::NotReady(_) => "not ready".to_owned(),
-        ToClient::Refused(_, refusal) => format!("not accepted: {refusal}"),
+        ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
         ToClient::Session { highest, .. } => format!("executed requests up to {highest}"),
         ToClient::Links(_) => "the links to later epochs".to_owned(),
         ToClient::Confirmed(epoch, _) => format!("a member of epoch {epoch}"),

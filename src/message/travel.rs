@@ -306,8 +306,8 @@ pub enum ToClient {
     },
     /// The replica cannot answer a read or sign a receipt now.
     NotReady(RequestNumber),
-    /// The replica does not accept the request.
-    Refused(RequestNumber, Refusal),
+    /// The replica does not accept the request, in this epoch (CL-12).
+    Refused(Epoch, RequestNumber, Refusal),
     /// The client's numbers, as this replica knows them (CL-9).
     Session {
         /// The nonce of the question.

@@ -106,7 +106,10 @@ impl Replica {
         let floor = self.executor.state().floor(body.client);
         if let Some(last) = body.last().filter(|_| body.first <= floor) {
             let highest = last.min(floor);
-            self.out.reply(body.client, ToClient::Refused(highest, Refusal::Acknowledged));
+            self.out.reply(
+                body.client,
+                ToClient::Refused(self.epoch.number(), highest, Refusal::Acknowledged),
+            );
         }
     }
 

@@ -348,7 +348,7 @@ impl Replica {
             Query::Refusal(head) => {
                 let window = self.epoch.parameters.client_window;
                 if let Some(refusal) = self.executor.refusal(&head, window) {
-                    self.out.reply(from, ToClient::Refused(head.first, refusal));
+                    self.out.reply(from, ToClient::Refused(epoch, head.first, refusal));
                 }
             }
         }

@@ -340,8 +340,11 @@ fn to_client() -> impl Strategy<Value = ToClient> {
             time: Samples::new().proof(),
         }),
         number().prop_map(|number| ToClient::NotReady(RequestNumber(number))),
-        (number(), refusal())
-            .prop_map(|(number, refusal)| ToClient::Refused(RequestNumber(number), refusal)),
+        (number(), refusal()).prop_map(|(number, refusal)| ToClient::Refused(
+            Epoch::FIRST,
+            RequestNumber(number),
+            refusal
+        )),
         numbers().prop_map(|(nonce, acknowledged, highest, view)| ToClient::Session {
             epoch: Epoch(0),
             nonce: Nonce(nonce),

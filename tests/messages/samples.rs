@@ -366,7 +366,7 @@ impl Samples {
                 time: tree().prove(&KeyRange::single(b"root")),
             },
             ToClient::NotReady(RequestNumber(3)),
-            ToClient::Refused(RequestNumber(9), Refusal::Unlisted),
+            ToClient::Refused(Epoch::FIRST, RequestNumber(9), Refusal::Unlisted),
             ToClient::Session {
                 epoch: Epoch(0),
                 nonce: Nonce(5),

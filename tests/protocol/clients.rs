@@ -8,7 +8,7 @@ use quorate::message::{
 use quorate::replica::Settings;
 use quorate::service::kv::{KeyValue, KvResult};
 use quorate::service::{ClientRecord, Refusal, State};
-use quorate::types::{ClientId, Nonce, RequestNumber, Seq, Span, View};
+use quorate::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, Span, View};
 use quorate::wire::Blob;
 use std::sync::Arc;
 
@@ -56,6 +56,7 @@ fn rejects_request_only_if_far_beyond_client_window() {
     let out = solo.submit(&request);
     assert_eq!(out.reject(), Some(Reject::BeyondWindow));
     let refused = ToClient::Refused(
+        Epoch::FIRST,
         RequestNumber(2 * window + 1),
         Refusal::BeyondWindow { last: RequestNumber(window) },
     );
@@ -75,7 +76,7 @@ fn refusal_waits_for_committed_batches() {
         assert_eq!(solo.submit(&request).to_clients(), []);
     }
     let refused = |(_, message): (ClientId, ToClient)| match message {
-        ToClient::Refused(number, _) => Some(number.0),
+        ToClient::Refused(_, number, _) => Some(number.0),
         _ => None,
     };
     let answers = solo.decide(0, 1, &batch).to_clients();
@@ -287,7 +288,7 @@ fn request_of_unlisted_client_is_refused_with_reason() {
     let out = solo.submit(&request);
     assert_eq!(
         out.to_clients(),
-        [(ClientId(3), ToClient::Refused(RequestNumber(1), Refusal::Unlisted))]
+        [(ClientId(3), ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted))]
     );
     assert_eq!(solo.replica().memory_usage().waiting, waiting);
 }

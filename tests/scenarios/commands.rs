@@ -779,7 +779,7 @@ impl Scenario {
         let number: u64 = words.word(1).parse().expect("a number");
         let about = |message: &ToClient| match message {
             ToClient::Reply(reply) => reply.number.0 == number,
-            ToClient::Refused(first, _) => first.0 == number,
+            ToClient::Refused(_, first, _) => first.0 == number,
             _ => false,
         };
         let replies = self.world().to_clients.iter();

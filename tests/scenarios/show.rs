@@ -142,7 +142,7 @@ pub fn to_client(message: &ToClient) -> String {
             ReplyOutcome::Executed(bytes) => format!("{} at {}", result(bytes), reply.seq),
             ReplyOutcome::Refused(refusal) => format!("refused, {refusal} (at {})", reply.seq),
         },
-        ToClient::Refused(_, refusal) => format!("refused, {refusal}"),
+        ToClient::Refused(_, _, refusal) => format!("refused, {refusal}"),
         ToClient::ReadAnswer { result: bytes, changed, .. } => {
             format!("{}, changed at {changed}", result(bytes))
         }

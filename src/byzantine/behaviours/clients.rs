@@ -229,7 +229,9 @@ impl Behaviour for Refuser {
                 reply.outcome = ReplyOutcome::Refused(refusal);
                 vec![ToClient::Reply(reply)]
             }
-            ToClient::Reply(reply) => vec![ToClient::Refused(reply.number, refusal)],
+            ToClient::Reply(reply) => {
+                vec![ToClient::Refused(sender.epoch.number(), reply.number, refusal)]
+            }
             ToClient::ReadAnswer { number, .. } => vec![ToClient::NotReady(number)],
             other => vec![other],
         }

@@ -218,6 +218,7 @@ impl Driver {
         let is_later = match &message {
             ToClient::Links(_) => true,
             ToClient::Confirmed(other, _)
+            | ToClient::Refused(other, ..)
             | ToClient::ReadAnswer { epoch: other, .. }
             | ToClient::Session { epoch: other, .. } => *other > epoch.number(),
             _ => false,

@@ -120,6 +120,22 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(verdict, Err(InvalidReceipt::Links(Reject::BadSignature)));
 }
 
+/// CL-12: the members of the former epoch may all be behind.
+#[test]
+fn refusals_of_two_epochs_do_not_count_together() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let refusal = |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), Refusal::Unlisted);
+    assert_eq!(client.deliver(2, refusal(1)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(2, links_message(&chain(1).1)), Ok(()));
+    assert_eq!(client.deliver(3, refusal(0)), Err(Reject::OtherEpoch));
+    for by in [0, 1, 2] {
+        assert_eq!(client.outcomes(), []);
+        assert_eq!(client.deliver(by, refusal(1)), Ok(()));
+    }
+    assert_eq!(client.only_outcome().1, Outcome::Unknown { declined: Some(Refusal::Unlisted) });
+}
+
 #[test]
 fn receipts_of_two_epochs_do_not_count_together() {
     let (epochs, links) = chain(1);

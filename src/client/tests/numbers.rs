@@ -186,7 +186,7 @@ fn last_request_numbers_do_not_overflow() {
     assert_eq!(client.session.acknowledged(), RequestNumber(u64::MAX));
     assert_eq!(client.try_submit(&["c"]), Err(SubmitError::NumbersEnd));
     assert_eq!(
-        client.deliver(0, ToClient::Refused(used, Refusal::Unlisted)),
+        client.deliver(0, ToClient::Refused(Epoch::FIRST, used, Refusal::Unlisted)),
         Err(Reject::Unrequested)
     );
 }
@@ -378,7 +378,8 @@ fn asks_for_new_numbers_if_quorum_says_they_were_acknowledged() {
     let mut client = TestClient::new();
     let (first, second) = (client.submit(&["a", "b"]), client.submit(&["c"]));
     client.session.take_outgoing();
-    let refusal = |number| ToClient::Refused(RequestNumber(number), Refusal::Acknowledged);
+    let refusal =
+        |number| ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Acknowledged);
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, refusal(1)), Ok(()));
     }
@@ -421,7 +422,7 @@ fn ignores_refusals_of_answered_numbers() {
     let mut client = TestClient::new();
     client.submit(&["a", "b"]);
     client.deliver_replies(0..3, &executed(1, 1, "a", ""));
-    let refusal = ToClient::Refused(RequestNumber(1), Refusal::Acknowledged);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Acknowledged);
     for replica in 0..4 {
         assert_eq!(client.deliver(replica, refusal.clone()), Err(Reject::Acknowledged));
     }

@@ -1,6 +1,7 @@
 //! Tests of ordered operations: accepted replies and retries.
 
 use super::*;
+use crate::types::Epoch;
 
 #[test]
 fn accepts_result_of_weak_quorum_and_not_of_fewer() {
@@ -465,13 +466,13 @@ fn unlisted_client_gets_unknown_outcome_at_once() {
 fn refusal_to_queue_ends_wait_only_from_quorum() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let refusal = ToClient::Refused(RequestNumber(1), Refusal::Unlisted);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, refusal.clone()), Ok(()));
         assert_eq!(client.deliver(replica, refusal.clone()), Err(Reject::Duplicate));
     }
     let other = Refusal::BeyondWindow { last: RequestNumber(7) };
-    assert_eq!(client.deliver(2, ToClient::Refused(RequestNumber(1), other)), Ok(()));
+    assert_eq!(client.deliver(2, ToClient::Refused(Epoch::FIRST, RequestNumber(1), other)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(2, refusal), Ok(()));
     let unknown = Outcome::Unknown { declined: Some(Refusal::Unlisted) };
@@ -482,7 +483,7 @@ fn refusal_to_queue_ends_wait_only_from_quorum() {
 fn reply_cancels_earlier_refusal_to_queue() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let refusal = ToClient::Refused(RequestNumber(1), Refusal::Unlisted);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
     let _ = client.deliver(0, refusal.clone());
     client.deliver_replies([0], &executed(1, 9, "a", "fine"));
     let _ = client.deliver(1, refusal.clone());
@@ -493,7 +494,8 @@ fn reply_cancels_earlier_refusal_to_queue() {
 #[test]
 fn rejects_refusal_of_unsent_number() {
     let mut client = TestClient::new();
-    let refusal = |number| ToClient::Refused(RequestNumber(number), Refusal::Unlisted);
+    let refusal =
+        |number| ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Unlisted);
     assert_eq!(client.deliver(0, refusal(1)), Err(Reject::Unrequested));
     client.submit(&["a", "b"]);
     assert_eq!(client.deliver(0, refusal(0)), Err(Reject::Unrequested));

@@ -152,7 +152,7 @@ proptest! {
                     } else {
                         Refusal::BeyondWindow { last: RequestNumber(0) }
                     };
-                    let _ = client.deliver(replica, ToClient::Refused(RequestNumber(number), refusal));
+                    let _ = client.deliver(replica, ToClient::Refused(Epoch::FIRST, RequestNumber(number), refusal));
                 }
                 Event::Hint { .. } => {}
                 Event::Wait(span) => client.wait(Span(span)),

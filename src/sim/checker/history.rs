@@ -241,7 +241,7 @@ impl Checker {
 
     /// Checks that a replica refuses a request for its key or its numbers only if it may answer reads (CL-12).
     pub(super) fn check_refusal(&mut self, id: ReplicaId, replica: &Replica, message: &ToClient) {
-        if let ToClient::Refused(_, Refusal::Unlisted | Refusal::BeyondWindow { .. }) = message {
+        if let ToClient::Refused(_, _, Refusal::Unlisted | Refusal::BeyondWindow { .. }) = message {
             let may_vote = *replica.participation() == Participation::Voting;
             self.check_may_answer_reads(id, replica.executed().0, may_vote);
         }

@@ -28,7 +28,7 @@ impl LatestAnswers {
     pub(super) fn record(&mut self, from: ReplicaId, message: &ToClient) {
         let (kind, number) = match message {
             ToClient::Reply(reply) => (Kind::Request, reply.number),
-            ToClient::Refused(number, _) => (Kind::Request, *number),
+            ToClient::Refused(_, number, _) => (Kind::Request, *number),
             ToClient::ReadAnswer { number, .. }
             | ToClient::Proved { number, .. }
             | ToClient::NotReady(number) => (Kind::Read, *number),
