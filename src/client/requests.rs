@@ -773,7 +773,10 @@ impl OperationOutcome {
 
 /// Whether a refusal shows that the session's numbers do not fit the replicas' state.
 fn means_stale_numbers(refusal: Refusal) -> bool {
-    matches!(refusal, Refusal::Acknowledged | Refusal::AcknowledgesTooFar { .. })
+    matches!(
+        refusal,
+        Refusal::Acknowledged | Refusal::AcknowledgesTooFar { .. } | Refusal::BeyondWindow { .. }
+    )
 }
 
 fn sign(

@@ -416,6 +416,21 @@ fn asks_for_new_numbers_if_own_ones_are_too_high_for_the_state() {
     assert!(client.session.found_stale_numbers());
 }
 
+/// CL-12: replicas never order a request whose numbers are several windows too high.
+#[test]
+fn asks_for_new_numbers_if_quorum_does_not_queue_own_ones() {
+    let used = RequestNumber(10_000);
+    let mut client = TestClient::with_replicas(4, Start::Continue { used, executed: used });
+    client.submit(&["a"]);
+    let refusal = Refusal::BeyondWindow { last: RequestNumber(2 * WINDOW) };
+    for replica in 0..3 {
+        assert!(client.session.is_ready());
+        let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(10_001), refusal);
+        assert_eq!(client.deliver(replica, refused), Ok(()));
+    }
+    assert!(!client.session.is_ready() && client.session.found_stale_numbers());
+}
+
 /// A late copy of the request is refused because the session has acknowledged its numbers since.
 #[test]
 fn ignores_refusals_of_answered_numbers() {
