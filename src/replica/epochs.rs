@@ -202,6 +202,12 @@ impl Replica {
             return Err(Reject::BadLink);
         };
         let end = first.certificate();
+        if end.seq() < self.executed() {
+            // A state of the next epoch is saved only after the log of that epoch was synced (ST-6).
+            self.participation = Participation::Halted;
+            self.out.notice(Notice::RolledBack);
+            return Ok(());
+        }
         if end.seq() == self.executed() && !self.checkpoints.diverged {
             // The state will be on disk soon. Then this replica begins the next epoch with it.
             self.learn_certificate(end);

@@ -553,9 +553,9 @@ fn replica_fetches_first_state_of_epoch_after_restart() {
     }
 }
 
-/// EP-8: the disk has lost the end of the log, but not the states that were saved later.
+/// ST-6: the disk has lost the end of the log, but not the states that were saved later.
 #[test]
-fn replica_with_state_of_later_epoch_follows_links() {
+fn replica_with_state_of_later_epoch_than_its_log_halts() {
     let mut solo = Solo::new(2);
     let old_log = solo.disk.log.clone();
     let (_, link) = end_epoch(&mut solo).links.remove(0);
@@ -565,7 +565,7 @@ fn replica_with_state_of_later_epoch_follows_links() {
     let _ = solo.start();
     assert_eq!((solo.epoch.number(), solo.executed()), (Epoch::FIRST, 56));
     solo.peer(0, links(&link));
-    assert_eq!((solo.epoch.number(), solo.executed()), (Epoch(1), 56));
+    assert_eq!(*solo.participation(), Participation::Halted);
 }
 
 /// EP-8: a replica in an earlier epoch gets the links, but not for each message.
