@@ -74,6 +74,8 @@ pub struct Directory {
     /// The epoch in which these were members.
     joined_epoch: Epoch,
     knows_members: AtomicBool,
+    /// Whether the local replica may not have executed the latest changes again since its start.
+    is_outdated: AtomicBool,
     replicas: RwLock<Replicas>,
     clients: RwLock<ClientKeys>,
 }
@@ -147,6 +149,7 @@ impl Directory {
             joined: Vec::new(),
             joined_epoch: Epoch::default(),
             knows_members: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             replicas: RwLock::new(present),
             clients,
         })
@@ -165,6 +168,15 @@ impl Directory {
     /// may have left since the file was written.
     pub(crate) fn forget_joined(&self) {
         self.knows_members.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether keys may be missing only because the local replica has just started (CM-7).
+    pub(crate) fn set_outdated(&self, is_outdated: bool) {
+        self.is_outdated.store(is_outdated, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::SeqCst)
     }
 
     /// Replaces the replicas that may connect. An empty address stands for that in the cluster file.

@@ -197,6 +197,7 @@ pub(crate) fn link_state_after(error: &DialError) -> LinkState {
         DialError::Refused { refusal, .. } => match refusal {
             // Temporary reasons.
             Refusal::HandshakeFailed(_)
+            | Refusal::NotListedYet
             | Refusal::HandshakeTimeout
             | Refusal::HandshakeEvicted
             | Refusal::TooManyFailures

@@ -19,6 +19,12 @@ pub enum Refusal {
          hosts; 'quorate config check' shows the cluster of a file"
     )]
     NotListed(PublicKey),
+    /// The dialed replica does not know the dialer's key, but may learn it from its log or its peers.
+    #[error(
+        "the dialed replica does not list the TLS key, but has not caught up since its start: make \
+         sure that a quorum of the replicas runs"
+    )]
+    NotListedYet,
     /// Another member answered than the one at the dialed address (X2).
     #[error("it is {found}, but {expected} was expected: check the addresses in the cluster file")]
     WrongParty {
@@ -112,7 +118,7 @@ impl Refusal {
     pub fn cause(&self) -> &'static str {
         match self {
             Refusal::NoCertificate => "no_certificate",
-            Refusal::NotListed(_) => "not_listed",
+            Refusal::NotListed(_) | Refusal::NotListedYet => "not_listed",
             Refusal::WrongParty { .. } => "wrong_party",
             Refusal::OwnAddress(_) => "own_address",
             Refusal::CertificateExpired => "certificate_expired",

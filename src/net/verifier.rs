@@ -58,7 +58,9 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Refusal> {
         let key = key_in(certificate)?;
-        let found = self.directory.party_of(&key).ok_or(Refusal::NotListed(key))?;
+        let is_outdated = self.expected.is_none() && self.directory.is_outdated();
+        let unlisted = if is_outdated { Refusal::NotListedYet } else { Refusal::NotListed(key) };
+        let found = self.directory.party_of(&key).ok_or(unlisted)?;
         match self.expected {
             Some(expected) if found != expected => {
                 return Err(Refusal::WrongParty { expected, found });
@@ -102,6 +104,7 @@ fn as_tls(refusal: Refusal) -> rustls::Error {
         Refusal::CertificateExpired => CertificateError::Expired,
         Refusal::CertificateNotYetValid => CertificateError::NotValidYet,
         Refusal::CertificatePurpose => CertificateError::InvalidPurpose,
+        Refusal::NotListedYet => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     })
 }
@@ -117,6 +120,10 @@ pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
         }
         rustls::Error::InvalidCertificate(CertificateError::InvalidPurpose) => {
             Refusal::CertificatePurpose
+        }
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)
+        | rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA) => {
+            Refusal::NotListedYet
         }
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(other))) => {
             match other.downcast_ref::<Refusal>() {

@@ -94,6 +94,8 @@ pub(super) struct EventLoop {
     pub(super) followed: Option<(Epoch, Digest, bool)>,
     /// The last change of clients that this node has followed.
     pub(super) followed_clients: Option<Seq>,
+    /// The lowest read barrier since the start. Below it, the replica may not know all clients.
+    pub(super) first_barrier: Seq,
 }
 
 impl EventLoop {
@@ -297,6 +299,11 @@ impl EventLoop {
         }
         self.follow_members();
         self.follow_clients();
+        if self.endpoint.directory().is_outdated() {
+            let barrier = self.replica.read_barrier().unwrap_or(self.first_barrier);
+            self.first_barrier = self.first_barrier.min(barrier);
+            self.endpoint.directory().set_outdated(self.replica.executed() < self.first_barrier);
+        }
     }
 
     /// Accepts the keys of new clients, and disconnects the clients that have lost a key. These connect

@@ -21,7 +21,7 @@ use crate::net::refusal::Counters;
 use crate::net::{Acceptor, Alarm, Endpoint};
 use crate::replica::{DiskContents, Effects, Record, Replica, StartOptions, VerifiedRecord};
 use crate::storage::{self, Storage};
-use crate::types::{Instant, Nonce, ReplicaId};
+use crate::types::{Instant, Nonce, ReplicaId, Seq};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -162,7 +162,9 @@ async fn assemble(
         endpoint: endpoint.clone(),
         followed: None,
         followed_clients: None,
+        first_barrier: Seq(u64::MAX),
     };
+    endpoint.directory().set_outdated(true);
     event_loop.follow_members();
     event_loop.follow_clients();
 

@@ -211,6 +211,11 @@ impl Replica {
         self.reads.watches.len()
     }
 
+    /// Returns the number that must be executed before a read is answered; none if reads are refused.
+    pub fn read_barrier(&self) -> Option<Seq> {
+        self.may_answer_reads().then(|| self.reads.barrier())
+    }
+
     /// Answers a query about the latest state, or keeps it until its barrier is executed.
     pub(super) fn on_query(&mut self, from: ClientId, query: Query) -> Result<(), Reject> {
         let (barrier, executed) = (self.reads.barrier(), self.executed());

@@ -393,6 +393,20 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!((&last["name"], &last["is_revoked"]), (&"billing".into(), &true.into()));
 }
 
+/// CM-7: no checkpoint has the new client, and two replicas cannot execute their logs again.
+#[test]
+fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    processes.expect(0, "client add billing --dir billing --admin-key keys/admin-0.key");
+    (0..4).for_each(|id| processes.kill(id));
+    (0..2).for_each(|id| processes.start(id).expect("the replica starts"));
+    let put = "put key value --config billing/config/billing.toml --timeout";
+    expect_exit(&cluster.layout, 3, &format!("{put} 2s"));
+    (2..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    expect_exit(&cluster.layout, 0, &format!("{put} 300s"));
+}
+
 #[test]
 fn limited_client_is_refused_beyond_its_rights() {
     let cluster = Cluster::create_files(frequent_checkpoints());
