@@ -154,11 +154,10 @@ fn describe_alert(alert: rustls::AlertDescription) -> String {
         Alert::CertificateExpired => "our certificate has expired by its clock: set the clocks of \
                                       both hosts"
             .into(),
-        Alert::CertificateUnknown => "our TLS key is not in its cluster file: use the same \
-                                      cluster.toml on both hosts, and check the addresses in it. A \
-                                      new replica must be admitted: see 'quorate member'. The keys of \
-                                      a client may have been replaced or revoked: see 'quorate client \
-                                      list'"
+        Alert::CertificateUnknown => "our TLS key is not listed. The keys of a client may have been \
+                                      replaced or revoked: see 'quorate client list'. A new replica \
+                                      must be admitted: see 'quorate member list'. Otherwise, compare \
+                                      cluster.toml and its addresses on both hosts"
             .into(),
         Alert::CertificateRequired => "it requires a certificate, but this node sent none".into(),
         Alert::NoApplicationProtocol => "it does not support the quorate protocol".into(),

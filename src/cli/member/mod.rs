@@ -363,7 +363,7 @@ fn state_of(overview: &Overview) -> String {
         return format!("ends at number {end}");
     }
     if !overview.is_ending {
-        return "no change in progress".into();
+        return "no end is planned".into();
     }
     let missing = overview.next.iter().filter(|next| !next.has_announced);
     let missing: Vec<String> = missing.map(|next| next.member.id.to_string()).collect();

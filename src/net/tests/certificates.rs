@@ -115,7 +115,7 @@ async fn unlisted_member_learns_reason_of_refusal() {
         .dial(ReplicaId(0))
         .await
         .expect_err("not listed");
-    assert!(error.to_string().contains("our TLS key is not in its cluster file"), "{error}");
+    assert!(error.to_string().contains("our TLS key is not listed"), "{error}");
     wait_for_refusal(&listening, "not_listed").await;
 }
 
