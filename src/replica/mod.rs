@@ -15,12 +15,13 @@
 //! | `fetches` | fetching missing batches and proposals (NC-11) |
 //! | `checkpoints` | checkpoints, the window, garbage collection, divergence (CP) |
 //! | `view_change` | sending view-changes, sending and entering new-views (VC) |
-//! | `progress` | timers of the view change, slow primaries, rotation (VC-1 to VC-3, VC-14, VC-16) |
+//! | `progress` | the view-change timeout, slow primaries, rotation (VC-1 to VC-3, VC-8, VC-14, VC-16) |
 //! | `evidence` | evidence against faulty replicas, and leaving their views (EV) |
 //! | `start` | starting from the log (ST) |
 //! | `epochs` | voting keys, and the beginning of the next epoch (EP) |
 //! | `catch_up` | status, retransmission, answers to fetches, fetching decided batches (VC-15, SY-1) |
 //! | `timers` | the list of all deadlines |
+//! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
 //! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
 //! | `clients` | requests and receipts (CL) |
 //! | `reads` | reads, and from when on they are answered (RD) |

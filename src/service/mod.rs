@@ -84,6 +84,8 @@ pub struct Answer {
 /// - **No panics.** Clients may send any bytes, and a panic would stop every replica.
 /// - **Refusals without effect.** To refuse an operation, return a result that says why, and leave the
 ///   data unchanged.
+/// - **Reads.** [`Service::apply`] must answer queries, too: `Client::read` orders a query if the
+///   replicas' answers differ.
 /// - **Rights.** [`Service::touches`] must name every key that the operation reads or writes.
 /// - **Limits.** Keys have at most [`data::MAX_KEY_BYTES`], results at most [`Limits::result_bytes`].
 ///   If a result is longer, the client gets a refusal, although the operation took effect.
@@ -117,7 +119,8 @@ pub struct Answer {
 ///     /// Executes a transfer: the recipient's account and the amount.
 ///     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
 ///         let Ok((recipient, amount)) = wire::decode::<(u32, u64)>(operation, 12) else {
-///             return self.refusal("not a transfer");
+///             // A quorum read arrives here if the replicas' answers differ (RD-2).
+///             return self.query(context.client, operation, &data.view());
 ///         };
 ///         let sender = context.client.0;
 ///         if sender == recipient {
@@ -205,7 +208,8 @@ pub struct Answer {
 /// ```
 ///
 /// In production, the program of a replica also needs logging, a clean stop on SIGTERM, and an option
-/// that sets `Options::recover`: see `src/cli/serve.rs`. `quorate status` works with every service.
+/// that sets `Options::recover`. It must exit with 0 after `NodeError::Removed`. Copy these parts
+/// from `src/cli/serve.rs`. `quorate status` works with every service.
 ///
 /// `tests/cluster/leases.rs` tests a service with its own client on a real cluster. Run it with
 /// `cargo test --test cluster leases`. Its types derive their encoding with the version of bincode
