@@ -40,7 +40,7 @@ pub(super) struct BatchingDelay {
 impl BatchingDelay {
     /// Counts the clients that will probably send a request soon, after a batch was executed.
     ///
-    /// These are the `waiting` requesters, and the served clients that do not wait.
+    /// Expects the `waiting` requesters, and the served clients that do not wait.
     pub(super) fn count_expected_clients(
         &mut self,
         executed: &[ExecutedItem],

@@ -194,7 +194,7 @@ impl Checkpoints {
         tally.vote_of(by).map(|vote| &**vote)
     }
 
-    /// The vote that this replica owes for a checkpoint: once its state is on disk (CP-1).
+    /// Returns the missing own vote for a checkpoint with a saved state (CP-1).
     fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
         let own = self.own.get(&seq).filter(|own| own.saved)?;
         let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
@@ -219,7 +219,7 @@ impl Checkpoints {
         true
     }
 
-    /// Returns the highest certificate whose own state is on disk or differs, and that state's digest.
+    /// Returns the highest certificate with a saved or different own state, and that state's digest.
     fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
         let certificates = self.best.iter().chain(self.superseded.values().rev());
         certificates
@@ -250,7 +250,7 @@ impl Checkpoints {
 
     /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong.
     ///
-    /// Its certificate stays even if a higher one is known. Otherwise, a replica that fetches states
+    /// The certificate stays even if a higher one is known. Otherwise, a replica that fetches states
     /// more slowly than its peers make them would never have a stable checkpoint.
     pub(super) fn add_fetched_state(
         &mut self,

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The certificates above the stable checkpoint, and the batches that they name.
 pub(super) struct Entries {
-    /// For each number, the prepared certificate of the highest view (VC-5). It is in the log, with
-    /// its batch.
+    /// For each number, the prepared certificate of the highest view (VC-5). The log has each
+    /// certificate and its batch.
     prepared: BTreeMap<Seq, Verified<PreparedCertificate>>,
     decided: BTreeMap<Seq, Verified<CommitCertificate>>,
     /// All numbers from the stable checkpoint up to here are decided.
@@ -104,7 +104,7 @@ impl Entries {
         self.decided(seq).filter(|certificate| self.has_batch(certificate.digest()))
     }
 
-    /// Returns up to `max` decided batches from `start` on, for a peer. They end after `max_bytes`.
+    /// Returns up to `max` decided batches from `start` on, for a peer. Adds none after `max_bytes`.
     pub(super) fn decided_from(&self, start: Seq, max: u64, max_bytes: usize) -> Vec<PeerMessage> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for seq in (start.0..start.plus(max).0).map(Seq) {
@@ -120,8 +120,10 @@ impl Entries {
 
     /// Returns how far agreement on a number has come.
     pub(super) fn status(&self, seq: Seq, slot: Option<&Slot>, committee: Committee) -> SlotStatus {
+        if self.is_decided(seq) {
+            return SlotStatus::Decided;
+        }
         match slot.filter(|slot| slot.digest().is_some_and(|digest| self.has_batch(digest))) {
-            _ if self.is_decided(seq) => SlotStatus::Decided,
             Some(slot) if slot.is_prepared(committee) => SlotStatus::Prepared,
             Some(_) => SlotStatus::Proposed,
             None => SlotStatus::Empty,

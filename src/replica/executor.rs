@@ -184,7 +184,7 @@ impl Executor {
         (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
     }
 
-    /// Returns the plan for the next epoch, unless the state is older than the present epoch. An older
+    /// Returns the plan for the next epoch, unless the state is outdated. An outdated
     /// state may list a member's number for a replica that never joined.
     pub(super) fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)

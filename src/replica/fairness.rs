@@ -74,7 +74,7 @@ impl Fairness {
         self.with_room = self.with_room.split_off(&seq.next());
     }
 
-    /// Deletes the records that no waiting request needs, given the lowest excused number of these.
+    /// Deletes the records up to the lowest excused number of all waiting requests.
     pub(super) fn prune(&mut self, min_excused: Option<Seq>) {
         match min_excused {
             Some(seq) => self.remove_through(seq),

@@ -90,7 +90,7 @@ impl Replica {
             return self.on_repeated_proposal(&accepted, &proposal, batch.exempt());
         }
         if seq <= self.views.chosen_up_to().expect("the view is active") {
-            // A chosen batch needs no checks (NC-7). Its slot is missing if the window did not include
+            // A chosen batch needs no checks (NC-7). The slot is missing if the window did not include
             // the number when this replica entered the view.
             if !self.views.is_chosen(&proposal.body) {
                 return Err(Reject::NotChosen);

@@ -133,7 +133,7 @@ impl ProgressMonitor {
         self.is_lagging
     }
 
-    /// Returns when the longest wait times out: for a decision, a request or an empty batch.
+    /// Returns the earliest timeout of a decision, a request or an empty batch.
     fn deadline(&self, undecided: Option<Instant>, request: Option<Instant>) -> Option<Instant> {
         let undecided = undecided.map(|since| since.max(self.last_progress));
         let request = request.map(|since| since.max(self.last_operation));

@@ -106,7 +106,7 @@ impl Reads {
         self.pending.len() + self.watches.len()
     }
 
-    /// Returns when waiting queries can be answered or rejected: now, if the last step left some.
+    /// Returns when waiting queries or watches must be examined next.
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
         let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
         let has_news = !self.watches.is_empty() && self.watches_checked < executed;
@@ -151,7 +151,7 @@ impl Reads {
         }
     }
 
-    /// Begins an epoch. All that was decided before is in the state at its start.
+    /// Begins an epoch. The state at its start includes all earlier decisions.
     pub(super) fn reset_barrier(&mut self, start: Seq) {
         self.barriers = BTreeMap::from([(View::FIRST, start)]);
         self.pending.iter_mut().for_each(|pending| pending.barrier = start);

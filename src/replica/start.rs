@@ -309,7 +309,7 @@ impl Replica {
         self.views.enter(Arc::new(entered), self.stable());
     }
 
-    /// Drops everything outside the window.
+    /// Drops all data up to the stable checkpoint, and the slots above the window.
     fn drop_settled_slots(&mut self) {
         let stable = self.stable();
         self.entries.remove_through(stable);

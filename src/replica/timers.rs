@@ -41,7 +41,7 @@ impl Replica {
         TIMERS.iter().for_each(|timer| (timer.run)(self));
     }
 
-    /// The time at which this replica needs a [tick](super::Input::Tick), if no other input comes first.
+    /// Returns when this replica needs its next [tick](super::Input::Tick).
     pub fn next_deadline(&self) -> Instant {
         if self.participation == Participation::Halted {
             return Instant(u64::MAX);

@@ -64,7 +64,7 @@ impl Transfer {
         Transfer { slow: self.slow, brief: self.brief, ..Transfer::new(target, assembly) }
     }
 
-    /// Returns the peers to ask. Those that were too slow within `pause` are asked only if all were.
+    /// Returns the peers to ask. Peers that were slow within `pause` are asked only if all were.
     fn choose_sources(
         &mut self,
         mut sources: Vec<ReplicaId>,

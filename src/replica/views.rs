@@ -134,7 +134,7 @@ impl Views {
         active.slots.entry(seq).or_insert_with(|| Slot::new(now))
     }
 
-    /// Returns the slot of a logged vote, if this replica is in the vote's view. Its timer starts now.
+    /// Returns the slot of a logged vote of the present view. Restarts the slot's timer.
     pub(super) fn restored_slot(
         &mut self,
         view: View,
