@@ -138,7 +138,7 @@ def apply_patches(names):
         paths = re.findall(r"^\+\+\+ b/(\S+)", patch, re.MULTILINE)
         for path in paths:
             files.setdefault(path, File(SOURCE / path))
-        command = ["patch", "-d", SOURCE, "-p1", "-s", "-f", "--no-backup-if-mismatch", "-r", "-"]
+        command = ["patch", "-d", SOURCE, "-p1", "-s", "-f", "-F0", "--no-backup-if-mismatch", "-r", "-"]
         result = subprocess.run(command, input=patch, text=True, capture_output=True, check=False)
         try:
             if result.returncode != 0:
