@@ -157,9 +157,9 @@ def apply_patches(names):
     return numbers, errors
 
 
-def cargo(*arguments, **environment):
+def cargo(subcommand, *arguments, **environment):
     """Runs cargo for the simulator and the protocol, without the gateway."""
-    command = ["cargo", *arguments, "--no-default-features", "--features", "testing"]
+    command = ["cargo", subcommand, "--no-default-features", "--features", "testing", *arguments]
     environment |= {"CARGO_TARGET_DIR": str(WORK / "target")}
     environment |= {"CARGO_PROFILE_RELEASE_DEBUG": "0", "CARGO_PROFILE_DEV_DEBUG": "0"}
     return subprocess.run(command, cwd=SOURCE, env=os.environ | environment, capture_output=True, text=True, check=False)
