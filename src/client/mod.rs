@@ -68,6 +68,7 @@
 mod confirmation;
 pub mod driver;
 mod epochs;
+pub(crate) mod lease;
 pub(crate) mod links;
 pub mod outcome;
 mod output;

@@ -10,7 +10,8 @@ use super::kv::AnswerStream;
 use super::lease::new_lease;
 use super::{Gateway, errors};
 use crate::client::Error;
-use crate::client::driver::{Entry, Place, is_in_queue, queue};
+use crate::client::driver::Entry;
+use crate::client::lease::{Place, is_in_queue, queue};
 use crate::service::KeyRange;
 use crate::service::kv::{
     Action, Compare, Item, KvOperation, LeaseOperation, Outcome, Put, Range, Relation, Target,

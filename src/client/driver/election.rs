@@ -1,7 +1,7 @@
 //! Leader election, built on locks.
 
-use super::lease::{is_in_queue, queue};
 use super::{Error, KeyValueClient, Lock, ReadMode, Watch};
+use crate::client::lease::{is_in_queue, queue};
 use crate::service::kv::{Item, KvRefusal, Range};
 use std::time::Duration;
 

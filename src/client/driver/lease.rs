@@ -2,13 +2,12 @@
 
 use super::error::Error;
 use super::{KeyValueClient, Written};
+use crate::client::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
 use crate::service::KeyRange;
 use crate::service::kv::{
-    Action, Block, Compare, Content, Field, Item, KvOperation, KvRefusal, LeaseOperation, Outcome,
-    Put, Range, Sort,
+    Action, Content, Item, KvOperation, KvRefusal, LeaseOperation, Outcome, Put, Range,
 };
-use crate::types::Span;
-use crate::wire::Blob;
+use crate::types::{Instant, Span};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,9 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct Lease {
     client: KeyValueClient,
     id: u64,
-    ttl: Duration,
-    /// When the last successful renewal was sent, by a clock that also runs while the machine sleeps.
-    renewed: watch::Receiver<Option<Duration>>,
+    time: watch::Receiver<LeaseTime>,
     task: JoinHandle<()>,
     is_revoked: bool,
 }
@@ -44,22 +41,27 @@ pub struct Lease {
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The time since the machine was started. It also runs while the machine sleeps.
-fn uptime() -> Duration {
+fn uptime() -> Instant {
     let now = clock_gettime(ClockId::Boottime);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or_default();
-    Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or_default())
+    let seconds = Span::seconds(u64::try_from(now.tv_sec).unwrap_or_default());
+    Instant(seconds.0).plus(Span(u64::try_from(now.tv_nsec / 1_000).unwrap_or_default()))
+}
+
+/// How long to sleep before the next check whether a time has come.
+fn pause_before(time: Instant) -> Duration {
+    Duration::from_micros(time.since(uptime()).0).min(MAX_SLEEP)
 }
 
 impl Lease {
     pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
         let id = getrandom::u64().map_err(|_| Error::Closed)?.max(1);
-        let sent = uptime();
+        let mut time = LeaseTime::new(uptime());
         let span = Span(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX));
-        let granted = client.lease(LeaseOperation::Grant(id, span)).await?;
-        let ttl = Duration::from_micros(granted.0.0);
-        let (sender, renewed) = watch::channel(Some(sent));
-        let task = tokio::spawn(renew(client.clone(), id, ttl, sender));
-        Ok(Lease { client: client.clone(), id, ttl, renewed, task, is_revoked: false })
+        let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
+        time.on_answer(uptime(), Renewal::Confirmed(ttl));
+        let (sender, time) = watch::channel(time);
+        let task = tokio::spawn(renew(client.clone(), id, sender));
+        Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
     }
 
     /// The number of the lease.
@@ -67,24 +69,23 @@ impl Lease {
         self.id
     }
 
-    /// Whether the cluster cannot have ended the lease yet.
+    /// Whether the cluster cannot have ended the lease yet. A late answer to a renewal may make this true again.
     ///
     /// Check this before you act on what the lease protects. A process that is stopped right after the
     /// check does not notice it: only a [fencing token](Lock::token) protects against that.
     pub fn is_held(&self) -> bool {
-        let renewed = *self.renewed.borrow();
-        renewed.is_some_and(|renewed| uptime().saturating_sub(renewed) < self.ttl)
+        self.time.borrow().is_held(uptime())
     }
 
     /// Waits until the lease may have ended.
     pub async fn lost(&self) {
-        let mut renewed = self.renewed.clone();
+        let mut time = self.time.clone();
         while self.is_held() {
-            let left = renewed
-                .borrow()
-                .map_or(Duration::ZERO, |renewed| (renewed + self.ttl).saturating_sub(uptime()));
-            // The renewal may have ended with the client.
-            let _ = tokio::time::timeout(left.min(MAX_SLEEP), renewed.changed()).await;
+            let pause = pause_before(time.borrow().held_until());
+            if let Ok(Err(_)) = tokio::time::timeout(pause, time.changed()).await {
+                // The renewal has ended with the client's runtime.
+                tokio::time::sleep(pause).await;
+            }
         }
     }
 
@@ -121,39 +122,26 @@ impl Drop for Lease {
     }
 }
 
-/// Renews a lease three times in its time to live, and more often after a failure.
-async fn renew(
-    client: KeyValueClient,
-    id: u64,
-    ttl: Duration,
-    renewed: watch::Sender<Option<Duration>>,
-) {
-    let mut last = renewed.borrow().unwrap_or_default();
-    let mut next = last + ttl / 3;
+/// Renews a lease until it may have ended, and publishes each answer.
+async fn renew(client: KeyValueClient, id: u64, published: watch::Sender<LeaseTime>) {
+    let mut time = *published.borrow();
     loop {
-        while uptime() < next {
-            tokio::time::sleep(next.saturating_sub(uptime()).min(MAX_SLEEP)).await;
+        while uptime() < time.next_renewal() {
+            tokio::time::sleep(pause_before(time.next_renewal())).await;
         }
-        let sent = uptime();
-        if sent.saturating_sub(last) >= ttl {
-            // The lease may have ended, and another client may have taken its number.
-            renewed.send_replace(None);
+        if !time.begin_renewal(uptime()) {
             return;
         }
-        match client.lease(LeaseOperation::KeepAlive(id)).await {
-            Ok(_) => {
-                renewed.send_replace(Some(sent));
-                (last, next) = (sent, sent + ttl / 3);
-            }
+        let renewal = match client.lease(LeaseOperation::KeepAlive(id)).await {
+            Ok((ttl, ..)) => Renewal::Confirmed(ttl),
             Err(
                 Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
                 | Error::Closed,
-            ) => {
-                renewed.send_replace(None);
-                return;
-            }
-            Err(_) => next = uptime() + ttl / 20,
-        }
+            ) => Renewal::Ended,
+            Err(_) => Renewal::Unknown,
+        };
+        time.on_answer(uptime(), renewal);
+        published.send_replace(time);
     }
 }
 
@@ -186,32 +174,17 @@ impl KeyValueClient {
         }
     }
 
-    /// Creates a key for a lease under a name, or writes it again if it exists. So each call has a revision of
-    /// its own.
+    /// Puts the key of a lease into the queue under a name.
     pub(crate) async fn enter_queue(
         &self,
         name: &[u8],
         lease: u64,
         value: &[u8],
     ) -> Result<Entry, Error> {
-        let key = [name, format!("/{lease:x}").as_bytes()].concat();
-        let put = Put {
-            key: key[..].into(),
-            value: Some(value.into()),
-            lease: Some(lease),
-            returns_previous: false,
-        };
-        let again = Put { lease: None, ..put.clone() };
-        let create = Block {
-            compares: vec![Compare::absent(&key)].into(),
-            then: vec![Action::Put(put)].into(),
-            otherwise: vec![Action::Put(again)].into(),
-        };
-        let (at, created) =
-            self.execute_persistently(&KvOperation::Txn(vec![create].into())).await?;
+        let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
         let Outcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
         let is_new = blocks.iter().any(|block| block.has_matched);
-        Ok(Entry { key, revision: at.revision, is_new })
+        Ok(Entry { key: key_in_queue(name, lease), revision: at.revision, is_new })
     }
 
     /// Tells where a key stands among those under its name: the one that was created first leads.
@@ -220,18 +193,7 @@ impl KeyValueClient {
         let all = KvOperation::Do(Action::Range(range));
         let (at, outcome) = self.execute_persistently(&all).await?;
         let Outcome::Range { items, .. } = outcome else { return Err(Error::Unreadable) };
-        let mut before = None;
-        for item in items.iter().filter(|item| is_in_queue(name, item)) {
-            if *item.key != *key {
-                before = Some(item);
-                continue;
-            }
-            return Ok(before.map_or(Place::First { created: item.created }, |before| {
-                let (key, created) = (before.key.clone(), before.created);
-                Place::Behind { key, created, revision: at.revision }
-            }));
-        }
-        Ok(Place::Nowhere)
+        Ok(Place::of(name, key, &items, at.revision))
     }
 
     /// Waits until a key changes after a revision, or is deleted. May return earlier.
@@ -257,18 +219,6 @@ impl KeyValueClient {
     }
 }
 
-/// All keys under a name, the first one created first.
-pub(crate) fn queue(name: &[u8]) -> Range {
-    let sort = Some(Sort { by: Field::Created, is_descending: false });
-    Range { sort, ..Range::of(KeyRange::prefix(&[name, b"/"].concat())) }
-}
-
-/// Whether an item is an entry in the queue for a lock. Other keys may have the same beginning.
-pub(crate) fn is_in_queue(name: &[u8], item: &Item) -> bool {
-    let suffix = item.key.strip_prefix(name).and_then(|rest| rest.strip_prefix(b"/"));
-    item.lease != 0 && suffix == Some(format!("{:x}", item.lease).as_bytes())
-}
-
 /// A key in a queue, as one call has written it.
 #[cfg_attr(
     not(feature = "gateway"),
@@ -282,38 +232,16 @@ pub(crate) struct Entry {
     pub(crate) is_new: bool,
 }
 
-/// The place of a key in a queue.
-#[cfg_attr(
-    not(feature = "gateway"),
-    expect(dead_code, reason = "only the gateway reads all fields")
-)]
-pub(crate) enum Place {
-    /// It leads.
-    First {
-        /// The revision at which it was created.
-        created: u64,
-    },
-    /// Another key is before it.
-    Behind {
-        /// The key before it.
-        key: Blob,
-        /// The revision at which that key was created.
-        created: u64,
-        /// The revision at which that was so.
-        revision: u64,
-    },
-    /// It does not exist any more.
-    Nowhere,
-}
-
 impl Lock {
     pub(crate) async fn acquire(lease: Lease, name: &[u8], value: &[u8]) -> Result<Lock, Error> {
         let client = lease.client.clone();
-        let (key, token) = tokio::select! {
-            acquired = client.lead(name, lease.id, value) => acquired?,
-            () = lease.lost() => {
-                return Err(Error::Service(KvRefusal::NoLease { lease: lease.id }));
-            }
+        let acquired = tokio::select! {
+            acquired = client.lead(name, lease.id, value) => Some(acquired?),
+            () = lease.lost() => None,
+        };
+        // The process may have been paused since the queue was read.
+        let Some((key, token)) = acquired.filter(|_| lease.is_held()) else {
+            return Err(Error::Service(KvRefusal::NoLease { lease: lease.id }));
         };
         Ok(Lock { lease, key, token })
     }

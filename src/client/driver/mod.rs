@@ -11,7 +11,8 @@
 //! No earlier request of this client may be open meanwhile, because a client never acknowledges past an
 //! open request.
 //!
-//! A quorum read does not settle it: the operation may be executed afterwards.
+//! A quorum read does not settle it: the operation may be executed afterwards. No read settles a request from a
+//! session file of an earlier cluster with the same genesis: only new keys of the client void that request.
 //!
 //! ```no_run
 //! use quorate::client::{Access, Client, KeyValueClient};
@@ -46,7 +47,7 @@ pub use key_value::{
     CasResult, GetResult, KeyValueClient, ListResult, ReadMode, ReadResult, Txn, TxnResult, Written,
 };
 #[cfg(feature = "gateway")]
-pub(crate) use lease::{Entry, Place, is_in_queue, queue};
+pub(crate) use lease::Entry;
 pub use lease::{Lease, Lock};
 pub use session_file::SessionFileError;
 pub use survey::{NoResponse, Responses, Survey, is_refused};

@@ -276,6 +276,11 @@ impl Replay {
         self.store.has_leases()
     }
 
+    /// Whether this lease exists.
+    pub fn has_lease(&self, lease: u64) -> bool {
+        self.store.has_lease(lease)
+    }
+
     /// Returns the result of a query after a number.
     pub fn query(&self, operation: &[u8], at: u64) -> Blob {
         self.store.query(operation, at).to_bytes().into()

@@ -217,6 +217,11 @@ impl Store {
         !self.leases.is_empty()
     }
 
+    /// Whether this lease exists.
+    pub fn has_lease(&self, lease: u64) -> bool {
+        self.leases.contains_key(&lease)
+    }
+
     /// The latest revision after a sequence number.
     pub fn revision_at(&self, seq: u64) -> u64 {
         let last = self.changes.range(..=seq).next_back();

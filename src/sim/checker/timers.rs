@@ -52,6 +52,15 @@ impl Checker {
         self.replay.has_leases()
     }
 
+    /// Requires that a lease exists, because its client still relies on it (TM-5).
+    pub fn require_lease(&mut self, lease: u64, now: Instant) {
+        if !self.replay.has_lease(lease) {
+            let problem =
+                format!("lease {lease} has ended, but its client relies on it at {now:?}");
+            self.fail(Invariant::Time, problem);
+        }
+    }
+
     /// Records which batches a replica has executed in this step, and judges its reports.
     pub(super) fn check_timers(&mut self, id: ReplicaId, before: u64, executed: u64, now: Instant) {
         let own = self.measurements.executed.entry(id).or_default();

@@ -93,6 +93,7 @@ enum Task {
     TickClient { client: usize },
     SubmitRequest { client: usize },
     SubmitLockStep { client: usize, step: LockStep },
+    CheckLease { client: usize },
     RunHostileClient { hostile: usize },
     FinishSync { host: Host, process: u64 },
     WriteStates { host: Host, process: u64 },
@@ -171,6 +172,8 @@ pub struct World {
     /// Leases that a client renewed when their end was reported.
     renewed: BTreeSet<u64>,
     holder: Option<Holder>,
+    /// Contenders for the lock that have revoked their lease.
+    released: BTreeSet<usize>,
     messages: u64,
     steps: u64,
     digest: u64,
@@ -211,6 +214,7 @@ impl World {
             rejects: BTreeMap::new(),
             renewed: BTreeSet::new(),
             holder: None,
+            released: BTreeSet::new(),
             messages: 0,
             steps: 0,
             digest: 0,
@@ -338,6 +342,7 @@ impl World {
             Task::TickClient { client } => self.tick_client(client),
             Task::SubmitRequest { client } => self.submit_request(client),
             Task::SubmitLockStep { client, step } => self.submit_lock_step(client, step),
+            Task::CheckLease { client } => self.check_lease(client),
             Task::RunHostileClient { hostile } => self.run_hostile_client(hostile),
             Task::FinishSync { host, process } => self.finish_sync(host, process),
             Task::WriteStates { host, process } => self.write_states(host, process),

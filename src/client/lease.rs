@@ -1,0 +1,191 @@
+//! The client's rules for leases and locks, without clocks or tasks: for the driver and the simulator.
+
+use crate::service::KeyRange;
+use crate::service::kv::{Action, Block, Compare, Field, Item, KvOperation, Put, Range, Sort};
+use crate::types::{Instant, Span};
+use crate::wire::Blob;
+
+/// Renewals in each time to live.
+const RENEWALS: u64 = 3;
+
+/// Attempts to renew in each time to live, after one has failed.
+const RETRIES: u64 = 20;
+
+/// Tracks the earliest end of a lease (TM-5) and its next renewal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LeaseTime {
+    /// Zero until the grant is confirmed.
+    ttl: Span,
+    /// When the latest grant or renewal was sent.
+    sent: Instant,
+    held_until: Instant,
+    next_renewal: Instant,
+}
+
+/// The answer to a grant or a renewal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Renewal {
+    /// The lease has this time to live.
+    Confirmed(Span),
+    /// The lease does not exist any more.
+    Ended,
+    /// The renewal failed for another reason, e.g. an outage.
+    Unknown,
+}
+
+impl LeaseTime {
+    /// Begins to track a lease whose grant is sent now.
+    pub(crate) fn new(now: Instant) -> LeaseTime {
+        LeaseTime { ttl: Span(0), sent: now, held_until: now, next_renewal: now }
+    }
+
+    /// The earliest time at which the cluster may end the lease.
+    pub(crate) fn held_until(&self) -> Instant {
+        self.held_until
+    }
+
+    pub(crate) fn is_held(&self, now: Instant) -> bool {
+        now < self.held_until
+    }
+
+    pub(crate) fn next_renewal(&self) -> Instant {
+        self.next_renewal
+    }
+
+    /// Records that a renewal is sent now. Returns false if the client must not renew: the lease may have
+    /// ended, and another client may have taken the lease's number.
+    pub(crate) fn begin_renewal(&mut self, now: Instant) -> bool {
+        self.sent = now;
+        self.is_held(now)
+    }
+
+    /// Records the answer to the latest grant or renewal.
+    pub(crate) fn on_answer(&mut self, now: Instant, renewal: Renewal) {
+        match renewal {
+            // Another time to live means another lease with the same number.
+            Renewal::Confirmed(ttl) if self.ttl == Span(0) || self.ttl == ttl => {
+                self.ttl = ttl;
+                self.held_until = self.sent.plus(ttl);
+                self.next_renewal = self.sent.plus(Span(ttl.0 / RENEWALS));
+            }
+            Renewal::Confirmed(_) | Renewal::Ended => {
+                (self.held_until, self.next_renewal) = (self.sent, now);
+            }
+            Renewal::Unknown => self.next_renewal = now.plus(Span(self.ttl.0 / RETRIES)),
+        }
+    }
+}
+
+/// The key that represents a lease in the queue of a lock.
+pub(crate) fn key_in_queue(name: &[u8], lease: u64) -> Vec<u8> {
+    [name, format!("/{lease:x}").as_bytes()].concat()
+}
+
+/// Creates or rewrites the key of a lease in a queue. So each call has its own revision.
+pub(crate) fn enter_queue(name: &[u8], lease: u64, value: &[u8]) -> KvOperation {
+    let key = key_in_queue(name, lease);
+    let put = Put {
+        key: key[..].into(),
+        value: Some(value.into()),
+        lease: Some(lease),
+        returns_previous: false,
+    };
+    let again = Put { lease: None, ..put.clone() };
+    let create = Block {
+        compares: vec![Compare::absent(&key)].into(),
+        then: vec![Action::Put(put)].into(),
+        otherwise: vec![Action::Put(again)].into(),
+    };
+    KvOperation::Txn(vec![create].into())
+}
+
+/// All keys under a name, the oldest first.
+pub(crate) fn queue(name: &[u8]) -> Range {
+    let sort = Some(Sort { by: Field::Created, is_descending: false });
+    Range { sort, ..Range::of(KeyRange::prefix(&[name, b"/"].concat())) }
+}
+
+/// Whether an item is an entry in the queue of a lock. Other keys may have the same beginning.
+pub(crate) fn is_in_queue(name: &[u8], item: &Item) -> bool {
+    item.lease != 0 && *item.key == *key_in_queue(name, item.lease)
+}
+
+/// The place of a key in a queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Place {
+    /// The key leads.
+    First {
+        /// The revision at which the key was created: the fencing token.
+        created: u64,
+    },
+    /// Another key is before this one.
+    Behind {
+        /// The key right before this one.
+        key: Blob,
+        /// The revision at which that key was created.
+        created: u64,
+        /// The revision at which the queue was read.
+        revision: u64,
+    },
+    /// The key does not exist any more.
+    Nowhere,
+}
+
+impl Place {
+    /// Finds a key among the items that [`queue`] returned at a revision.
+    pub(crate) fn of(name: &[u8], key: &[u8], items: &[Item], revision: u64) -> Place {
+        let mut before: Option<&Item> = None;
+        for item in items.iter().filter(|item| is_in_queue(name, item)) {
+            if *item.key == *key {
+                return before.map_or(Place::First { created: item.created }, |before| {
+                    Place::Behind { key: before.key.clone(), created: before.created, revision }
+                });
+            }
+            before = Some(item);
+        }
+        Place::Nowhere
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Span = Span(600);
+
+    #[test]
+    fn lease_time_counts_from_the_request_and_not_from_the_answer() {
+        let mut time = granted_at_100();
+        assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(300)));
+        assert!(time.begin_renewal(Instant(300)));
+        time.on_answer(Instant(650), Renewal::Confirmed(TTL));
+        assert!(time.is_held(Instant(899)) && !time.is_held(Instant(900)));
+    }
+
+    #[test]
+    fn unanswered_renewal_is_repeated_until_the_lease_may_have_ended() {
+        let mut time = granted_at_100();
+        assert!(time.begin_renewal(Instant(300)));
+        time.on_answer(Instant(400), Renewal::Unknown);
+        assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(430)));
+        assert!(time.begin_renewal(Instant(699)));
+        assert!(!time.begin_renewal(Instant(700)));
+    }
+
+    #[test]
+    fn ended_or_replaced_lease_is_neither_held_nor_renewed() {
+        for answer in [Renewal::Ended, Renewal::Confirmed(TTL.times(2))] {
+            let mut time = granted_at_100();
+            assert!(time.begin_renewal(Instant(300)));
+            time.on_answer(Instant(300), answer);
+            assert!(!time.is_held(Instant(300)));
+            assert!(!time.begin_renewal(time.next_renewal()));
+        }
+    }
+
+    fn granted_at_100() -> LeaseTime {
+        let mut time = LeaseTime::new(Instant(100));
+        time.on_answer(Instant(250), Renewal::Confirmed(TTL));
+        time
+    }
+}
