@@ -9,6 +9,9 @@ use crate::service::kv::{
 use crate::types::Span;
 use crate::wire::{Blob, List};
 
+/// Keys that [`churn`] writes in one transaction.
+const CHURNED_KEYS: usize = 20;
+
 /// Draws an operation on a few keys with a prefix. `latest` is about the latest revision.
 pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
     let mut draw = Draw { random, prefix, latest, leases: &[0, 0, 5, 6, 7] };
@@ -45,6 +48,17 @@ pub fn move_between_leases(prefix: &str) -> Vec<KvOperation> {
         }))
     };
     vec![grant(5), grant(6), put(5), put(6), revoke(5), revoke(6)]
+}
+
+/// Writes and deletes many keys at once, twice. A small history must then remove more than one group of changes.
+pub fn churn(prefix: &str) -> Vec<KvOperation> {
+    let put = |number| Action::put(format!("{prefix}m{number}").as_bytes(), b"");
+    let then = (0..CHURNED_KEYS).map(put).collect();
+    let block = Block { compares: List::default(), then, otherwise: List::default() };
+    let write = KvOperation::Txn(vec![block].into());
+    let keys = KeyRange::prefix(format!("{prefix}m").as_bytes());
+    let delete = KvOperation::Do(Action::Delete(Delete { keys, returns_previous: false }));
+    vec![write.clone(), delete.clone(), write, delete]
 }
 
 struct Draw<'a> {

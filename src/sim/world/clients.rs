@@ -248,8 +248,12 @@ impl World {
             4..=7 if reads => client.session.read(now, bytes),
             5..=7 => {
                 steps.clear();
-                let drawn = if client.left == 3 && plan.parameters.bundle_operations >= 6 {
+                let has_room = plan.parameters.bundle_operations >= 6;
+                let drawn = if client.left == 3 && has_room {
                     operations::move_between_leases("t/")
+                } else if client.left == 4 && has_room && !plan.large_values {
+                    // With large values, the limit of a result is too low for a watch of these changes.
+                    operations::churn("t/")
                 } else {
                     let count = client.random.between(1, plan.parameters.bundle_operations);
                     let draw = |_| operations::draw(&mut client.random, "t/", client.revision);
