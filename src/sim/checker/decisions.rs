@@ -4,7 +4,8 @@
 //! it crashes then, and no other replica knows the decision, the number counts as undecided again.
 
 use super::disk::OnDisk;
-use super::ledger::{Vote, VoteKind};
+use super::ledger::{Vote, VoteContent, VoteKind};
+use super::members::max_faulty;
 use super::{Checker, Invariant};
 use crate::types::{Digest, Epoch, ReplicaId, Seq};
 use std::collections::BTreeMap;
@@ -19,6 +20,32 @@ impl Checker {
         if before != digest {
             let problem =
                 format!("{id:?} decided {digest:?} for {seq:?}, other replicas decided {before:?}");
+            self.fail(Invariant::Agreement, problem);
+        }
+    }
+
+    /// Checks that a replica which still votes in a view cannot complete a quorum against a decision.
+    ///
+    /// Any `f` replicas may turn faulty later and add their commits. So this check finds a possible fork,
+    /// also if the schedule lacks the last steps.
+    pub(super) fn check_second_quorum(&mut self, id: ReplicaId, view: u64, executed: u64) {
+        let is_correct =
+            |id: &ReplicaId| !self.faulty.contains(id) && !self.exempted.contains_key(id);
+        let epoch = self.epoch_of(id);
+        let is_overruled = |(.., seq, digest): &&VoteContent| {
+            self.decided.get(&Seq(*seq)).is_some_and(|decided| decided != digest)
+        };
+        let may_be_decided = |commit: &&VoteContent| {
+            let mut voters = self.ledger.senders(commit);
+            voters.insert(id);
+            voters.retain(is_correct);
+            voters.len() + max_faulty(self.configuration(epoch).members.len()) >= self.quorum(epoch)
+        };
+        let commits = self.ledger.commits_above(epoch, view, executed);
+        let found = commits.filter(is_overruled).find(may_be_decided).copied();
+        if let Some(commit) = found {
+            let problem =
+                format!("{id:?} can complete a quorum for {commit:?}, against the decision");
             self.fail(Invariant::Agreement, problem);
         }
     }

@@ -155,6 +155,18 @@ impl Ledger {
         voters.filter(is_sent).copied().collect()
     }
 
+    /// Returns the commits of a view for higher numbers than this one.
+    pub fn commits_above(
+        &self,
+        epoch: Epoch,
+        view: u64,
+        seq: u64,
+    ) -> impl Iterator<Item = &VoteContent> {
+        let first = (epoch, VoteKind::Commit, view, seq.saturating_add(1), Digest([0; 32]));
+        let last = (epoch, VoteKind::Commit, view, u64::MAX, Digest([255; 32]));
+        self.signed.range(first..=last).map(|(content, _)| content)
+    }
+
     /// Returns the replicas that asked for a view.
     pub fn view_change_authors(&self, epoch: Epoch, view: u64) -> BTreeSet<ReplicaId> {
         self.view_changes.get(&(epoch, view)).cloned().unwrap_or_default()

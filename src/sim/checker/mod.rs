@@ -8,7 +8,7 @@
 //! | `mod` | batches, states, evidence and limits; which replicas are held to the rules |
 //! | `ledger` | records all signed votes, and finds conflicting ones |
 //! | `certificates` | certificates and new-views have enough valid votes |
-//! | `decisions` | one batch is decided for each number |
+//! | `decisions` | one batch is decided for each number, and no other one can be |
 //! | `epochs` | epochs begin and end by the rules; a rolled-back disk is noticed |
 //! | `members` | computes the members and parameters of each epoch |
 //! | `disk` | data is on disk before a vote that depends on it is sent |
@@ -829,6 +829,9 @@ impl Checker {
         let before = self.record_observation(id, observation);
         if may_vote && !before.may_vote {
             self.check_start_answers(id);
+        }
+        if may_vote && replica.is_active() {
+            self.check_second_quorum(id, observation.view, executed);
         }
         let is_serving = may_vote && replica.is_active() && !replica.is_in_transfer();
         let measured = self.measurements.measure(id, instant, is_serving);

@@ -307,6 +307,16 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.record_decision(r(0), Seq(1), A);
         checker.record_decision(r(1), Seq(1), B);
     }),
+    ("a possible second decision", Invariant::Agreement, |checker| {
+        record_sent(checker, &commit(0, 0, 1, A));
+        checker.record_decision(r(1), Seq(1), B);
+        checker.check_second_quorum(r(0), 0, 0);
+        assert!(checker.violation.is_none(), "one correct replica may stay in an old view");
+        checker.check_second_quorum(r(2), 0, 0);
+    }),
+    ("a lease that ends too early", Invariant::Time, |checker| {
+        checker.require_lease(100, Instant(0));
+    }),
     ("two states at one number", Invariant::Agreement, |checker| {
         checker.check_state(r(0), Seq(4), A);
         checker.check_state(r(1), Seq(4), B);
