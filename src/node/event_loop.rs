@@ -114,6 +114,9 @@ impl EventLoop {
         self.carry_out(first).await?;
         self.first_key.erase();
         loop {
+            if *self.replica.participation() == Participation::Halted {
+                return Err(NodeError::RolledBack);
+            }
             self.publish_if_due(status::RUNNING);
             let deadline = self.next_deadline();
             let events = tokio::select! {
@@ -124,9 +127,6 @@ impl EventLoop {
             let is_stopping = events.is_empty() && self.inbox.is_closed();
             let effects = self.handle(events).await?;
             self.carry_out(effects).await?;
-            if *self.replica.participation() == Participation::Halted {
-                return Err(NodeError::RolledBack);
-            }
             if self.replica.is_removed() {
                 return Err(NodeError::Removed(self.replica.epoch().number()));
             }

@@ -249,12 +249,12 @@ pub enum NodeError {
          start the node once with 'quorate node --recover'"
     )]
     Links(Reject),
-    /// Peers hold signatures of this replica that its log lacks.
+    /// The log lacks signatures that peers hold (ST-5), or is older than the state (ST-6).
     #[error(
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
-         peers hold signatures of this replica that its log lacks. It must not vote with this log. \
-         Stop any other process with its keys, then start this one once with 'quorate node \
-         --recover': it votes again in the next epoch"
+         its log lacks signatures that peers hold, or is older than its state. It must not vote \
+         with this log. Stop any other process with its keys, then start this one once with \
+         'quorate node --recover': it votes again in the next epoch"
     )]
     RolledBack,
     /// A bug in the program.

@@ -168,8 +168,8 @@ impl Monitor {
             Notice::TransferDone(seq) => tracing::info!(%seq, "finished the state transfer"),
             Notice::MayVote => tracing::info!("the replica votes"),
             Notice::RolledBack => tracing::error!(
-                "peers hold signatures of this replica that its log lacks: its disk lost data, or \
-                 two processes run with its keys"
+                "this replica's log lacks signatures that peers hold, or is older than its state: \
+                 its disk lost data, or two processes run with its keys"
             ),
             Notice::BeganEpoch(epoch, start) => tracing::info!(%epoch, %start, "began an epoch"),
             Notice::AwaitsNextEpoch => tracing::info!(

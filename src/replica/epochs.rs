@@ -121,6 +121,16 @@ impl Replica {
         self.executor.plan_of(self.epoch.number())?.end()
     }
 
+    /// Whether the state is later than the end of the log's epoch (ST-6).
+    ///
+    /// A state of the next epoch is saved only after the log of that epoch was synced.
+    pub(super) fn is_state_ahead_of_log(&self) -> bool {
+        let configuration = self.executor.configuration();
+        let next = self.epoch.number().next();
+        configuration.epoch > next
+            || configuration.epoch == next && self.executed() > configuration.start
+    }
+
     /// Whether this replica has lost its voting key, and waits for the next epoch.
     pub(super) fn awaits_next_epoch(&self) -> bool {
         self.participation == Participation::AwaitingNextEpoch
@@ -202,12 +212,6 @@ impl Replica {
             return Err(Reject::BadLink);
         };
         let end = first.certificate();
-        if end.seq() < self.executed() {
-            // A state of the next epoch is saved only after the log of that epoch was synced (ST-6).
-            self.participation = Participation::Halted;
-            self.out.notice(Notice::RolledBack);
-            return Ok(());
-        }
         if end.seq() == self.executed() && !self.checkpoints.diverged {
             // The state will be on disk soon. Then this replica begins the next epoch with it.
             self.learn_certificate(end);

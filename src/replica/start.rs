@@ -174,11 +174,21 @@ impl Replica {
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
         replica.restore(disk.records, disk.states);
-        replica.on_tick();
-        replica.begin_due_epoch();
-        replica.permit_compaction();
+        if replica.is_state_ahead_of_log() {
+            replica.halt();
+        } else {
+            replica.on_tick();
+            replica.begin_due_epoch();
+            replica.permit_compaction();
+        }
         let effects = std::mem::take(&mut replica.out);
         Ok((replica, effects))
+    }
+
+    /// Stops this replica for good, because its log has lost data (ST-5, ST-6).
+    fn halt(&mut self) {
+        self.participation = Participation::Halted;
+        self.out.notice(Notice::RolledBack);
     }
 
     // Restoring the log.
@@ -376,8 +386,7 @@ impl Replica {
         }
         let shown = shown_votes(&answer, self.committee);
         if shown.into_iter().any(|(by, vote, digest)| self.has_lost(by, vote, digest)) {
-            self.participation = Participation::Halted;
-            self.out.notice(Notice::RolledBack);
+            self.halt();
             return Ok(());
         }
         let needed = self.committee.quorum();

@@ -558,13 +558,12 @@ fn replica_fetches_first_state_of_epoch_after_restart() {
 fn replica_with_state_of_later_epoch_than_its_log_halts() {
     let mut solo = Solo::new(2);
     let old_log = solo.disk.log.clone();
-    let (_, link) = end_epoch(&mut solo).links.remove(0);
+    let _ = end_epoch(&mut solo);
     solo.answer_start();
     solo.advance_to(56);
     solo.disk.log = old_log;
     let _ = solo.start();
     assert_eq!((solo.epoch.number(), solo.executed()), (Epoch::FIRST, 56));
-    solo.peer(0, links(&link));
     assert_eq!(*solo.participation(), Participation::Halted);
 }
 
