@@ -85,6 +85,8 @@ async fn assemble(
     let genesis = Arc::clone(directory.genesis());
     let cluster = directory.cluster();
     let endpoint = Endpoint::new(directory, setup.identity, setup.limits)?;
+    // Handshakes begin while the disk is still being read (CM-7).
+    endpoint.directory().set_outdated(true);
     let io_runtime = connection_runtime(options.connection_runtime, &caller);
     let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, setup.listen).await?;
     let address = acceptor.local_addr();
@@ -164,7 +166,6 @@ async fn assemble(
         followed_clients: None,
         first_barrier: Seq(u64::MAX),
     };
-    endpoint.directory().set_outdated(true);
     event_loop.follow_members();
     event_loop.follow_clients();
 
