@@ -197,6 +197,23 @@ async fn replica_with_different_parameters_is_told_the_difference() {
     .await;
 }
 
+/// One of the two refusing replicas may be faulty, and the other behind.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusals_of_less_than_a_quorum_are_not_final() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let port = |id: u16| {
+        let address = &cluster.config(0).cluster.replicas[usize::from(id)].address;
+        address.parse::<SocketAddr>().expect("an address").port()
+    };
+    let ports = (0..4).map(|id| (port(id), processes.admin(id).port())).collect();
+    let other_cluster = Cluster::create_files_at(Parameters::default(), ports);
+    (2..4).for_each(|id| processes.kill(id));
+    let client = other_cluster.client_with_short_timeout(0).await;
+    let unsent = within("the timeout", client.put(b"key", b"value")).await;
+    assert!(matches!(unsent, Err(Error::NotSent { .. })), "{unsent:?}");
+}
+
 /// K7, X2, X3, X4: the log of a node has JSON lines, if configured, and its metrics count refused
 /// connections. An interrupt signal stops it regularly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -457,13 +457,11 @@ impl Driver {
         self.revocation().unwrap_or_else(|| Error::NotSent { missing: self.missing() })
     }
 
-    /// Fails all requests at once if so many replicas refuse this client that no quorum is left.
+    /// Fails all requests at once if a quorum refuses this client. Fewer replicas may be behind or faulty.
     fn check_refusals(&mut self, now: Instant) {
         self.refusal_check_due = now.plus(REFUSAL_CHECK);
         let reasons = self.refusals();
-        let committee = self.session.epoch().committee();
-        let left = self.connections.links.all().len().saturating_sub(reasons.len());
-        if left < committee.quorum()
+        if reasons.len() >= self.session.epoch().committee().quorum()
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
         {
