@@ -149,6 +149,12 @@ fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> Str
             numbers; the key is in use on another machine, or an old session file was restored \
             (the next command asks the replicas for new numbers)"
             .to_owned(),
+        Some(refusal @ (Refusal::BeyondWindow { .. } | Refusal::AcknowledgesTooFar { .. })) => {
+            format!(
+                "the replicas refused it ({refusal}); if the session file belongs to an earlier \
+                 cluster with the same genesis, only 'quorate client rotate' voids the request"
+            )
+        }
         Some(refusal) => format!("the replicas refused it ({refusal})"),
     }
 }

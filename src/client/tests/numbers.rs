@@ -416,7 +416,7 @@ fn asks_for_new_numbers_if_own_ones_are_too_high_for_the_state() {
     assert!(client.session.found_stale_numbers());
 }
 
-/// CL-12: replicas never order a request whose numbers are several windows too high.
+/// CL-13: replicas never order a request whose numbers are several windows too high.
 #[test]
 fn asks_for_new_numbers_if_quorum_does_not_queue_own_ones() {
     let used = RequestNumber(10_000);
