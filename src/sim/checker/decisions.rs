@@ -24,6 +24,11 @@ impl Checker {
         }
     }
 
+    /// Whether another batch was decided than the one in this commit.
+    pub(super) fn is_overruled(&self, (.., seq, digest): &VoteContent) -> bool {
+        self.decided.get(&Seq(*seq)).is_some_and(|decided| decided != digest)
+    }
+
     /// Checks that a replica which still votes in a view cannot complete a quorum against a decision.
     ///
     /// Any `f` replicas may turn faulty later and add their commits. So this check finds a possible fork,
@@ -32,9 +37,6 @@ impl Checker {
         let is_correct =
             |id: &ReplicaId| !self.faulty.contains(id) && !self.exempted.contains_key(id);
         let epoch = self.epoch_of(id);
-        let is_overruled = |(.., seq, digest): &&VoteContent| {
-            self.decided.get(&Seq(*seq)).is_some_and(|decided| decided != digest)
-        };
         let may_be_decided = |commit: &&VoteContent| {
             let mut voters = self.ledger.senders(commit);
             voters.insert(id);
@@ -42,7 +44,8 @@ impl Checker {
             voters.len() + max_faulty(self.configuration(epoch).members.len()) >= self.quorum(epoch)
         };
         let commits = self.ledger.commits_above(epoch, view, executed);
-        let found = commits.filter(is_overruled).find(may_be_decided).copied();
+        let found =
+            commits.filter(|commit| self.is_overruled(commit)).find(may_be_decided).copied();
         if let Some(commit) = found {
             let problem =
                 format!("{id:?} can complete a quorum for {commit:?}, against the decision");

@@ -155,6 +155,13 @@ impl Ledger {
         voters.filter(is_sent).copied().collect()
     }
 
+    /// Returns the commits of an epoch, ordered by view and number.
+    pub fn commits(&self, epoch: Epoch) -> impl DoubleEndedIterator<Item = &VoteContent> {
+        let first = (epoch, VoteKind::Commit, 0, 0, Digest([0; 32]));
+        let last = (epoch, VoteKind::Commit, u64::MAX, u64::MAX, Digest([255; 32]));
+        self.signed.range(first..=last).map(|(content, _)| content)
+    }
+
     /// Returns the commits of a view for higher numbers than this one.
     pub fn commits_above(
         &self,

@@ -18,6 +18,7 @@
 //! | `store`, `retention`, `clients` | model the store, the size of its history, and the clients |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
+//! | `risks` | recognises steps towards a fork, for the search |
 
 mod certificates;
 mod clients;
@@ -30,6 +31,7 @@ mod members;
 mod primaries;
 mod replay;
 mod retention;
+mod risks;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
@@ -39,6 +41,7 @@ mod vote_reservation;
 pub use disk::OnDisk;
 pub use ledger::Vote;
 
+pub use self::risks::Risks;
 use super::history::Event;
 use crate::client::Ticket;
 use crate::crypto::{Check, ClusterId, PublicKey, Scheme};

@@ -5,8 +5,8 @@
 //! one that is behind.
 
 use super::{
-    CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS, Numbers,
-    Phase, Plan, ReplicaSet, Rule, Trigger, Views,
+    CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS,
+    MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule, Trigger, Views,
 };
 use crate::byzantine::behaviours;
 use crate::sim::random::Random;
@@ -23,6 +23,9 @@ const FOCUSED: u64 = 800;
 
 /// Schedules in which a fault is planned to move to another replica, per thousand.
 const MOVING: u64 = 750;
+
+/// Rules that set one replica apart from the others, per thousand.
+const SEPARATING: u64 = 400;
 
 /// Time at which everything heals at the latest.
 const LATEST_HEALING: Instant = Instant(20_000_000);
@@ -170,8 +173,31 @@ fn any_replica(random: &mut Random, plan: &Plan) -> ReplicaId {
     ReplicaId(u16::try_from(random.below(u64::from(plan.replicas))).unwrap_or(0))
 }
 
+/// Draws a rule by which only this replica prepares or decides, or only this replica stays behind.
+fn draw_separating_rule(random: &mut Random, replica: ReplicaId) -> Rule {
+    let separations = [
+        (MessageKinds::Prepares, ReplicaSet::AllBut(replica)),
+        (MessageKinds::Commits, ReplicaSet::AllBut(replica)),
+        (MessageKinds::Ordering, ReplicaSet::Only(replica)),
+        (MessageKinds::NewViews, ReplicaSet::Only(replica)),
+    ];
+    let (kinds, to) = one_of(random, &separations);
+    Rule {
+        kinds,
+        from: ReplicaSet::All,
+        to,
+        views: one_of(random, &[Views::All, Views::Old]),
+        numbers: Numbers::All,
+        fate: one_of(random, &[Fate::Dropped, Fate::Held]),
+        phases: one_of(random, &[1, 1, 2, 3]),
+    }
+}
+
 fn draw_rule(random: &mut Random, plan: &Plan) -> Rule {
     let replica = focused_replica(random, plan);
+    if random.in_thousand(SEPARATING) {
+        return draw_separating_rule(random, replica);
+    }
     let (from, to) = match random.below(8) {
         0 => (ReplicaSet::All, ReplicaSet::All),
         1 | 2 => (ReplicaSet::All, ReplicaSet::Only(replica)),

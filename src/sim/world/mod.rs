@@ -36,7 +36,7 @@ use self::hostile::Hostile;
 use self::locks::{Holder, LockStep};
 use self::members::PlannedChange;
 use self::network::{Links, Packet};
-pub use self::novelty::ReachedStates;
+pub use self::novelty::{ReachedStates, Situation};
 use self::phases::Phases;
 use self::replicas::Node;
 use crate::byzantine::Collusion;
@@ -210,7 +210,7 @@ impl World {
             in_files: BTreeSet::new(),
             turns_byzantine_later: plan.turns_byzantine_later(),
             coverage: Coverage::default(),
-            reached: ReachedStates::new(),
+            reached: ReachedStates::default(),
             rejects: BTreeMap::new(),
             renewed: BTreeSet::new(),
             holder: None,

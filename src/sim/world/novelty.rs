@@ -6,12 +6,22 @@
 use super::World;
 use super::replicas::{DiskStatus, Node};
 use crate::replica::{Participation, Replica};
+use crate::sim::checker::Risks;
 use crate::sim::plan::Event;
 use crate::types::{Seq, View};
 use std::collections::BTreeSet;
 
-/// Reached states, each encoded as a number.
-pub type ReachedStates = BTreeSet<u64>;
+/// The states that a run reached.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ReachedStates {
+    /// Summaries of all replicas, each encoded as a number.
+    pub summaries: BTreeSet<u64>,
+    /// Far fewer states, which only concern safety.
+    pub situations: BTreeSet<Situation>,
+}
+
+/// The risks at one moment, with its event if that concerns views or votes.
+pub type Situation = (Option<Event>, Risks);
 
 /// Bits of the summary of one replica.
 const BITS: u32 = 12;
@@ -29,7 +39,13 @@ impl World {
         let distance = epochs().max().unwrap_or_default() - epochs().min().unwrap_or_default();
         let first = (event as u64) << 2 | distance.min(3);
         let state = summaries.into_iter().fold(first, |state, summary| state << BITS | summary);
-        self.reached.insert(state);
+        self.reached.summaries.insert(state);
+
+        let running = self.nodes.iter().filter_map(|node| Some((node.id, node.replica.as_ref()?)));
+        let risks = self.checker.risks(&running.collect::<Vec<_>>());
+        let is_about_votes =
+            matches!(event, Event::AsksForView | Event::EntersView | Event::MayVote);
+        self.reached.situations.insert((is_about_votes.then_some(event), risks));
     }
 }
 
