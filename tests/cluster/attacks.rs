@@ -42,9 +42,12 @@ const ROUNDS: usize = 3;
 /// Maximum ratio of the duration of writes with the attack to that without.
 const MAX_SLOWDOWN: f64 = 3.0;
 
-/// Maximum duration of writes without an attack for which the ratio is judged. On a slower machine, the
-/// attacker's budget of an eighth of a processor is most of the time that the whole cluster gets.
+/// Maximum duration of writes without an attack on a machine that is not overloaded.
 const MAX_CALM: Duration = Duration::from_secs(2);
+
+/// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a margin. On an
+/// overloaded machine, even this share slows the writes and changes views. So there, only a larger share counts.
+const MAX_SHARE: f64 = 0.3;
 
 /// Frames that must be sent before the measurement begins.
 const FIRST_FRAMES: u32 = 6;
@@ -227,6 +230,19 @@ async fn write(client: &KeyValueClient) -> Duration {
     began.elapsed()
 }
 
+/// Writes [`WRITES`] times, and returns the duration and the victim's processor time.
+async fn measure(client: &KeyValueClient, processes: &ReplicaProcesses) -> (Duration, Duration) {
+    let path = format!("/proc/{}/stat", processes.process(VICTIM).expect("the replica runs"));
+    let processor_time = || {
+        let stat = std::fs::read_to_string(&path).expect("Linux");
+        let fields = stat.rsplit_once(')').expect("a name").1.split_whitespace();
+        let ticks = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number"));
+        Duration::from_millis(10 * ticks.sum::<u64>())
+    };
+    let before = processor_time();
+    (write(client).await, processor_time() - before)
+}
+
 /// Measures a client's writes without and with the attack, and compares the median of some rounds.
 async fn require_speed<A: Future<Output = ()> + Send + 'static>(
     client: &KeyValueClient,
@@ -237,18 +253,21 @@ async fn require_speed<A: Future<Output = ()> + Send + 'static>(
     let (mut slowdowns, mut lost_views) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let first = status_of(processes, VICTIM).await.view;
-        let calm = write(client).await;
+        let (calm, calm_work) = measure(client, processes).await;
         let second = status_of(processes, VICTIM).await.view;
         let sent = Arc::new(AtomicU32::new(0));
         let sender = tokio::spawn(attack(Arc::clone(&sent)));
         until("the attack begins", async || sent.load(Ordering::Relaxed) >= FIRST_FRAMES).await;
-        let attacked = write(client).await;
+        let (attacked, work) = measure(client, processes).await;
         sender.abort();
-        println!("{calm:?}, attacked {attacked:?}, {} sent", sent.load(Ordering::Relaxed));
-        slowdowns.push(if calm <= MAX_CALM { attacked.div_duration_f64(calm) } else { 1.0 });
+        let share = work.saturating_sub(calm_work).div_duration_f64(attacked);
+        let sent = sent.load(Ordering::Relaxed);
+        println!("{calm:?}, attacked {attacked:?}, {share:.2} of a processor, {sent} sent");
+        let is_attacker_to_blame = calm <= MAX_CALM || share > MAX_SHARE;
+        slowdowns.push(if is_attacker_to_blame { attacked.div_duration_f64(calm) } else { 1.0 });
         // On a busy machine, views change without an attack, too.
         let has_lost_view = status_of(processes, VICTIM).await.view - second > second - first;
-        lost_views += usize::from(has_lost_view);
+        lost_views += usize::from(has_lost_view && is_attacker_to_blame);
         if slowdowns[0] < MAX_SLOWDOWN / 2.0 && lost_views == 0 {
             break;
         }
