@@ -363,6 +363,14 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
         let arguments = ["put", "invoice/7", "paid", "--timeout", timeout, "--config", &config];
         quorate().args(arguments).output().expect("the binary starts").status.code()
     };
+    // A replica that is behind still accepts the connection. Then the outcome is unknown.
+    let wait_for_refusal = |folder: &str| {
+        until_found("the refusal", || {
+            let code = put(folder, "1s");
+            assert_ne!(code, Some(0), "the keys in {folder} are void");
+            (code == Some(6)).then_some(())
+        });
+    };
     let done = (Some(0), String::new());
     assert_eq!(manage(&["add", "billing", "--dir", &path("first")]), done);
     assert_eq!(put("first", "60s"), Some(0));
@@ -378,7 +386,8 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!(manage(&["rotate", "billing", "--dir", &path("second"), "--overlap", "1h"]), done);
     assert_eq!((put("first", "60s"), put("second", "60s")), (Some(0), Some(0)));
     assert_eq!(manage(&["rotate", "billing", "--dir", &path("third"), "--overlap", "0s"]), done);
-    assert_eq!((put("second", "1s"), put("third", "60s")), (Some(6), Some(0)));
+    wait_for_refusal("second");
+    assert_eq!(put("third", "60s"), Some(0));
     assert_eq!(manage(&["rights", "billing", "--allow", "rw:orders/", "--allow", "r:"]), done);
     assert_eq!(put("third", "60s"), Some(1), "no right to write");
     let check = |access, key| processes.run(&["client", "check", "billing", access, key]);
@@ -386,7 +395,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!(check("read", "invoice/7").stdout, b"allowed by the right r:\n");
     assert_eq!(manage(&["revoke", "billing"]), done);
     wait_for_status("config/client-0.toml", "Clients: 2; this one is client-0");
-    assert_eq!(put("third", "1s"), Some(6));
+    wait_for_refusal("third");
     let listed = processes.run(&["client", "list", "-o", "json"]);
     let listed: serde_json::Value = serde_json::from_slice(&listed.stdout).expect("one object");
     let last = listed["clients"].as_array().and_then(|clients| clients.last()).expect("a client");
