@@ -287,6 +287,18 @@ impl Machine {
         self.changes.push(change);
     }
 
+    /// Makes the changes within a directory durable before the directory is renamed.
+    ///
+    /// A change has only paths. Later, these may belong to a new directory with the old name.
+    fn sync_names_below(&mut self, directory: &Path) {
+        let is_below = |change: &mut Change| {
+            change.paths().any(|path| path != directory && path.starts_with(directory))
+        };
+        for change in self.changes.extract_if(.., is_below) {
+            change.apply(&mut self.durable_names);
+        }
+    }
+
     fn file(&self, path: &Path) -> io::Result<u64> {
         let entry = self.names.get(path).and_then(|entry| entry.file());
         entry.ok_or_else(|| ErrorKind::NotFound.into())
@@ -349,9 +361,12 @@ impl Change {
         names.extend(self.added.iter().cloned());
     }
 
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.removed.iter().chain(self.added.iter().map(|(path, _)| path))
+    }
+
     fn is_in(&self, directory: &Path) -> bool {
-        let mut paths = self.removed.iter().chain(self.added.iter().map(|(path, _)| path));
-        paths.any(|path| path.parent() == Some(directory))
+        self.paths().any(|path| path.parent() == Some(directory))
     }
 }
 
@@ -550,6 +565,7 @@ impl FileSystem for Files {
         if removed.is_empty() {
             return Err(ErrorKind::NotFound.into());
         }
+        machine.sync_names_below(from);
         machine.change(removed, added);
         Ok(())
     }
@@ -676,6 +692,21 @@ mod tests {
             copy.restart().read(&path(name)).ok()
         };
         (0..200).map(after).collect()
+    }
+
+    /// Found by `quorate simulate --schedule 30558.567908`.
+    #[test]
+    fn unsynced_name_does_not_appear_in_new_directory_with_the_old_name() {
+        let files = Files::new(0);
+        let (root, log) = (Path::new("/"), Path::new("/log"));
+        files.create_directory(log).expect("a new name");
+        files.create(&log.join("segment")).expect("a new name");
+        files.rename(log, Path::new("/lost")).expect("the directory exists");
+        files.create_directory(log).expect("a new name");
+        files.sync_directory(root).expect("the disk works");
+        files.sync_directory(log).expect("the disk works");
+        files.lose_power(0);
+        assert_eq!(files.paths(), [Path::new("/lost/segment")]);
     }
 
     #[test]
