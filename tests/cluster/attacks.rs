@@ -46,7 +46,7 @@ const MAX_SLOWDOWN: f64 = 3.0;
 const MAX_CALM: Duration = Duration::from_secs(2);
 
 /// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a margin. On an
-/// overloaded machine, even this share slows the writes and changes views. So there, only a larger share counts.
+/// overloaded machine, even this share slows the writes. So there, a slowdown counts only with a larger share.
 const MAX_SHARE: f64 = 0.3;
 
 /// Frames that must be sent before the measurement begins.
@@ -267,7 +267,7 @@ async fn require_speed<A: Future<Output = ()> + Send + 'static>(
         slowdowns.push(if is_attacker_to_blame { attacked.div_duration_f64(calm) } else { 1.0 });
         // On a busy machine, views change without an attack, too.
         let has_lost_view = status_of(processes, VICTIM).await.view - second > second - first;
-        lost_views += usize::from(has_lost_view && is_attacker_to_blame);
+        lost_views += usize::from(has_lost_view);
         if slowdowns[0] < MAX_SLOWDOWN / 2.0 && lost_views == 0 {
             break;
         }
