@@ -457,11 +457,16 @@ impl Driver {
         self.revocation().unwrap_or_else(|| Error::NotSent { missing: self.missing() })
     }
 
-    /// Fails all requests at once if a quorum refuses this client. Fewer replicas may be behind or faulty.
+    /// Fails all requests at once if a quorum refuses this client, and no other quorum is left.
+    ///
+    /// Fewer replicas may be behind or faulty. The links also lead to replicas that were replaced.
     fn check_refusals(&mut self, now: Instant) {
         self.refusal_check_due = now.plus(REFUSAL_CHECK);
         let reasons = self.refusals();
-        if reasons.len() >= self.session.epoch().committee().quorum()
+        let quorum = self.session.epoch().committee().quorum();
+        let left = self.connections.links.all().len().saturating_sub(reasons.len());
+        if reasons.len() >= quorum
+            && left < quorum
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
         {
