@@ -192,6 +192,11 @@ impl Requests {
         self.former_through = Some(through);
     }
 
+    /// Whether requests of an earlier session may have higher numbers than this session has used.
+    pub(super) fn must_skip_former_numbers(&self) -> bool {
+        self.former_through.is_some()
+    }
+
     /// Whether a sent request has no outcome or no receipts yet, and so cannot be acknowledged.
     fn has_sent(&self) -> bool {
         let is_done = |first: &RequestNumber| !self.bundles.contains_key(first);
@@ -222,12 +227,6 @@ impl Requests {
     /// Whether the session needs new numbers, because the replicas accept none of its own.
     pub(super) fn are_numbers_unusable(&self) -> bool {
         self.unusable.is_some()
-    }
-
-    /// Whether the session's numbers do not fit the replicas' state. Either another session with
-    /// the same key is ahead, or the replicas never saw numbers as high as this client remembers.
-    pub(super) fn are_numbers_stale(&self) -> bool {
-        self.unusable.is_some_and(means_stale_numbers)
     }
 
     /// Gives up all open requests, and continues as a new session.

@@ -124,7 +124,6 @@ pub struct Session<S> {
     reads: Reads,
     receipts: ReceiptCollector,
     resuming: Option<Resuming>,
-    found_stale_numbers: bool,
     out: Output,
 }
 
@@ -162,7 +161,6 @@ impl<S: Scheme> Session<S> {
             reads: Reads::new(committee, settings, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
             resuming: None,
-            found_stale_numbers: false,
             out: Output::default(),
         };
         match start {
@@ -180,19 +178,12 @@ impl<S: Scheme> Session<S> {
         self.resuming.is_none()
     }
 
-    /// Whether the session's original numbers turned out not to fit the replicas' state.
-    ///
-    /// If so, a saved copy of them is useless, and must not be used for a later session.
-    pub fn found_stale_numbers(&self) -> bool {
-        self.found_stale_numbers
-    }
-
     /// The numbers with which a later session of this client can start.
     ///
-    /// To use [`Start::Continue`], save this to disk before sending each request. Returns
-    /// [`Start::Lost`] while the session asks for its own numbers.
+    /// To use [`Start::Continue`], save this to disk before sending each request, also if it is
+    /// [`Start::Lost`]. A session that lost its numbers returns that until it has skipped all former ones (CL-9).
     pub fn resume_point(&self) -> Start {
-        if !self.is_ready() {
+        if !self.is_ready() || self.requests.must_skip_former_numbers() {
             return Start::Lost;
         }
         let Numbers { used, executed } = self.requests.numbers();
@@ -427,7 +418,6 @@ impl<S: Scheme> Session<S> {
     /// Asks for new numbers, because the replicas accept none of the present ones. Open requests
     /// get an unknown outcome.
     fn restart(&mut self, now: Instant) {
-        self.found_stale_numbers |= self.requests.are_numbers_stale();
         self.nonce = Nonce(self.nonce.0.wrapping_add(1));
         self.requests.restart(SessionId(self.nonce.0), &mut self.out);
         self.ask_for_numbers(now);

@@ -37,6 +37,30 @@ fn result_of_earlier_session_is_not_taken_for_new_request() {
     assert_eq!(other.read(&mut world), "old");
 }
 
+/// CL-9: a request with a high number is delayed. The next process has lost its numbers, learns new ones, and
+/// ends before it has skipped the former ones. A third process continues, and sends two operations.
+/// After them, the delayed request must have no effect.
+#[test]
+fn second_operation_voids_former_request_across_two_restarts() {
+    let parameters = Parameters { client_window: 8, bundle_operations: 4, ..parameters() };
+    let mut world = World::with(4, parameters, Settings::default());
+    let start = Start::Continue { used: RequestNumber(13), executed: RequestNumber(0) };
+    let mut first = Caller::new(&world, 0, start, 1);
+    first.session.submit(world.now, vec![put("k", "late").into()]).expect("the session is ready");
+    let delayed = first.session.take_outgoing();
+
+    let mut second = Caller::new(&world, 0, Start::Lost, 2);
+    second.await_numbers(&mut world);
+    let mut third = Caller::new(&world, 0, second.session.resume_point(), 3);
+    third.await_numbers(&mut world);
+    third.put(&mut world, "one");
+    third.put(&mut world, "two");
+
+    first.send(&mut world, delayed);
+    world.deliver_all();
+    assert_eq!(third.read(&mut world), "two");
+}
+
 /// A client process.
 struct Caller {
     id: ClientId,
@@ -77,6 +101,18 @@ impl Caller {
                 let _ = self.session.on_message(world.now, from, message);
             }
         }
+    }
+
+    /// Runs until the session accepts operations.
+    fn await_numbers(&mut self, world: &mut World) {
+        for _ in 0..1_000 {
+            if self.session.is_ready() {
+                return;
+            }
+            self.exchange_messages(world);
+            world.pass(Span::milliseconds(20));
+        }
+        panic!("the session learns no numbers")
     }
 
     /// Runs until the last operation has an outcome.

@@ -7,7 +7,8 @@
 //! more at a time the more it uses. A crash skips the unused ones, which does no harm.
 //!
 //! If the file is missing, damaged or of another cluster, the session asks the replicas for its
-//! numbers (see [`crate::client::resume`]).
+//! numbers (see [`crate::client::resume`]). The file has no numbers until the session has skipped all
+//! that earlier sessions may have used (CL-9). If the session ends before that, the next one asks again.
 //!
 //! Only its owner may open the file, because each process that can open it can lock it. The file
 //! does not have the session id: each run draws a new one, so a copied or restored file causes no
@@ -69,8 +70,8 @@ pub(super) struct SessionFile {
     file: File,
     cluster: ClusterId,
     client: ClientId,
-    /// The highest number that later sessions will not use.
-    reserved: u64,
+    /// The highest number that later sessions will not use. `None` if the file has no numbers.
+    reserved: Option<u64>,
     /// How many numbers to reserve ahead next time.
     ahead: u64,
 }
@@ -105,10 +106,10 @@ impl SessionFile {
             File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all());
         synced.map_err(io)?;
         let mut opened =
-            SessionFile { path: path.to_owned(), file, cluster, client, reserved: 0, ahead: 0 };
+            SessionFile { path: path.to_owned(), file, cluster, client, reserved: None, ahead: 0 };
         let start = opened.read().map_err(io)?;
         if let Start::Continue { used, .. } = start {
-            opened.reserved = used.0;
+            opened.reserved = Some(used.0);
         }
         Ok((opened, start))
     }
@@ -116,14 +117,16 @@ impl SessionFile {
     /// Makes sure that no later session uses the numbers up to `start`. Must be called before a
     /// request with them is sent.
     pub(super) fn reserve(&mut self, start: Start) -> Result<(), SessionFileError> {
-        let Start::Continue { used, executed } = start else { return Ok(()) };
-        if used.0 <= self.reserved {
+        let Start::Continue { used, executed } = start else { return self.clear() };
+        if Some(used.0) <= self.reserved {
             return Ok(());
         }
         let reserved = used.0.saturating_add(self.ahead);
         self.ahead = (2 * self.ahead + 1).min(MAX_RESERVED);
+        // A write that fails may still leave numbers in the file.
+        self.reserved.get_or_insert(0);
         self.write(RequestNumber(reserved), executed)?;
-        self.reserved = reserved;
+        self.reserved = Some(reserved);
         Ok(())
     }
 
@@ -131,15 +134,19 @@ impl SessionFile {
     pub(super) fn save(&mut self, start: Start) -> Result<(), SessionFileError> {
         match start {
             Start::Continue { used, executed } => self.write(used, executed),
-            Start::New | Start::Lost => Ok(()),
+            Start::New | Start::Lost => self.clear(),
         }
     }
 
-    /// Empties the file, because its numbers do not fit the replicas' state. The next session asks
-    /// the replicas.
-    pub(super) fn clear(&mut self) -> Result<(), SessionFileError> {
+    /// Removes the numbers from the file. The next session asks the replicas.
+    fn clear(&mut self) -> Result<(), SessionFileError> {
+        if self.reserved.is_none() {
+            return Ok(());
+        }
         let emptied = self.file.set_len(0).and_then(|()| self.file.sync_data());
-        emptied.map_err(|error| SessionFileError::Io { path: self.path.clone(), error })
+        emptied.map_err(|error| SessionFileError::Io { path: self.path.clone(), error })?;
+        self.reserved = None;
+        Ok(())
     }
 
     /// Makes all later writes fail.
@@ -249,14 +256,24 @@ mod tests {
     }
 
     #[test]
-    fn cleared_file_makes_next_session_ask_replicas() {
+    fn crash_after_lost_numbers_makes_next_session_ask_replicas() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("session");
+        open(&path).0.save(at(500, 499)).expect("a disk");
+        open(&path).0.reserve(Start::Lost).expect("a disk");
+        assert_eq!(open(&path).1, Start::Lost);
+    }
+
+    #[test]
+    fn numbers_learned_from_replicas_replace_higher_ones() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("session");
         let (mut file, _) = open(&path);
-        file.save(at(5, 4)).expect("a disk");
-        file.clear().expect("a disk");
+        for start in [at(500, 499), Start::Lost, at(5, 4)] {
+            file.reserve(start).expect("a disk");
+        }
         drop(file);
-        assert_eq!(open(&path).1, Start::Lost);
+        assert_eq!(open(&path).1, at(6, 4), "one number is reserved ahead");
     }
 
     #[test]

@@ -514,19 +514,15 @@ impl Driver {
 
     /// Saves the numbers of new requests to disk, before they are sent.
     fn reserve_numbers(&mut self) -> Result<(), Error> {
-        let Some(file) = self.file.as_mut().filter(|_| self.session.is_ready()) else {
-            return Ok(());
-        };
+        let Some(file) = &mut self.file else { return Ok(()) };
         let reserved = file.reserve(self.session.resume_point());
         reserved.map_err(|error| Error::SessionFile(error.to_string()))
     }
 
     /// Saves the numbers for the next session, at the end of this one.
     fn save_numbers(&mut self) {
-        let (is_ready, is_stale) = (self.session.is_ready(), self.session.found_stale_numbers());
-        let Some(file) = self.file.as_mut().filter(|_| is_ready || is_stale) else { return };
-        let saved = if is_ready { file.save(self.session.resume_point()) } else { file.clear() };
-        if let Err(error) = saved {
+        let Some(file) = &mut self.file else { return };
+        if let Err(error) = file.save(self.session.resume_point()) {
             tracing::warn!(%error, "cannot save the request numbers; the next session skips some");
         }
     }

@@ -284,6 +284,17 @@ fn resume_point_is_lost_while_session_asks_for_numbers() {
     assert_eq!(client.session.resume_point(), Start::Lost);
 }
 
+/// CL-9: a later session would not know which numbers to skip.
+#[test]
+fn resume_point_is_lost_until_former_numbers_are_skipped() {
+    let mut client = with_learned_numbers();
+    client.submit(&["a"]);
+    assert_eq!(client.session.resume_point(), Start::Lost);
+    client.deliver_replies(0..3, &executed(5 + WINDOW + 1, 1, "a", ""));
+    let (used, executed) = (RequestNumber(5 + 2 * WINDOW), RequestNumber(5 + WINDOW + 1));
+    assert_eq!(client.session.resume_point(), Start::Continue { used, executed });
+}
+
 /// Executes the signed requests on a real state.
 #[test]
 fn state_accepts_requests_after_lost_or_abandoned_numbers() {
@@ -413,7 +424,7 @@ fn asks_for_new_numbers_if_own_ones_are_too_high_for_the_state() {
     client.deliver_replies(0..3, &refused(101, 9, "a", refusal));
     assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: Some(refusal) }));
     assert!(!client.session.is_ready());
-    assert!(client.session.found_stale_numbers());
+    assert_eq!(client.session.resume_point(), Start::Lost);
 }
 
 /// CL-13: replicas never order a request whose numbers are several windows too high.
@@ -428,7 +439,8 @@ fn asks_for_new_numbers_if_quorum_does_not_queue_own_ones() {
         let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(10_001), refusal);
         assert_eq!(client.deliver(replica, refused), Ok(()));
     }
-    assert!(!client.session.is_ready() && client.session.found_stale_numbers());
+    assert!(!client.session.is_ready());
+    assert_eq!(client.session.resume_point(), Start::Lost);
 }
 
 /// A late copy of the request is refused because the session has acknowledged its numbers since.
