@@ -171,7 +171,7 @@ impl Link {
     }
 
     /// Sets the state and logs its reason, unless it is unchanged.
-    fn set_disconnected(&self, state: LinkState) {
+    pub(crate) fn set_disconnected(&self, state: LinkState) {
         if self.state() == state {
             return;
         }

@@ -400,12 +400,11 @@ impl Driver {
 
     /// The error for an unknown outcome. If the client never had a connection, nothing was sent.
     fn error_of_unknown(&mut self, declined: Option<Refusal>) -> Error {
-        let missing = self.missing();
         if self.discard_if_never_connected() {
-            return Error::NotSent { missing };
+            return self.error_of_unsent();
         }
         let declined = self.revocation().map(|_| Refusal::Unlisted).or(declined);
-        Error::Unknown { declined, missing }
+        Error::Unknown { declined, missing: self.missing() }
     }
 
     /// Returns whether the client never had a connection. If so, discards all queued messages.
@@ -459,14 +458,16 @@ impl Driver {
 
     /// Fails all requests at once if a quorum refuses this client, and no other quorum is left.
     ///
-    /// Fewer replicas may be behind or faulty. The links also lead to replicas that were replaced.
+    /// Fewer replicas may be behind or faulty. The links also lead to replicas that were replaced, so the
+    /// first attempt of each link must have ended: one member is enough to learn the others.
     fn check_refusals(&mut self, now: Instant) {
         self.refusal_check_due = now.plus(REFUSAL_CHECK);
         let reasons = self.refusals();
         let quorum = self.session.epoch().committee().quorum();
-        let left = self.connections.links.all().len().saturating_sub(reasons.len());
+        let links = self.connections.links.all();
         if reasons.len() >= quorum
-            && left < quorum
+            && links.len().saturating_sub(reasons.len()) < quorum
+            && links.iter().all(|link| link.state() != LinkState::Dialing)
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
         {
@@ -636,6 +637,32 @@ mod tests {
         for link in driver.connections.links.all() {
             assert_eq!(link.outbox().depth().0, 0, "a message waits for a connection");
         }
+    }
+
+    #[tokio::test]
+    async fn refusals_fail_a_request_only_if_no_quorum_is_left() {
+        assert!(is_failed_by_refusals(3, 1, 0));
+        assert!(!is_failed_by_refusals(2, 2, 0), "one may be faulty, and one behind");
+        assert!(!is_failed_by_refusals(3, 0, 1), "three may have been replaced");
+        assert!(!is_failed_by_refusals(3, 3, 0), "a quorum of later members may be restarting");
+        assert!(is_failed_by_refusals(4, 2, 0));
+    }
+
+    /// Whether a request fails at once, with so many links in each state.
+    fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
+        let links = Links::idle((0..refused + unreachable + dialing).map(ReplicaId));
+        links.for_each(|link| {
+            if link.to().0 < refused {
+                link.set_disconnected(LinkState::KeyRefused("not listed".into()));
+            } else if link.to().0 < refused + unreachable {
+                link.set_disconnected(LinkState::Unreachable("no route".into()));
+            }
+        });
+        let mut driver = driver(None, connections());
+        let mut answer = send(&mut driver, Request::Submit);
+        driver.connections.links = links;
+        driver.check_refusals(driver.now());
+        matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
 
     type AnswerReceiver = oneshot::Receiver<Result<Outcome, Error>>;
