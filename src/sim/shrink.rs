@@ -156,6 +156,7 @@ impl Search<'_> {
     }
 
     fn reduce_load(&mut self) {
+        self.try_change(|plan| plan.isolates_recovering = false);
         self.try_change(|plan| plan.network = GOOD_NETWORK);
         self.try_change(|plan| plan.network.replayed = 0);
         self.try_change(|plan| plan.network.duplicated = 0);

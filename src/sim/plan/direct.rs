@@ -24,6 +24,9 @@ const FOCUSED: u64 = 800;
 /// Schedules in which a fault is planned to move to another replica, per thousand.
 const MOVING: u64 = 750;
 
+/// Schedules that begin with a recovery, per thousand.
+const RECOVERING: u64 = 250;
+
 /// Rules that set one replica apart from the others, per thousand.
 const SEPARATING: u64 = 400;
 
@@ -70,6 +73,24 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     if random.in_thousand(MOVING) {
         add_moving_fault(random, plan);
     }
+    plan.isolates_recovering = random.in_thousand(500);
+    if random.in_thousand(RECOVERING) {
+        prepend_recovery(random, plan);
+    }
+}
+
+/// Adds phases around a recovery: one replica is set apart before the recovery, and one near its end.
+fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
+    let (recovering, other) = (focused_replica(random, plan), any_replica(random, plan));
+    let max_duration = Span::milliseconds(800);
+    let until = |event, by| Phase { ends: Trigger { event, by }, max_duration, ..empty_phase() };
+    let rules = vec![draw_separating_rule(random, recovering)];
+    let before = Phase { rules, ..until(Event::AsksForView, Some(recovering)) };
+    let faults = vec![Fault::LoseDisk(recovering)];
+    let during = Phase { faults, ..until(Event::NearsEpochEnd, None) };
+    let rules = vec![draw_separating_rule(random, other)];
+    let end = Phase { rules, ..until(Event::MayVote, Some(recovering)) };
+    plan.phases.splice(..0, [before, during, end]);
 }
 
 /// Lets one replica misbehave from the beginning, and another one right after its repair (M-4).
@@ -97,6 +118,7 @@ pub(super) fn mutate(random: &mut Random, plan: &mut Plan) {
                 plan.operations = random.between(2, 24);
                 plan.max_pause = Span::milliseconds(random.between(10, 100));
             }
+            4 => plan.isolates_recovering = !plan.isolates_recovering,
             _ => {
                 let at = index(random, plan.phases.len());
                 let mut phase = std::mem::replace(&mut plan.phases[at], empty_phase());

@@ -64,6 +64,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         faults: Vec::new(),
         changes: Vec::new(),
         focus: [ReplicaId(0); 2],
+        isolates_recovering: false,
         phases: Vec::new(),
         network: network_conditions(random),
         healed_network: GOOD_NETWORK,

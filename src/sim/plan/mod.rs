@@ -144,6 +144,8 @@ pub struct Plan {
     /// Phases of a directed schedule; empty for a random one. Everything heals after the last
     /// phase.
     pub phases: Vec<Phase>,
+    /// Whether a replica that lost data misses all messages about views and numbers, until it votes again.
+    pub isolates_recovering: bool,
     /// Quality of the network before everything heals.
     pub network: NetworkConditions,
     /// Quality of the network after everything has healed.

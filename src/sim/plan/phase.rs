@@ -67,6 +67,14 @@ pub enum MessageKinds {
     Replies,
 }
 
+impl MessageKinds {
+    /// Whether this group is a part of [`MessageKinds::Ordering`].
+    fn is_ordering(self) -> bool {
+        use MessageKinds::{Commits, NewViews, Prepares, Proposals, ViewChanges};
+        [Proposals, Prepares, Commits, ViewChanges, NewViews].contains(&self)
+    }
+}
+
 /// All groups.
 pub const MESSAGE_KINDS: [MessageKinds; 11] = [
     MessageKinds::All,
@@ -261,6 +269,11 @@ impl MessageInfo {
         )
     }
 
+    /// Whether the message is about views and numbers.
+    pub fn is_ordering(self) -> bool {
+        self.kinds.is_ordering()
+    }
+
     /// Describes a client's request; rules apply to no other client message.
     pub fn from_client(message: &ClientMessage) -> Option<MessageInfo> {
         let is_request = matches!(message, ClientMessage::Request(_));
@@ -308,14 +321,7 @@ impl ActiveRule {
     fn has_kind(&self, kind: MessageKinds, is_between_replicas: bool) -> bool {
         match self.rule.kinds {
             MessageKinds::All => is_between_replicas,
-            MessageKinds::Ordering => matches!(
-                kind,
-                MessageKinds::Proposals
-                    | MessageKinds::Prepares
-                    | MessageKinds::Commits
-                    | MessageKinds::ViewChanges
-                    | MessageKinds::NewViews
-            ),
+            MessageKinds::Ordering => kind.is_ordering(),
             group => group == kind,
         }
     }

@@ -282,6 +282,9 @@ impl World {
         to: ReplicaId,
         packet: &Rc<Packet>,
     ) {
+        if packet.info.is_ordering() && self.is_isolated(to) {
+            return;
+        }
         for host in self.links.hosts_of(to, usize::from(from.0)) {
             let packet = Rc::clone(packet);
             self.schedule_at(at, Task::DeliverToReplica { from, to: host, packet });

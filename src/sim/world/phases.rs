@@ -1,6 +1,7 @@
 //! Runs directed schedules: begins and ends phases, and applies their rules to messages.
 
 use super::network::Held;
+use super::replicas::DiskStatus;
 use super::{Task, World};
 use crate::replica::{Notice, Replica};
 use crate::sim::plan::{ActiveRule, Event, Fate, MessageInfo, Phase, Rule};
@@ -39,6 +40,15 @@ impl Phases {
 }
 
 impl World {
+    /// Whether a replica misses all messages about views and numbers, because it recovers.
+    ///
+    /// It then votes again without knowing which views the others have left. Rules rarely last for exactly that long.
+    pub(super) fn is_isolated(&self, id: ReplicaId) -> bool {
+        self.plan.isolates_recovering
+            && self.healed.is_none()
+            && self.nodes.iter().any(|node| node.id == id && node.disk_status != DiskStatus::Intact)
+    }
+
     /// Begins a phase: ends expired rules, releases their messages and injects the phase's faults.
     pub(super) fn begin_phase(&mut self, phase: usize) {
         if self.healed.is_some() || phase != self.phases.begun {
