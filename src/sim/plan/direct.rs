@@ -86,11 +86,13 @@ fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
     let until = |event, by| Phase { ends: Trigger { event, by }, max_duration, ..empty_phase() };
     let rules = vec![draw_separating_rule(random, recovering)];
     let before = Phase { rules, ..until(Event::AsksForView, Some(recovering)) };
+    // A view-change leaves only after it is on disk.
+    let pause = Phase { max_duration: Span::milliseconds(10), ..empty_phase() };
     let faults = vec![Fault::LoseDisk(recovering)];
     let during = Phase { faults, ..until(Event::NearsEpochEnd, None) };
     let rules = vec![draw_separating_rule(random, other)];
     let end = Phase { rules, ..until(Event::MayVote, Some(recovering)) };
-    plan.phases.splice(..0, [before, during, end]);
+    plan.phases.splice(..0, [before, pause, during, end]);
 }
 
 /// Lets one replica misbehave from the beginning, and another one right after its repair (M-4).
