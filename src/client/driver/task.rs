@@ -438,6 +438,10 @@ impl Driver {
 
     /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
     fn revocation(&self) -> Option<Error> {
+        // Before the first connection, the known members may have been replaced.
+        if !self.was_connected() && self.is_quorum_left() {
+            return None;
+        }
         let committee = self.session.epoch().committee();
         let links = committee.replicas().filter_map(|member| self.connections.links.to(member));
         let mut reasons = links.filter_map(|link| {
@@ -446,6 +450,12 @@ impl Driver {
         });
         let why = reasons.nth(committee.quorum() - 1)?;
         Some(Error::NotAuthorised(why.to_string()))
+    }
+
+    /// Whether the replicas that have not refused this client could form a quorum.
+    fn is_quorum_left(&self) -> bool {
+        let left = self.connections.links.all().len().saturating_sub(self.refusals().len());
+        left >= self.session.epoch().committee().quorum()
     }
 
     fn error_of_unanswered_read(&self) -> Error {
@@ -466,7 +476,7 @@ impl Driver {
         let quorum = self.session.epoch().committee().quorum();
         let links = self.connections.links.all();
         if reasons.len() >= quorum
-            && links.len().saturating_sub(reasons.len()) < quorum
+            && !self.is_quorum_left()
             && links.iter().all(|link| link.state() != LinkState::Dialing)
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
@@ -648,8 +658,18 @@ mod tests {
         assert!(is_failed_by_refusals(4, 2, 0));
     }
 
-    /// Whether a request fails at once, with so many links in each state.
-    fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
+    #[tokio::test]
+    async fn refusals_of_replaced_replicas_do_not_turn_an_outage_into_a_revocation() {
+        let error_at_deadline = |unreachable| {
+            let links = links_in_states(3, unreachable, 0);
+            driver(None, Connections { links, ..connections() }).error_of_unknown(None)
+        };
+        assert!(matches!(error_at_deadline(3), Error::NotSent { .. }));
+        assert!(matches!(error_at_deadline(1), Error::NotAuthorised(_)));
+    }
+
+    /// So many links in each state.
+    fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> Links {
         let links = Links::idle((0..refused + unreachable + dialing).map(ReplicaId));
         links.for_each(|link| {
             if link.to().0 < refused {
@@ -658,9 +678,14 @@ mod tests {
                 link.set_disconnected(LinkState::Unreachable("no route".into()));
             }
         });
+        links
+    }
+
+    /// Whether a request fails at once, with so many links in each state.
+    fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
         let mut driver = driver(None, connections());
         let mut answer = send(&mut driver, Request::Submit);
-        driver.connections.links = links;
+        driver.connections.links = links_in_states(refused, unreachable, dialing);
         driver.check_refusals(driver.now());
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
