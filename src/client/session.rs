@@ -181,7 +181,7 @@ impl<S: Scheme> Session<S> {
     /// The numbers with which a later session of this client can start.
     ///
     /// To use [`Start::Continue`], save this to disk before sending each request, also if it is
-    /// [`Start::Lost`]. A session that lost its numbers returns that until it has skipped all former ones (CL-9).
+    /// [`Start::Lost`]. A session that lost its numbers returns `Lost` until it has skipped all former ones (CL-9).
     pub fn resume_point(&self) -> Start {
         if !self.is_ready() || self.requests.must_skip_former_numbers() {
             return Start::Lost;

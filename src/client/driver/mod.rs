@@ -9,8 +9,8 @@
 //! answer comes. To find out, send two *ordered* reads, one after the other ([`ReadMode::Ordered`],
 //! [`Client::read_ordered`]): if the operation was not executed before the second, it never will be.
 //! No earlier request of this client may be open meanwhile, because a client never acknowledges past an
-//! open request. If the request came from an earlier process, both must use the same session file, or both none.
-//! Otherwise, or if the file was restored, delete it before the reads.
+//! open request. If the request came from an earlier process, both processes must use the same session file, or
+//! no file. Otherwise, delete the session file before the reads. Also delete a restored file.
 //!
 //! A quorum read does not settle it: the operation may be executed afterwards. No read settles a request from a
 //! session file of an earlier cluster with the same genesis: only new keys of the client void that request.

@@ -7,7 +7,7 @@
 //! more at a time the more it uses. A crash skips the unused ones, which does no harm.
 //!
 //! If the file is missing, damaged or of another cluster, the session asks the replicas for its
-//! numbers (see [`crate::client::resume`]). The file has no numbers until the session has skipped all
+//! numbers (see [`crate::client::resume`]). The file has no numbers until the session has skipped all numbers
 //! that earlier sessions may have used (CL-9). If the session ends before that, the next one asks again.
 //!
 //! Only its owner may open the file, because each process that can open it can lock it. The file

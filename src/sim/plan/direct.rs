@@ -79,7 +79,7 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     }
 }
 
-/// Adds phases around a recovery: one replica is set apart before the recovery, and one near its end.
+/// Adds phases around a recovery. One replica is set apart before the recovery, and one near its end.
 fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
     let (recovering, other) = (focused_replica(random, plan), any_replica(random, plan));
     let max_duration = Span::milliseconds(800);
@@ -95,7 +95,7 @@ fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
     plan.phases.splice(..0, [before, pause, during, end]);
 }
 
-/// Lets one replica misbehave from the beginning, and another one right after its repair (M-4).
+/// Lets one replica misbehave, and another one right after its repair (M-4).
 fn add_moving_fault(random: &mut Random, plan: &mut Plan) {
     let (first, next) = (focused_replica(random, plan), any_replica(random, plan));
     if first != next {

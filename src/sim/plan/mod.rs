@@ -144,7 +144,7 @@ pub struct Plan {
     /// Phases of a directed schedule; empty for a random one. Everything heals after the last
     /// phase.
     pub phases: Vec<Phase>,
-    /// Whether a replica that lost data misses all messages about views and numbers, until it votes again.
+    /// Whether a replica that lost data misses all ordering messages until its recovery ends.
     pub isolates_recovering: bool,
     /// Quality of the network before everything heals.
     pub network: NetworkConditions,

@@ -269,7 +269,7 @@ impl MessageInfo {
         )
     }
 
-    /// Whether the message is about views and numbers.
+    /// Whether the message orders a batch or changes a view.
     pub fn is_ordering(self) -> bool {
         self.kinds.is_ordering()
     }
