@@ -52,6 +52,9 @@ const MAX_SHARE: f64 = 0.3;
 /// Frames that must be sent before the measurement begins.
 const FIRST_FRAMES: u32 = 6;
 
+/// Held by the test that runs. Several attacks at once would starve each other's replicas on a small machine.
+static ONE_ATTACK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// T6, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_forged_certificates() {
@@ -95,6 +98,7 @@ async fn writes_stay_fast_under_requests_of_many_empty_operations() {
 /// T6, X6: requests of a few bytes for megabytes of state and decided batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_fetches() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
@@ -118,6 +122,7 @@ async fn writes_stay_fast_under_fetches() {
 /// K6, X6: the client asks for receipts of large results, and repeats a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_requests_for_stored_results() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let large = LargeValue::of(&cluster);
@@ -130,6 +135,7 @@ async fn writes_stay_fast_under_requests_for_stored_results() {
 /// K2, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_forged_requests() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let large = LargeValue::of(&cluster);
@@ -141,6 +147,7 @@ async fn writes_stay_fast_under_forged_requests() {
 /// CM-2, X6: the signature is valid, but no client has the key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_requests_of_unlisted_key() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let unlisted = SecretKey::from_seed(&[77; 32]);
@@ -153,6 +160,7 @@ async fn writes_stay_fast_under_requests_of_unlisted_key() {
 /// K6, X6: the proofs turn out too large, and the reads are of a large value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_proofs_and_large_reads() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let filler = Client::connect(cluster.access(2)).await.expect("a valid configuration");
@@ -177,6 +185,7 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
 /// K6, X6: a client repeatedly asks for a large evidence record about the faulty replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_requests_for_status_and_evidence() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let [first, second] = [512, 511].map(|count| Box::new(view_change(&cluster, count, [0, 1, 2])));
@@ -197,6 +206,7 @@ async fn writes_stay_fast_under_requests_for_status_and_evidence() {
 /// K6, X1: a stranger repeats the first bytes of a client's handshake, and cannot finish it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_replayed_handshakes() {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let client = cluster.client(0).await;
@@ -341,6 +351,7 @@ impl Attack {
 
 /// The faulty replica sends these frames to a cluster of the other three.
 async fn attack_by_replica(rate: u32, frames: impl FnOnce(&Cluster) -> Vec<Bytes>) {
+    let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
