@@ -9,7 +9,7 @@ use quorate::cluster::{Processes, admin};
 use quorate::message::{ClientMessage, Fetch, Parameters, PeerMessage, Request, Signed};
 use quorate::net::Limits;
 use quorate::service::kv::KvOperation;
-use quorate::types::{ClientId, Nonce, RequestNumber, Seq, SessionId};
+use quorate::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, SessionId};
 use quorate::wire::{self, Blob};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::VecDeque;
@@ -114,10 +114,11 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     for (number, bomb) in length_bombs().into_iter().enumerate() {
         // The rate of connections is limited for each party, so a replica and a client take
         // turns.
-        let mut sender = if number % 2 == 0 {
-            as_replica(&cluster, 3, VICTIM).await
+        let (mut sender, bomb) = if number % 2 == 0 {
+            let frame = [&Epoch::FIRST.0.to_le_bytes()[..], &bomb].concat();
+            (as_replica(&cluster, 3, VICTIM).await, frame.into())
         } else {
-            as_client(&cluster, 1, VICTIM).await
+            (as_client(&cluster, 1, VICTIM).await, bomb)
         };
         sender.writer.write(&[bomb]).await.expect("an open connection");
         let end = within("the replica closes the connection", sender.reader.next()).await;
@@ -125,6 +126,10 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     }
     write(&client).await;
     require_growth(&processes, before, 16 * MIB, "length bombs");
+    // A frame of another epoch is not decoded, and its connection ends only for being idle.
+    let log = std::fs::read_to_string(processes.log(VICTIM)).expect("a log");
+    let is_about_bomb = |line: &str| line.contains("invalid message") && line.contains("replica 3");
+    assert!(log.lines().any(is_about_bomb), "{log}");
 
     let before = peak_memory(&processes);
     let mut faulty = as_replica(&cluster, 3, VICTIM).await;
