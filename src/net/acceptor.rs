@@ -15,6 +15,7 @@ use crate::net::verifier::refusal_of;
 use crate::types::{RateLimit, Span};
 use crate::wire;
 use bytes::Bytes;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -171,21 +172,13 @@ impl Handshakes {
     /// the address of the evicted one.
     fn make_room(&mut self, address: IpAddr, shared: &Shared) -> Option<IpAddr> {
         let limits = &shared.limits;
-        let count_of =
-            |counted: IpAddr| self.running.iter().filter(|(from, _)| *from == counted).count();
-        let evicted = if count_of(address) >= limits.max_handshakes_per_address.max(1) {
+        let own = self.running.iter().filter(|(from, _)| *from == address).count();
+        let evicted = if own >= limits.max_handshakes_per_address.max(1) {
             // Each handshake costs a signature, so one too many counts as a failure.
             self.record_failure(address);
             address
         } else if self.running.len() >= limits.max_handshakes.max(1) {
-            // Evict from the address with the most handshakes; if several have as many, from the
-            // one with the oldest, so that the newest handshake survives. Attackers may have any
-            // number of addresses, so a few handshakes from replica addresses are protected.
-            let is_protected = |from: &IpAddr| {
-                self.replica_addresses.contains(from) && count_of(*from) <= PROTECTED_HANDSHAKES
-            };
-            let priority = |from: &IpAddr| (!is_protected(from), count_of(*from));
-            let evicted = self.running.iter().rev().map(|(from, _)| *from).max_by_key(priority)?;
+            let evicted = self.address_to_evict()?;
             self.record_failure(evicted);
             evicted
         } else {
@@ -195,6 +188,23 @@ impl Handshakes {
         let (_, task) = self.running.remove(oldest);
         task.abort();
         Some(evicted)
+    }
+
+    /// The address with the most handshakes. Among equals, the one with the oldest handshake.
+    ///
+    /// Attackers may have any number of addresses, so a few handshakes from replica addresses are protected.
+    /// A flood causes one call for each connection. So this function must stay cheap.
+    fn address_to_evict(&self) -> Option<IpAddr> {
+        let mut by_address = BTreeMap::new();
+        for (index, (from, _)) in self.running.iter().enumerate() {
+            by_address.entry(*from).or_insert((0, Reverse(index))).0 += 1;
+        }
+        let evicted = by_address.into_iter().max_by_key(|(from, (count, oldest))| {
+            let is_protected =
+                *count <= PROTECTED_HANDSHAKES && self.replica_addresses.contains(from);
+            (!is_protected, *count, *oldest)
+        });
+        evicted.map(|(from, _)| from)
     }
 
     fn remove(&mut self, task: tokio::task::Id, outcome: Outcome) {
