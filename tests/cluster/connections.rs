@@ -7,12 +7,14 @@ use crate::support::{
 use bytes::Bytes;
 use quorate::client::Error;
 use quorate::cluster::admin;
-use quorate::message::{ClientMessage, Parameters, PeerMessage, Prepare, Signed};
-use quorate::net::{Connection, Endpoint, Limits};
-use quorate::node::Status;
-use quorate::types::{Digest, Nonce, ReplicaId, Seq, View};
+use quorate::crypto::{SecretKey, Signer};
+use quorate::message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
+use quorate::net::{Connection, DialError, Endpoint, Identity, Limits, Party, Refusal};
+use quorate::node::{ConnectionRuntime, Interceptor, Node, Options, Status};
+use quorate::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
 use quorate::wire;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, mpsc};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -214,6 +216,31 @@ async fn refusals_of_less_than_a_quorum_are_not_final() {
     assert!(matches!(unsent, Err(Error::NotSent { .. })), "{unsent:?}");
 }
 
+/// CM-7: the replica listens before it knows the clients on its disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let (resume, paused) = mpsc::channel();
+    let options = Options {
+        interceptor: Arc::new(PausedStart(Mutex::new(paused))),
+        connection_runtime: ConnectionRuntime::Caller,
+        ..Options::default()
+    };
+    let starting = tokio::spawn(Node::start(cluster.setup(0), options));
+    let identity = Identity::new(Party::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
+    let endpoint = Endpoint::new(cluster.access(0).directory, identity, Limits::default());
+    let endpoint = endpoint.expect("a client may have any key");
+    until("a temporary refusal", async || {
+        let error = endpoint.dial(ReplicaId(0)).await.expect_err("the key is not listed");
+        let DialError::Refused { refusal, .. } = error else { return false };
+        assert!(!matches!(refusal, Refusal::KeyRefused(_)), "{refusal}");
+        matches!(refusal, Refusal::NotListedYet)
+    })
+    .await;
+    drop(resume);
+    within("the start", starting).await.expect("no panic").expect("the replica starts");
+}
+
 /// K7, X2, X3, X4: the log of a node has JSON lines, if configured, and its metrics count refused
 /// connections. An interrupt signal stops it regularly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -283,6 +310,15 @@ async fn ask_as(host: &str, admin: SocketAddr, path: &str) -> (u16, String) {
 /// Waits until a line of the node's metrics meets a condition.
 async fn wait_for_metric(admin: SocketAddr, condition: impl Fn(&str) -> bool) {
     until("a metric", async || ask(admin, "/metrics").await.1.lines().any(&condition)).await;
+}
+
+/// Holds up the start of a node until the sender is dropped.
+struct PausedStart(Mutex<mpsc::Receiver<()>>);
+
+impl Interceptor for PausedStart {
+    fn on_epoch(&self, _: &Arc<ActiveEpoch>, _: Option<Arc<dyn Signer>>) {
+        self.0.lock().expect("no panic").recv().expect_err("the test sends nothing");
+    }
 }
 
 /// Connects in the name of a replica that is down.
