@@ -787,6 +787,8 @@ fn sign(
     let operations = operations.to_vec().into();
     let Author { client, session, .. } = *author;
     let key = author.signer.key();
+    // Another session may have used the first numbers, which settles them before they are sent.
+    let acknowledged = acknowledged.min(RequestNumber(first.0.saturating_sub(1)));
     let body = Request { client, key, session, first, acknowledged, operations };
     Signed::sign(body, &author.cluster, &*author.signer)
 }

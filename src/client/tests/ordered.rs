@@ -314,6 +314,21 @@ fn bundle_gets_new_numbers_if_other_session_used_all_of_its_own() {
     assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
 }
 
+/// CL-3: replicas treat a request that acknowledges its own number as forged.
+#[test]
+fn waiting_bundle_does_not_acknowledge_its_number_that_another_session_used() {
+    let mut genesis = genesis(4);
+    (genesis.parameters.client_window, genesis.parameters.bundle_operations) = (2, 2);
+    let mut client = TestClient::with_genesis(genesis, Start::New, Settings::default());
+    client.submit(&["a"]);
+    client.submit(&["b", "c"]);
+    assert_eq!(client.requests().len(), 1, "the second bundle does not fit into the window");
+    client.deliver_replies(0..3, &executed_for_other_session(2, 7, "x"));
+    client.deliver_replies(0..3, &executed(1, 8, "a", "first"));
+    let (_, second) = client.requests().remove(0);
+    assert_eq!((second.first, second.acknowledged), (RequestNumber(2), RequestNumber(1)));
+}
+
 #[test]
 fn ticket_stays_valid_after_renumbering() {
     let mut client = TestClient::new();
