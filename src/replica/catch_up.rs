@@ -99,6 +99,7 @@ impl Replica {
         self.may_vote()
             && self.is_active()
             && self.pool.held() == 0
+            && self.reads.blocked_since(self.executed()).is_none()
             && !self.needs_empty_batches()
             && self.highest_seen() == self.executed()
             && self.checkpoints.is_settled()

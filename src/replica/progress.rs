@@ -61,6 +61,8 @@ pub(super) struct ProgressMonitor {
     /// When a client's operation was last executed, or the timers were restarted. Empty batches
     /// and repeated requests do not count: a primary could propose them forever.
     last_operation: Instant,
+    /// When the timers were last restarted.
+    last_restart: Instant,
     /// How many times this replica has fallen behind since the last operation. A faulty primary can cause that
     /// again and again (VC-17).
     lags: u64,
@@ -104,6 +106,7 @@ impl ProgressMonitor {
             view_change_timeout: settings.view_change_timeout,
             last_progress: now,
             last_operation: now,
+            last_restart: now,
             lags: 0,
             is_lagging: false,
             last_shrink: now,
@@ -190,6 +193,7 @@ impl ProgressMonitor {
 
     /// Restarts the timers for requests and proposals.
     pub(super) fn restart_timers(&mut self, now: Instant) {
+        self.last_restart = now;
         self.last_progress = now;
         self.last_operation = now;
         self.empty_batches_owed = self.empty_batches_owed.map(|(_, from)| (now, from));
@@ -362,7 +366,9 @@ impl Replica {
     /// certificates only to one of them, and keep all others behind.
     fn lacks_batches(&self) -> bool {
         let (executed, weak_quorum) = (self.executed(), self.committee.weak_quorum());
-        let may_have_gap = self.progress.is_lagging || self.entries.last_decided() > Some(executed);
+        let may_have_gap = self.progress.is_lagging
+            || self.entries.last_decided() > Some(executed)
+            || self.reads.blocked_since(executed).is_some();
         self.checkpoints.highest_certified() > executed
             || self.transfer.is_some()
             || may_have_gap && self.peers.count_ahead(self.view(), executed.next()) >= weak_quorum
@@ -428,7 +434,16 @@ impl Replica {
         let slots =
             slots.filter(|(seq, _)| *seq > self.executed() || !self.entries.is_decided(*seq));
         let undecided = slots.filter_map(|(_, slot)| slot.proposed()).min();
-        self.progress.deadline(undecided, self.pool.oldest())
+        let deadline = self.progress.deadline(undecided, self.pool.oldest());
+        deadline.into_iter().chain(self.query_deadline()).min()
+    }
+
+    /// Returns when a query has waited too long for a number that is not ordered (VC-18).
+    ///
+    /// Executed batches do not restart this timer: a primary could fill a gap one batch at a time.
+    fn query_deadline(&self) -> Option<Instant> {
+        let since = self.reads.blocked_since(self.progress.ordered_through.max(self.executed()))?;
+        Some(since.max(self.progress.last_restart).plus(self.progress.timeout()))
     }
 
     /// Suspects the primary if it made no progress in time, or is unfair or slow.

@@ -113,6 +113,12 @@ impl Reads {
         first.map(|_| now).into_iter().chain(has_news.then_some(self.watches_due)).min()
     }
 
+    /// Returns since when a query waits for a number above this one.
+    pub(super) fn blocked_since(&self, seq: Seq) -> Option<Instant> {
+        let first = self.pending.partition_point(|pending| pending.barrier <= seq);
+        self.pending.get(first).map(|pending| pending.since)
+    }
+
     /// Returns the number that must be executed before a new query is answered.
     fn barrier(&self) -> Seq {
         self.barriers.values().max().copied().unwrap_or_default()
@@ -231,6 +237,7 @@ impl Replica {
             return Ok(());
         }
         let max_bytes = self.epoch.parameters.bundle_bytes;
+        self.peers.hasten_status(since, self.settings.status_interval);
         let pending = PendingQuery { client: from, query, barrier, since };
         self.reads.push(pending, max_bytes).map_err(|pending| {
             self.reject_query(from, &pending.query);

@@ -2,8 +2,8 @@
 
 use crate::world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 use quorate::message::{
-    Batch, ClientMessage, Item, Parameters, PeerMessage, Request, Signed, StartAnswer, Status,
-    ToClient,
+    Batch, ClientMessage, Item, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
+    StartAnswer, Status, ToClient,
 };
 use quorate::replica::{Notice, Settings, ViewChangeReason};
 use quorate::types::{ClientId, Digest, Nonce, ReplicaId, Seq, Span, View};
@@ -359,18 +359,7 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     world.heal();
 
     world.restart(restarted);
-    let nonce = world.network.iter().find_map(|flight| match flight.message {
-        PeerMessage::StartQuery(nonce) if flight.to == faulty => Some(nonce),
-        _ => None,
-    });
-    let answer = StartAnswer {
-        nonce: nonce.expect("the start query goes to all replicas"),
-        view: View(0),
-        highest: Some(certificate),
-        stable: None,
-        held: List::default(),
-    };
-    world.inject(faulty, restarted, PeerMessage::StartAnswer(Box::new(answer)));
+    answer_start_query(&mut world, restarted, certificate);
     world.pass(Span::seconds(1));
     assert!(world.is_voting(R3));
     let question = world.verifier.client(ClientMessage::Session(Nonce(1))).expect("a question");
@@ -379,6 +368,90 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
         *from == restarted && matches!(message, ToClient::Session { .. })
     };
     assert!(world.to_clients.iter().any(is_answered), "the replica waits until 32 is executed");
+}
+
+/// VC-18: the primary is faulty. It alone has the prepares of replicas 1 and 2, which lose them in a crash (OP-3).
+/// It shows them the certificate when they restart, and falls silent.
+#[test]
+fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
+    let mut world = World::new(4);
+    world.order(1..=1);
+    world.crash(R0);
+    for restarted in [R1, R2] {
+        world.restart(restarted);
+        let certificate = world.prepared(0, 2, Digest::default(), &[R1, R2]);
+        answer_start_query(&mut world, restarted, certificate);
+        world.pass(Span::seconds(1));
+        assert!(world.is_voting(restarted));
+    }
+    ask_for_numbers(&mut world, &[R1, R2, R3]);
+    world.pass(Span::seconds(3));
+    assert_eq!(answers_about_numbers(&world), 3, "the client needs a quorum");
+}
+
+/// VC-18: the backups commit the last number of the window. The primary fills the gap just fast enough for VC-2.
+#[test]
+fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
+    let mut world = World::new(4);
+    world.crash(R0);
+    propose(&mut world, 32, Vec::new());
+    world.deliver_all();
+    ask_for_numbers(&mut world, &[R1, R2, R3]);
+    for seq in 1..=6 {
+        let request = world.write(0, seq);
+        propose(&mut world, seq, vec![Item::Request(request)]);
+        world.pass(Span::milliseconds(700));
+    }
+    assert_eq!(answers_about_numbers(&world), 3);
+}
+
+/// VC-18, VC-3
+#[test]
+fn query_at_restarted_replica_that_is_behind_costs_no_view() {
+    let mut world = World::new(4);
+    world.crash(R3);
+    world.order(1..=1);
+    world.lose(|flight| {
+        let is_kept =
+            matches!(flight.message, PeerMessage::StartAnswer(_) | PeerMessage::Status(_));
+        flight.to == R3 && !is_kept
+    });
+    world.start(R3);
+    world.pass(Span::milliseconds(100));
+    ask_for_numbers(&mut world, &[R3]);
+    world.pass(Span::seconds(3));
+    assert_eq!(answers_about_numbers(&world), 0);
+    world.heal();
+    world.pass(Span::seconds(1));
+    assert_eq!((world.views(), answers_about_numbers(&world)), (vec![View(0); 4], 1));
+}
+
+fn ask_for_numbers(world: &mut World, replicas: &[ReplicaId]) {
+    for replica in replicas {
+        let question = world.verifier.client(ClientMessage::Session(Nonce(1))).expect("a question");
+        world.client_input(ClientId(1), *replica, question);
+    }
+}
+
+fn answers_about_numbers(world: &World) -> usize {
+    let is_answer = |(.., message): &&(_, _, ToClient)| matches!(message, ToClient::Session { .. });
+    world.to_clients.iter().filter(is_answer).count()
+}
+
+/// Replica 0 answers first, with this certificate.
+fn answer_start_query(world: &mut World, restarted: ReplicaId, highest: PreparedCertificate) {
+    let nonce = world.network.iter().find_map(|flight| match flight.message {
+        PeerMessage::StartQuery(nonce) if flight.to == R0 => Some(nonce),
+        _ => None,
+    });
+    let answer = StartAnswer {
+        nonce: nonce.expect("the start query goes to all replicas"),
+        view: View(0),
+        highest: Some(highest),
+        stable: None,
+        held: List::default(),
+    };
+    world.inject(R0, restarted, PeerMessage::StartAnswer(Box::new(answer)));
 }
 
 /// Replica 3 has left the view alone, so each quorum needs replica 2. That one votes just before the others
