@@ -14,10 +14,12 @@ use quorate::message::{
     Verifier, ViewChange,
 };
 use quorate::replica::{Durable, Input, Outgoing, Settings, To};
-use quorate::service::kv::KvOperation;
+use quorate::service::KeyRange;
+use quorate::service::kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate::service::tree::{Part, Path, Tree, TreeDownload};
 use quorate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View};
 use quorate::wire::{self, List};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use world::World;
@@ -170,7 +172,9 @@ fn new_view(world: &World, view: u64, replicas: [u16; 3]) -> Signed<NewView> {
     world.new_view(view, view_changes.to_vec())
 }
 
-/// A state with many keys and a large one. Three large results are stored for client 1.
+/// A state with a large value, and nearly as many keys as an operation may read.
+///
+/// Three large results are stored for client 1.
 fn filled() -> World {
     let mut world = World::with(4, Parameters::default(), Settings::default());
     let put = |key: &[u8], bytes: usize| KvOperation::put(key, &vec![7; bytes]).to_bytes();
@@ -183,15 +187,75 @@ fn filled() -> World {
         world.deliver_all();
     };
     submit(&mut world, vec![put(b"large", 1 << 20)]);
-    for bundle in 0..200u32 {
-        let key = |key: u32| (100 * bundle + key).to_be_bytes();
-        submit(&mut world, (0..100).map(|index| put(&key(index), 100)).collect());
+    for bundle in 0..399u32 {
+        let key = |key: u32| (250 * bundle + key).to_be_bytes();
+        submit(&mut world, (0..250).map(|index| put(&key(index), 100)).collect());
     }
     let request = large_reads(&world);
     world.submit(&request, ReplicaId(0));
     world.deliver_all();
     world.to_clients.clear();
     world
+}
+
+/// Gives replica 1 three batches of the maximum size: two decided ones, and a proposal behind a gap.
+/// Returns the largest fetches for them.
+fn fetches_of_large_batches(world: &mut World) -> Vec<Kind> {
+    let first = world.replica(1).executed().0 + 1;
+    let operation = vec![7; (2 << 20) - 1_000];
+    let batch = |world: &World, number: u64| {
+        let requests = [number, number + 1].map(|first| world.request(3, first, 0, &[&operation]));
+        Batch::new(world.now_at(ReplicaId(1)).wall, requests.map(Item::Request).into())
+    };
+    // An answer with decided batches ends with the one that reaches `batch_bytes`.
+    for offset in 0..2 {
+        let batch = batch(world, 1 + 2 * offset);
+        let committed = world.committed(0, first + offset, batch.digest(), &[0, 2, 3]);
+        world.inject(ReplicaId(3), ReplicaId(1), PeerMessage::Decided(committed, Some(batch)));
+    }
+    let (seq, batch) = (first + 10, batch(world, 5));
+    let (digest, proposal) = (batch.digest(), world.pre_prepare(0, seq, batch.digest()));
+    world.inject(ReplicaId(0), ReplicaId(1), PeerMessage::Propose(proposal, Some(batch)));
+    let fetch = |name, fetch| Kind::peer(name, &PeerMessage::Fetch(fetch));
+    vec![
+        fetch("fetch of a batch", Fetch::Batch(digest)),
+        fetch("fetch of a proposal", Fetch::Proposal(View(0), Seq(seq))),
+        fetch("fetch of decided entries", Fetch::Decided(Seq(first))),
+    ]
+}
+
+/// Fetches of the largest part of the state, and of the largest that has no large value.
+fn fetches_of_parts(world: &World) -> Vec<Kind> {
+    const PART_BYTES: usize = 256 << 10;
+    let state = world.replica(1).state().tree();
+    let mut download = TreeDownload::new(state.digest(), Tree::new());
+    let mut paths = BTreeMap::new();
+    while let Some((path, _)) = download.wanted(1).pop() {
+        let part = state.part(&path, PART_BYTES).expect("a wanted node");
+        paths.insert(part.encoded_bytes(), path.clone());
+        download.accept(&path, part).expect("a part of that state");
+    }
+    let fetch = |name, max_bytes: usize| {
+        let (_, path) = paths.range(..max_bytes).next_back().expect("a part");
+        let fetch = Fetch::Part(world.replica(1).stable(), path.clone(), None, u32::MAX);
+        Kind::peer(name, &PeerMessage::Fetch(fetch))
+    };
+    vec![fetch("fetch of a part", 2 * PART_BYTES), fetch("fetch of a part with 1 MiB", usize::MAX)]
+}
+
+/// An operation that reads and sorts all keys, and returns one.
+fn sort_all_keys() -> Vec<u8> {
+    let sort = Some(Sort { by: Field::Modified, is_descending: true });
+    let range =
+        Range { limit: 1, content: Content::Keys, sort, ..Range::of(KeyRange::prefix(b"")) };
+    KvOperation::Do(Action::Range(range)).to_bytes()
+}
+
+/// A decided batch whose operations each sort all keys, until the client exceeds its rate (CM-9).
+fn decided_scans(world: &World, seq: u64) -> PeerMessage {
+    let request = world.request(3, 7, 0, &[&sort_all_keys()[..]; 256]);
+    let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![Item::Request(request)]);
+    PeerMessage::Decided(world.committed(0, seq, batch.digest(), &[0, 2, 3]), Some(batch))
 }
 
 fn large_reads(world: &World) -> Signed<Request> {
@@ -245,7 +309,7 @@ fn reports_and_answers(world: &World, fetched_state: &Tree) -> Vec<Kind> {
     ]
 }
 
-fn kinds(world: &World, fetched_state: &Tree) -> Vec<Kind> {
+fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
     let stable = world.replica(1).stable();
     let next = world.replica(1).executed().0 + 1;
     let vote = world.prepare(3, 0, next, Digest::default());
@@ -270,14 +334,11 @@ fn kinds(world: &World, fetched_state: &Tree) -> Vec<Kind> {
     let number = RequestNumber(1);
     let list = KvOperation::list_prefix(b"", 1_000).to_bytes();
     let get = KvOperation::get(b"large").to_bytes();
-    let fetch = |fetch: Fetch| PeerMessage::Fetch(fetch);
     let mut kinds = vec![
         Kind::peer("vote", &PeerMessage::Prepare(vote)),
         Kind::peer("proposal of 512 requests", &PeerMessage::Propose(proposal, Some(batch))),
         Kind::peer("relayed request", &PeerMessage::Relay(empty(1))),
         Kind::peer("status", &PeerMessage::Status(status)),
-        Kind::peer("fetch of decided entries", &fetch(Fetch::Decided(stable.next()))),
-        Kind::peer("fetch of a part", &fetch(Fetch::Part(stable, Path::root(), None, u32::MAX))),
         Kind::peer("start query", &PeerMessage::StartQuery(Nonce(7))),
         Kind::peer("evidence", &PeerMessage::Evidence(evidence)),
         Kind::peer("view-change", &PeerMessage::ViewChange(view_change(world, 3, 1))),
@@ -286,16 +347,19 @@ fn kinds(world: &World, fetched_state: &Tree) -> Vec<Kind> {
         Kind::client("request, executed before", &ClientMessage::Request(large_reads(world))),
         Kind::client("read of 1 MiB", &ClientMessage::Read(number, get.clone().into())),
         Kind::client("list", &ClientMessage::Read(number, list.clone().into())),
+        Kind::client("sort of 100,000 keys", &ClientMessage::Read(number, sort_all_keys().into())),
         Kind::client("proof of 1 MiB", &ClientMessage::Prove(number, get.into())),
         Kind::client("proof of a list", &ClientMessage::Prove(number, list.into())),
         Kind::client("receipt", &ClientMessage::Receipt(number)),
         Kind::client("session", &ClientMessage::Session(Nonce(7))),
         Kind::client("confirmation", &ClientMessage::Confirm(Nonce(7))),
     ];
+    kinds.extend(fetches);
     kinds.extend(reports_and_answers(world, fetched_state));
     // These messages change the state, the view and the epoch, so their order matters.
     kinds.extend([
         Kind::peer("decided batch of 512 requests", &decided),
+        Kind::peer("decided batch of 256 such sorts", &decided_scans(world, next + 1)),
         Kind::peer("new view", &PeerMessage::NewView(new_view(world, 2, [0, 2, 3]))),
         Kind::peer("16 links", &links(world)),
         Kind::client("query for links", &ClientMessage::Links(Epoch::FIRST)),
@@ -306,12 +370,14 @@ fn kinds(world: &World, fetched_state: &Tree) -> Vec<Kind> {
 }
 
 fn main() {
-    let world = filled();
+    let mut world = filled();
+    let mut fetches = fetches_of_parts(&world);
+    fetches.extend(fetches_of_large_batches(&mut world));
     let rule = Listed::new(&world.genesis.replicas, &world.genesis.clients);
     let verifier = Verifier::new(Arc::clone(&world.genesis), rule);
     let state = dense_state();
     let fetched_state = state.digest();
-    let kinds = kinds(&world, &state);
+    let kinds = kinds(&world, fetches, &state);
     let mut bench = Bench { world, verifier, fetched_state };
     println!(
         "| message | bytes | decode | judge | loop | answer | answer bytes \
