@@ -13,7 +13,8 @@
 //! ([`IDLE_GRANT`]).
 //!
 //! Requests that a replica relays have a budget of their own. So clients cannot use up the budget
-//! for the replica's votes.
+//! for the replica's votes. A backup forwards only half of that budget for one client, so the primary
+//! need not drop these requests (LI-5).
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.
@@ -22,7 +23,7 @@ use super::clock::Clock;
 use super::inbox::Source;
 use crate::message::ActiveEpoch;
 use crate::net::Party;
-use crate::types::{RateLimit, Span};
+use crate::types::{ClientId, RateLimit, Span};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +41,10 @@ const IDLE_GRANT: Span = Span::microseconds(500);
 
 /// Processor time charged for a bad signature, after the sender's reserve is used up.
 const PENALTY: Span = Span::seconds(2);
+
+/// Wait from which on a client pays for no further forwarded requests. A faulty primary can have the requests of
+/// a correct client forwarded again and again.
+const MAX_FORWARDING_DEBT: Duration = Duration::from_secs(1);
 
 /// Estimated cost of a message, in microseconds of processor time.
 const MICROSECONDS_PER_MESSAGE: u64 = 5;
@@ -114,7 +119,7 @@ struct Account {
     long_work: Arc<Semaphore>,
 }
 
-/// The budgets of all senders: at most two for each listed replica, and one for each client.
+/// The budgets of all senders: at most two for each listed replica and each client.
 pub(super) struct Budgets {
     clock: Clock,
     reserves: Mutex<Reserves>,
@@ -143,6 +148,13 @@ impl Budgets {
         let now = self.clock.now().instant;
         let cost = cost.times(regain_factor(source));
         self.with(source, |account| account.used.charge(now, cost));
+    }
+
+    /// Charges a client for a request that this node forwards (LI-5).
+    pub(super) fn charge_forwarding(&self, client: ClientId, cost: Span) {
+        if self.excess(Source::Forwarded(client)) < MAX_FORWARDING_DEBT {
+            self.charge(Source::Forwarded(client), cost);
+        }
     }
 
     /// Runs some work on this thread, and charges a sender for the processor time.
@@ -216,6 +228,7 @@ impl Budgets {
         let reserve = match source {
             Source::Peer(_) => self.reserves().replica,
             Source::Relayed(_) | Source::Client(_) => self.reserves().client,
+            Source::Forwarded(_) => self.reserves().client.halved(),
         };
         reserve.times(regain_factor(source))
     }
@@ -239,6 +252,7 @@ fn regain_factor(source: Source) -> u64 {
     match source {
         Source::Peer(_) => REPLICA_SHARE,
         Source::Relayed(_) | Source::Client(_) => CLIENT_SHARE,
+        Source::Forwarded(_) => 2 * CLIENT_SHARE,
     }
 }
 
@@ -252,7 +266,7 @@ fn processor_time() -> Span {
 mod tests {
     use super::*;
     use crate::config::{self, InitOptions};
-    use crate::types::{ClientId, ReplicaId};
+    use crate::types::ReplicaId;
     use tokio::time::timeout;
 
     const PEER: Source = Source::Peer(ReplicaId(1));
@@ -303,6 +317,15 @@ mod tests {
         for other in [CLIENT, Source::Relayed(ReplicaId(1)), Source::Peer(ReplicaId(2))] {
             assert!(budgets.excess(other).is_zero(), "{other:?}");
         }
+    }
+
+    /// LI-5
+    #[test]
+    fn repeated_forwarding_delays_a_client_for_a_limited_time() {
+        let budgets = budgets();
+        (0..1_000).for_each(|_| budgets.charge_forwarding(ClientId(0), Span::milliseconds(50)));
+        let wait = budgets.excess(Source::Forwarded(ClientId(0)));
+        assert!(!wait.is_zero() && wait < 2 * MAX_FORWARDING_DEBT, "{wait:?}");
     }
 
     /// A sender pays nothing while the machine is paused or runs other processes.

@@ -6,7 +6,7 @@
 //! of the protocol.
 
 use super::answer_worker::AnswerWorker;
-use super::budget::{Budgets, cost_of_bytes};
+use super::budget::{Budgets, cost_of_bytes, cost_of_message, cost_of_signatures};
 use super::check_worker::CheckWorker;
 use super::clock::Clock;
 use super::current_verifier::CurrentVerifier;
@@ -19,11 +19,12 @@ use super::monitor::{Monitor, milliseconds};
 use super::outboxes::Outboxes;
 use super::status::{self, EvidenceRecord, PeerStatus, Status, TimerStatus};
 use super::{NodeError, Published};
-use crate::message::{ActiveEpoch, Link, Received};
+use crate::message::{ActiveEpoch, Link, PeerMessage, Received};
 use crate::net::{Alarm, Endpoint, LinkState, Party};
 use crate::replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
 use crate::storage::{Storage, StorageError};
 use crate::types::{Digest, Epoch, Instant, Seq, Span};
+use crate::wire;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,10 @@ const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
 
 /// Processor time that a client pays when its question needs a search in the history.
 const SEARCH_COST: Span = Span::microseconds(100);
+
+/// Processor time that a client pays for each operation beyond twice its window (LI-6). Every replica must
+/// execute or refuse the operation.
+const EXCESS_OPERATION_COST: Span = Span::microseconds(16);
 
 /// Time between two attempts to write to a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
@@ -391,7 +396,12 @@ impl EventLoop {
 
     fn send(&mut self, outgoing: Outgoing) {
         match &outgoing {
-            Outgoing::Peer(..) => {}
+            Outgoing::Peer(.., message) => {
+                if let PeerMessage::Relay(request) = &**message {
+                    let cost = cost_of_message(wire::size(request)).plus(cost_of_signatures(1));
+                    self.budgets.charge_forwarding(request.body.client, cost);
+                }
+            }
             Outgoing::Client(client, _) if !self.outboxes.has_client(*client) => return,
             Outgoing::Client(client, message) => {
                 let cost = cost_of_bytes(message.result_bytes());
@@ -416,6 +426,9 @@ impl EventLoop {
         }
         if let Notice::Searched(client) = notice {
             self.budgets.charge(Source::Client(*client), SEARCH_COST);
+        }
+        if let Notice::ExceededWindow(client, operations) = notice {
+            self.budgets.charge(Source::Client(*client), EXCESS_OPERATION_COST.times(*operations));
         }
         if matches!(notice, Notice::TransferDone(_)) {
             // After a divergence, the former state may have had other clients.

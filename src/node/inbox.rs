@@ -40,6 +40,8 @@ pub(super) enum Source {
     Relayed(ReplicaId),
     /// A client's messages.
     Client(ClientId),
+    /// Requests of a client that this node forwards to the primary. They have a budget, but no queue.
+    Forwarded(ClientId),
 }
 
 impl Source {
@@ -51,7 +53,7 @@ impl Source {
     pub(super) fn party(self) -> Party {
         match self {
             Source::Peer(id) | Source::Relayed(id) => Party::Replica(id),
-            Source::Client(id) => Party::Client(id),
+            Source::Client(id) | Source::Forwarded(id) => Party::Client(id),
         }
     }
 }

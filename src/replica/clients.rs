@@ -2,6 +2,7 @@
 
 use super::Replica;
 use super::deferred::DeferredAnswer;
+use super::effects::Notice;
 use super::executor::{PROTOCOL, RequestHead};
 use super::reads::Query;
 use crate::message::{
@@ -46,7 +47,8 @@ impl Replica {
             return Err(Reject::NotFromAuthor);
         }
         let head = RequestHead::of(body)?;
-        let open = self.executor.require_open(&head, self.epoch.parameters.client_window);
+        let window = self.epoch.parameters.client_window;
+        let open = self.executor.require_open(&head, window);
         if let Err(Reject::UnknownClient | Reject::BeyondWindow) = open {
             // Without a refusal, the client repeats its request.
             let _ = self.on_query(from, Query::Refusal(head));
@@ -54,6 +56,7 @@ impl Replica {
         self.report_acknowledged(body);
         self.resend_results(body);
         open?;
+        let operations = body.operations.len() as u64;
         let item = Item::Request(request.into_inner());
         let (key, now) = (item.key(), self.now.instant);
         let result = self.enqueue_item(item.clone());
@@ -63,14 +66,21 @@ impl Replica {
             // The request is in the pool already. It may have been lost on the way to the primary.
             Err(_) => self.pool.try_forward_again(key, now, interval),
         };
+        if result.is_ok() && self.pool.operations_of(from) > window.saturating_mul(2) {
+            self.out.notice(Notice::ExceededWindow(from, operations));
+        }
         if !self.views.is_primary() && must_forward {
             self.forward_item(item);
         }
         result
     }
 
-    /// Handles a request that another replica forwards.
+    /// Handles a request that a backup forwards (NC-2).
     pub(super) fn on_relay(&mut self, request: Verified<Signed<Request>>) -> Result<(), Reject> {
+        // A faulty replica could otherwise start timers for requests that the primary never gets.
+        if !self.views.is_primary() {
+            return Err(Reject::Unrequested);
+        }
         let window = self.epoch.parameters.client_window;
         self.executor.require_open(&RequestHead::of(&request.body)?, window)?;
         self.enqueue_item(Item::Request(request.into_inner()))

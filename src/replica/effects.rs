@@ -155,6 +155,8 @@ pub enum Notice {
     Rejected(Option<ReplicaId>, Reject),
     /// This replica has searched the history for a client that waits for a change.
     Searched(ClientId),
+    /// A client has sent this number of operations, while more than twice its window waits.
+    ExceededWindow(ClientId, u64),
     /// A batch was decided in this view.
     Decided(Seq, Digest, View),
     /// A batch was executed.

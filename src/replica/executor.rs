@@ -368,14 +368,12 @@ impl Executor {
                     is_first_time = true;
                     (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
                 }
-                Outcome::Repeated(kept) => {
-                    (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
-                }
                 Outcome::Refused(refusal) => {
                     (is_first_time, is_refused) = (true, true);
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
-                Outcome::Acknowledged => continue,
+                // A stored result is sent again only to a client that asks for it, and pays (LI-2).
+                Outcome::Repeated(_) | Outcome::Acknowledged => continue,
             };
             let (client, number) = (request.client, result.number);
             executed.answers.push(Answer { client, number, seq, operation, outcome });

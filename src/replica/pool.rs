@@ -26,6 +26,10 @@ const MAX_BYTES: usize = 1 << 30;
 /// allowed. Every backup forwards them, and the primary has most of them from the clients.
 const MAX_BYTES_FORWARDED: usize = 1 << 20;
 
+/// Maximum small items forwarded again at once, besides the oldest of each requester. The primary
+/// accepts about as many in one `status_interval` (LI-2).
+const MAX_FURTHER_FORWARDED: usize = 512;
+
 /// Minimum bytes of a large item. Smaller ones are forwarded without a limit.
 const MIN_LARGE_BYTES: usize = 4 << 10;
 
@@ -80,6 +84,17 @@ pub struct PendingItem {
     pause: Span,
 }
 
+impl PendingItem {
+    /// Whether the pause since the item was last forwarded is over.
+    fn is_due(&self, now: Instant, min_pause: Span) -> bool {
+        self.forwarded.plus(self.pause.max(min_pause)) <= now
+    }
+
+    fn double_pause(&mut self, min: Span, max: Span) {
+        self.pause = self.pause.max(min).times(2).min(max);
+    }
+}
+
 /// The items of one requester.
 #[derive(Default)]
 struct Queue {
@@ -87,6 +102,7 @@ struct Queue {
     arrived: BTreeMap<Arrival, Number>,
     unproposed: BTreeMap<Arrival, Number>,
     bytes: usize,
+    operations: u64,
 }
 
 /// All items that wait for their execution.
@@ -146,6 +162,7 @@ impl Pool {
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
         queue.bytes += bytes;
+        queue.operations += operations_in(&item);
         self.bytes += bytes;
         self.unproposed_bytes += bytes;
         self.unproposed += 1;
@@ -205,6 +222,11 @@ impl Pool {
     /// Returns the number of items.
     pub(super) fn held(&self) -> usize {
         self.arrived.len()
+    }
+
+    /// Returns the number of operations in all requests of a client. Requests may overlap.
+    pub(super) fn operations_of(&self, client: ClientId) -> u64 {
+        self.queues.get(&Requester::Client(client)).map_or(0, |queue| queue.operations)
     }
 
     /// Returns the number of requesters with an item.
@@ -350,6 +372,7 @@ impl Pool {
         let Some(pending) = queue.items.remove(&number) else { return false };
         let bytes = wire::size(&pending.item);
         queue.bytes -= bytes;
+        queue.operations -= operations_in(&pending.item);
         self.bytes -= bytes;
         if !pending.proposed {
             self.unproposed_bytes -= bytes;
@@ -381,12 +404,20 @@ impl Pool {
     ) {
         let requester = Requester::Client(client);
         let Some(queue) = self.queues.get(&requester) else { return };
-        let from = executed.start().saturating_sub(max_operations);
+        let from = executed.start().saturating_sub(max_operations).max(floor.0.saturating_add(1));
         let below = queue.items.range(..=floor.0);
         let nearby = queue.items.range(from..=(*executed.end()).max(from));
+        // Requests may overlap. Each search for an open number continues where the last one ended.
+        let mut searched_to = floor.0;
+        let mut is_settled = |first: Number, last: Number| {
+            let open =
+                (searched_to.max(first)..=last).find(|number| is_open(RequestNumber(*number)));
+            searched_to = searched_to.max(open.unwrap_or(last));
+            last <= floor.0 || open.is_none()
+        };
         let settled: BTreeSet<Number> = below
             .chain(nearby)
-            .filter(|(first, pending)| is_settled(**first, pending, floor, &is_open))
+            .filter(|(first, pending)| is_settled(**first, pending.item.last()))
             .map(|(first, _)| *first)
             .collect();
         for number in settled {
@@ -493,12 +524,40 @@ impl Pool {
         is_due
     }
 
-    /// Returns the oldest unproposed item of each requester that is due to be forwarded again.
+    /// Returns unproposed items that are due to be forwarded again: the oldest of each requester, and
+    /// further small ones.
     ///
-    /// For a large item the pause doubles each time, up to `max_interval`: the primary may have it
-    /// already. Items that do not fit into the forwarding budget come first the next time. Among
-    /// equally old ones, each replica starts with another requester.
+    /// The pause doubles each time, up to `max_interval`: the primary may have the item already. Only
+    /// for a small oldest item, it stays the same. Large items that do not fit into the forwarding budget
+    /// come first the next time. Among equally old ones, each replica starts with another requester.
     pub(super) fn take_overdue(
+        &mut self,
+        now: Instant,
+        interval: Span,
+        max_interval: Span,
+        start: usize,
+    ) -> Vec<Item> {
+        let mut items = self.take_oldest_overdue(now, interval, max_interval, start);
+        // The timers of all these items run. One for each interval would be too slow.
+        let mut left = MAX_FURTHER_FORWARDED;
+        for (requester, number) in self.arrived.values() {
+            let queue = self.queues.get_mut(requester);
+            let pending = queue.and_then(|queue| queue.items.get_mut(number));
+            let pending = pending.expect("arrived items are in the pool");
+            if left == 0 || pending.since.plus(interval) > now {
+                break;
+            }
+            if !pending.proposed && pending.is_due(now, interval) && !is_large(&pending.item) {
+                pending.forwarded = now;
+                pending.double_pause(interval, max_interval);
+                items.push(pending.item.clone());
+                left -= 1;
+            }
+        }
+        items
+    }
+
+    fn take_oldest_overdue(
         &mut self,
         now: Instant,
         interval: Span,
@@ -509,8 +568,7 @@ impl Pool {
             let queue = self.queues.get(requester)?;
             let number = queue.unproposed.values().next()?;
             let pending = queue.items.get(number)?;
-            let is_due = pending.forwarded.plus(pending.pause.max(interval)) <= now;
-            is_due.then_some((pending.forwarded, *requester, *number))
+            pending.is_due(now, interval).then_some((pending.forwarded, *requester, *number))
         };
         let mut due: Vec<(Instant, Requester, Number)> =
             self.ready.iter().filter_map(overdue).collect();
@@ -525,7 +583,9 @@ impl Pool {
             if budget.try_add(&pending.item) {
                 pending.forwarded = now;
                 if is_large(&pending.item) {
-                    pending.pause = pending.pause.max(interval).times(2).min(max_interval);
+                    pending.double_pause(interval, max_interval);
+                } else {
+                    pending.pause = interval;
                 }
                 items.push(pending.item.clone());
             }
@@ -561,6 +621,13 @@ impl ForwardingBudget {
     }
 }
 
+fn operations_in(item: &Item) -> u64 {
+    match item {
+        Item::Request(request) => request.body.operations.len() as u64,
+        Item::NextKey(_) | Item::TimerReport(_) => 0,
+    }
+}
+
 fn is_large(item: &Item) -> bool {
     wire::size(item) >= MIN_LARGE_BYTES
 }
@@ -569,17 +636,6 @@ fn rotate<T>(items: &mut [T], start: usize) {
     if !items.is_empty() {
         items.rotate_left(start % items.len());
     }
-}
-
-/// Whether no number of a request is open any more.
-fn is_settled(
-    first: Number,
-    pending: &PendingItem,
-    floor: RequestNumber,
-    is_open: impl Fn(RequestNumber) -> bool,
-) -> bool {
-    let last = pending.item.last();
-    last <= floor.0 || !(first.max(floor.0)..=last).map(RequestNumber).any(is_open)
 }
 
 #[cfg(test)]
@@ -641,11 +697,12 @@ mod tests {
         let times = (1_000..3_000).filter(|now| !forwarded(&mut pool, *now).is_empty());
         assert_eq!(times.collect::<Vec<_>>(), [1_100, 1_300, 1_700, 2_400]);
         pool.mark_proposed(first.key());
-        assert_eq!(forwarded(&mut pool, 3_000), [(Requester::Client(ANNA), 2)]);
+        let anna = Requester::Client(ANNA);
+        assert_eq!(forwarded(&mut pool, 3_100), [(anna, 2)]);
         assert!(!pool.try_forward_again(first.key(), Instant(9_000), Span(100)));
         pool.restart_timers(Instant(9_000), Seq(0));
         assert_eq!(forwarded(&mut pool, 9_099), []);
-        assert_eq!(forwarded(&mut pool, 9_100), [(Requester::Client(ANNA), 1)]);
+        assert_eq!(forwarded(&mut pool, 9_100), [(anna, 1), (anna, 2)]);
     }
 
     #[test]
@@ -663,9 +720,32 @@ mod tests {
         };
         assert_eq!(earliest(0), [(anna, 1), (anna, 2), (bert, 2)], "small requests always fit");
         assert_eq!(earliest(3), [(bert, 1), (bert, 2), (anna, 2)], "another replica's start");
-        assert_eq!(forwarded(&mut pool, 101), [(anna, 1)]);
+        assert_eq!(forwarded(&mut pool, 101), [(anna, 1), (anna, 2), (bert, 2)]);
         assert_eq!(forwarded(&mut pool, 102), [(bert, 1)]);
         assert_eq!(forwarded(&mut pool, 103), []);
+    }
+
+    #[test]
+    fn oldest_request_of_each_client_is_forwarded_besides_a_limited_number_of_others() {
+        let mut pool = Pool::new(usize::MAX);
+        (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[b"x"]), 0)));
+        add(&mut pool, request(BERT, 1, &[b"x"]), 0);
+        let first = forwarded(&mut pool, 100);
+        assert_eq!(first.len(), 2 + MAX_FURTHER_FORWARDED);
+        assert!(first.contains(&(Requester::Client(BERT), 1)));
+        assert_eq!(forwarded(&mut pool, 101).len(), 599 - MAX_FURTHER_FORWARDED);
+    }
+
+    #[test]
+    fn overlapping_requests_stay_while_one_of_their_numbers_is_open() {
+        let mut pool = Pool::new(usize::MAX);
+        for (first, count) in [(1, 2), (2, 5), (3, 2), (4, 2), (5, 1), (6, 2), (8, 1)] {
+            add(&mut pool, request(ANNA, first, &vec![&b"x"[..]; count]), 0);
+        }
+        pool.remove_all_settled(ANNA, RequestNumber(2), |number| [5, 8].contains(&number.0));
+        assert_eq!(pool.operations_of(ANNA), 5 + 2 + 1 + 1);
+        let left: Vec<Number> = pick_all(&mut pool).into_iter().map(|(_, first)| first).collect();
+        assert_eq!(left, [2, 4, 5, 8]);
     }
 
     #[test]

@@ -625,7 +625,7 @@ impl Replica {
         waiting.into_iter().for_each(|item| self.forward_item(item));
     }
 
-    /// Forwards the oldest request of each client again if the primary has not proposed it.
+    /// Forwards requests again that the primary has not proposed.
     pub(super) fn forward_overdue_requests(&mut self) {
         if self.views.is_primary() || !self.is_active() {
             return;

@@ -75,6 +75,9 @@ struct PendingWatch {
     checked: Seq,
 }
 
+/// Maximum entries that the service may read to find out that a query need not wait. More count as a search.
+const MAX_FREE_ENTRIES: u64 = 50;
+
 /// The time between two checks of all watches, for each watch. So they take a small part of the time.
 const TIME_PER_WATCH: Span = Span(4);
 
@@ -316,15 +319,16 @@ impl Replica {
         }
     }
 
-    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns whether it
-    /// must wait. To find that out, the service may have searched its history.
+    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns whether the
+    /// service has searched its history: the query must wait, or the service read much to find that out.
     fn answer_query(&mut self, from: ClientId, query: Query, since: Instant) -> bool {
         let epoch = self.epoch.number();
         let state = self.executor.state();
         match query {
             Query::Read(number, operation) => {
                 let reader = state.reader();
-                if let Some(ranges) = reader.awaits(from, &operation) {
+                let (awaited, entries) = reader.awaits(from, &operation);
+                if let Some(ranges) = awaited {
                     let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
                     let pending = PendingQuery { client: from, query, barrier, since };
                     let max_bytes = self.epoch.parameters.bundle_bytes;
@@ -350,6 +354,7 @@ impl Replica {
                 } else {
                     self.out.defer_answer(DeferredAnswer::to_client(from, move || vec![read()]));
                 }
+                return entries > MAX_FREE_ENTRIES;
             }
             Query::Session(nonce) => {
                 let (acknowledged, highest) = (state.floor(from), state.highest(from));

@@ -57,10 +57,13 @@ impl Reader {
     }
 
     /// The ranges of the tree whose changes a query waits for. None if it can be answered now.
-    pub fn awaits(&self, client: ClientId, operation: &[u8]) -> Option<Vec<KeyRange>> {
-        self.require_rights(client, operation).ok()?;
-        let ranges = self.service.awaits(operation, &View::new(&self.tree))?;
-        Some(ranges.iter().map(data_range).collect())
+    ///
+    /// Also returns the number of entries that were read to find that out.
+    pub fn awaits(&self, client: ClientId, operation: &[u8]) -> (Option<Vec<KeyRange>>, u64) {
+        let view = View::new(&self.tree);
+        let is_allowed = self.require_rights(client, operation).is_ok();
+        let ranges = is_allowed.then(|| self.service.awaits(operation, &view)).flatten();
+        (ranges.map(|ranges| ranges.iter().map(data_range).collect()), view.work())
     }
 
     /// Requires the client's rights to read what a query reads. Returns the reason of a refusal.

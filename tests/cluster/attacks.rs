@@ -6,7 +6,7 @@ use crate::support::{
     Cluster, ReplicaProcesses, peer_frame, start_processes, status_of, until, within,
 };
 use bytes::Bytes;
-use quorate::client::{Client, KeyValueClient};
+use quorate::client::{Access, Client, KeyValueClient};
 use quorate::cluster::admin;
 use quorate::crypto::SecretKey;
 use quorate::message::{
@@ -15,16 +15,19 @@ use quorate::message::{
 };
 use quorate::net::{Endpoint, Limits};
 use quorate::node::client_query::ClientQuery;
-use quorate::service::kv::KvOperation;
+use quorate::service::KeyRange;
+use quorate::service::kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate::service::tree::Path;
 use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
 use quorate::wire::{self, Blob};
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::JoinSet;
 
 /// The faulty replica does not run. The test connects in its name.
 const FAULTY: u16 = 3;
@@ -157,29 +160,93 @@ async fn writes_stay_fast_under_requests_of_unlisted_key() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// K6, X6: the proofs turn out too large, and the reads are of a large value.
+/// K6, X6: the client reads a large value, and sorts all keys, and asks for a proof of a long list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_proofs_and_large_reads() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let filler = Client::connect(cluster.access(2)).await.expect("a valid configuration");
-    for bundle in 0..40u32 {
-        let puts = (0..250u32).map(|key| {
-            let put = KvOperation::put(&(250 * bundle + key).to_be_bytes(), &[7; 200]);
-            Blob::from(put.to_bytes())
-        });
-        within("a request", filler.submit(puts.collect())).await.expect("written");
-    }
+    write_many_keys(&cluster).await;
     let large = LargeValue::of(&cluster);
-    let (number, get) = (RequestNumber(1), large.get.to_bytes().into());
-    let list = KvOperation::list_prefix(b"", 1);
+    let number = RequestNumber(1);
     let frames = vec![
-        bytes(&ClientMessage::Prove(number, list.to_bytes().into())),
-        bytes(&ClientMessage::Read(number, get)),
+        bytes(&ClientMessage::Prove(
+            number,
+            KvOperation::list_prefix(b"", 1_000).to_bytes().into(),
+        )),
+        bytes(&ClientMessage::Read(number, sort_all_keys())),
+        bytes(&ClientMessage::Read(number, large.get.to_bytes().into())),
     ];
     let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 200, frames) };
     attack.run(&cluster.client(0).await, &mut processes).await;
+}
+
+/// CM-9, X6: each operation sorts all keys, in the event loop of every replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_stay_fast_under_ordered_scans() {
+    let _alone = ONE_ATTACK.lock().await;
+    let cluster = Cluster::create_files_for_clients(3);
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    write_many_keys(&cluster).await;
+    let attacker = Client::connect(cluster.access(1)).await.expect("a valid configuration");
+    require_speed(&cluster.client(0).await, &mut processes, |sent| {
+        let attacker = attacker.clone();
+        async move {
+            loop {
+                // Most operations are refused, because the client exceeds its rate.
+                drop(attacker.submit(vec![sort_all_keys(); 256]).await);
+                sent.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    })
+    .await;
+}
+
+/// LI-2, X6: each request has 256 operations beyond the window. It is ordered and refused, and can be sent again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_stay_fast_under_refused_bundles() {
+    let _alone = ONE_ATTACK.lock().await;
+    let cluster = Cluster::create_files(Parameters::default());
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let attack = Attack::of_client(&cluster, 5_000, requests(&cluster, 513..=769, 256));
+    attack.run(&cluster.client(0).await, &mut processes).await;
+}
+
+/// LI-5, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn view_survives_flood_of_requests_to_backups() {
+    let _alone = ONE_ATTACK.lock().await;
+    // On a busy machine, views change without an attack, too.
+    for _ in 0..ROUNDS {
+        let cluster = Cluster::create_files(Parameters::default());
+        let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+        write(&cluster.client(0).await).await;
+        let first = status_of(&processes, 1).await.view;
+        let backups = (0..4).filter(|id| u64::from(*id) != first % 4);
+        let sent = Arc::new(AtomicU32::new(0));
+        let mut senders = JoinSet::new();
+        for (to, numbers) in backups.zip([513..=768, 769..=1_024]) {
+            let attack = Attack::of_client(&cluster, 10_000, requests(&cluster, numbers, 1));
+            senders.spawn(Arc::new(attack).send(ReplicaId(to), Arc::clone(&sent)));
+        }
+        until("the flood is sent", async || sent.load(Ordering::Relaxed) >= 40_000).await;
+        senders.shutdown().await;
+        let mut last = first;
+        until("no request waits, or the view changes", async || {
+            let mut is_idle = true;
+            for id in 0..4 {
+                let status = status_of(&processes, id).await;
+                last = last.max(status.view);
+                is_idle &= status.view_change_timer.is_none();
+            }
+            is_idle || last > first
+        })
+        .await;
+        if last == first {
+            return;
+        }
+    }
+    panic!("the flood changed the view in each round");
 }
 
 /// K6, X6: a client repeatedly asks for a large evidence record about the faulty replica.
@@ -229,6 +296,26 @@ async fn writes_stay_fast_under_replayed_handshakes() {
         }
     })
     .await;
+}
+
+/// Writes 10,000 keys as client 2.
+async fn write_many_keys(cluster: &Cluster) {
+    let filler = Client::connect(cluster.access(2)).await.expect("a valid configuration");
+    for bundle in 0..40u32 {
+        let puts = (0..250u32).map(|key| {
+            let put = KvOperation::put(&(250 * bundle + key).to_be_bytes(), &[7; 200]);
+            Blob::from(put.to_bytes())
+        });
+        within("a request", filler.submit(puts.collect())).await.expect("written");
+    }
+}
+
+/// An operation that reads and sorts all keys, and returns one.
+fn sort_all_keys() -> Blob {
+    let sort = Some(Sort { by: Field::Modified, is_descending: true });
+    let range =
+        Range { limit: 1, content: Content::Keys, sort, ..Range::of(KeyRange::prefix(b"")) };
+    KvOperation::Do(Action::Range(range)).to_bytes().into()
 }
 
 /// Writes [`WRITES`] times, and returns the duration.
@@ -319,11 +406,11 @@ impl Attack {
     }
 
     /// Sends the frames, reads all answers, and connects again when a connection ends.
-    async fn send(self: Arc<Self>, sent: Arc<AtomicU32>) {
+    async fn send(self: Arc<Self>, to: ReplicaId, sent: Arc<AtomicU32>) {
         let mut pace = tokio::time::interval(Duration::from_secs(1) / self.rate);
         loop {
             pace.tick().await;
-            let Ok(connection) = self.from.dial(ReplicaId(VICTIM)).await else { continue };
+            let Ok(connection) = self.from.dial(to).await else { continue };
             let (mut reader, mut writer) = (connection.reader, connection.writer);
             let writing = async {
                 writer.write(&self.first).await?;
@@ -345,8 +432,32 @@ impl Attack {
     /// Runs this attack while the client writes.
     async fn run(self, client: &KeyValueClient, processes: &mut ReplicaProcesses) {
         let attack = Arc::new(self);
-        require_speed(client, processes, |sent| Arc::clone(&attack).send(sent)).await;
+        require_speed(client, processes, |sent| Arc::clone(&attack).send(ReplicaId(VICTIM), sent))
+            .await;
     }
+}
+
+/// Requests of client 1 with these first numbers, each with this many empty operations.
+fn requests(cluster: &Cluster, numbers: RangeInclusive<u64>, operations: usize) -> Vec<Bytes> {
+    let access = cluster.access(1);
+    let request = |first| sign_request(&access, first, vec![Blob::default(); operations]);
+    numbers.map(|first| bytes(&ClientMessage::Request(request(first)))).collect()
+}
+
+fn sign_request(
+    access: &Access,
+    first: u64,
+    operations: impl IntoIterator<Item = Blob>,
+) -> Signed<Request> {
+    let body = Request {
+        client: access.client,
+        key: access.signer.public(),
+        session: SessionId(0),
+        first: RequestNumber(first),
+        acknowledged: RequestNumber(0),
+        operations: operations.into_iter().collect(),
+    };
+    Signed::sign(body, &access.directory.cluster(), &access.signer)
 }
 
 /// The faulty replica sends these frames to a cluster of the other three.
@@ -400,18 +511,8 @@ impl LargeValue {
     fn of(cluster: &Cluster) -> LargeValue {
         let access = cluster.access(1);
         let request = |first: u64, operations: Vec<KvOperation>| {
-            let body = Request {
-                client: access.client,
-                key: access.signer.public(),
-                session: SessionId(0),
-                first: RequestNumber(first),
-                acknowledged: RequestNumber(0),
-                operations: operations
-                    .iter()
-                    .map(|operation| Blob::from(operation.to_bytes()))
-                    .collect(),
-            };
-            Signed::sign(body, &access.directory.cluster(), &access.signer)
+            let operations = operations.iter().map(|operation| operation.to_bytes().into());
+            sign_request(&access, first, operations)
         };
         let key = Blob::from("large");
         let put = KvOperation::put(&key, &vec![7; 1 << 20]);

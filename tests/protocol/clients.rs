@@ -161,14 +161,15 @@ fn overlapping_requests_execute_each_number_once() {
     let batch = solo.batch_of(&[&first]);
     let out = solo.decide(0, 1, &batch);
     assert_eq!(numbers(&out), [1, 2]);
-    solo.submit(&retry);
+    let out = solo.submit(&retry);
+    let stored = &out.replies()[0];
+    assert_eq!(numbers(&out), [2]);
+    assert_eq!((stored.seq, stored.operation), (Seq(1), SESSION.digest_of(&put("a", "2"))));
     assert_eq!(solo.replica().memory_usage().waiting, 1, "number 3 was not executed");
     let batch = solo.batch_of(&[&retry]);
     let out = solo.decide(0, 2, &batch);
-    let replies = out.replies();
-    assert_eq!(numbers(&out), [2, 3]);
-    assert_eq!((replies[0].seq, replies[1].seq), (Seq(1), Seq(2)));
-    assert_eq!(replies[0].operation, SESSION.digest_of(&put("a", "2")));
+    assert_eq!(numbers(&out), [3]);
+    assert_eq!(out.replies()[0].seq, Seq(2));
 }
 
 /// CL-7.

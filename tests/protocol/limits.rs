@@ -1,10 +1,14 @@
 //! Limits: rule LI-1.
 
 use crate::support::{Solo, put};
-use crate::world::{client_key, parameters};
-use quorate::message::{Batch, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject};
-use quorate::replica::Settings;
-use quorate::types::{Digest, ReplicaId, View};
+use crate::world::{R0, World, client_key, parameters};
+use quorate::message::{
+    Batch, ClientMessage, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject,
+};
+use quorate::replica::{Notice, Settings};
+use quorate::service::KeyRange;
+use quorate::service::kv::{KvOperation, Watch};
+use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, View};
 
 /// N4: two faulty replicas vote for many numbers, views and digests.
 #[test]
@@ -127,13 +131,55 @@ fn memory_for_proposals_is_limited_by_window() {
 #[test]
 fn relayed_requests_are_limited_by_client_window() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
-    let mut solo = Solo::with(4, 3, parameters, Settings::default());
+    let mut solo = Solo::with(4, 0, parameters, Settings::default());
     for number in 1..=200 {
         let request = solo.request(0, number, 0, &[&put("a", "b")]);
         let out = solo.peer(1, PeerMessage::Relay(request));
         assert_eq!(out.reject().is_none(), number <= 40);
     }
     assert_eq!(solo.replica().memory_usage().waiting, 40);
+}
+
+/// CL-1: a faulty client could otherwise have its largest results sent once for each overlapping request.
+#[test]
+fn request_that_overlaps_executed_numbers_gets_their_results_from_its_recipient_only() {
+    let mut world = World::new(4);
+    world.order(1..=1);
+    world.to_clients.clear();
+    world.submit(&world.request(0, 1, 0, &[&put("a", "b"), &put("c", "d")]), R0);
+    world.deliver_all();
+    assert_eq!((world.replies(0, 1).len(), world.replies(0, 2).len()), (1, 4));
+}
+
+/// LI-6: the window has 512 numbers, and the requests overlap.
+#[test]
+fn client_pays_for_operations_beyond_twice_its_window() {
+    let mut world = World::new(4);
+    let mut charges_after = |first| {
+        world.submit(&world.request(0, first, 0, &[&b""[..]; 256]), R0);
+        let is_charge = |notice: &&Notice| matches!(notice, Notice::ExceededWindow(_, 256));
+        world.notices_of(R0).filter(is_charge).count()
+    };
+    assert_eq!([1, 2, 3, 4, 5, 5].map(&mut charges_after), [0, 0, 0, 0, 1, 1]);
+}
+
+/// LI-2
+#[test]
+fn client_pays_for_long_search_of_history_that_finds_a_change() {
+    let mut world = World::new(4);
+    let puts: Vec<Vec<u8>> = (0..200).map(|key| put(&key.to_string(), "")).collect();
+    let puts: Vec<&[u8]> = puts.iter().map(Vec::as_slice).collect();
+    world.submit(&world.request(0, 1, 0, &puts), R0);
+    world.deliver_all();
+    let mut searches_after = |after| {
+        let watch = KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 });
+        let read = ClientMessage::Read(RequestNumber(1), watch.to_bytes().into());
+        let read = world.verifier.client(read).expect("a valid read");
+        world.client_input(ClientId(1), R0, read);
+        world.notices_of(R0).filter(|notice| matches!(notice, Notice::Searched(_))).count()
+    };
+    assert_eq!(searches_after(190), 0, "a short search is free");
+    assert_eq!(searches_after(1), 1);
 }
 
 /// A faulty replica announces 50 keys.

@@ -259,6 +259,36 @@ fn request_is_forwarded_again_with_next_status() {
     assert_eq!(world.executed(), [1; 4]);
 }
 
+/// NC-2: the client does not repeat its requests. They are beyond its window, so no operation is executed.
+#[test]
+fn many_lost_forwarded_requests_are_ordered_within_the_timeout() {
+    // The loss must not count as a slow primary.
+    let settings = Settings { slow_primary_min_delay: Span::seconds(1), ..Settings::default() };
+    let mut world = World::with(4, parameters(), settings);
+    world.lose(|flight| matches!(flight.message, PeerMessage::Relay(_)));
+    for number in 513..=1_024 {
+        let request = world.request(0, number, 0, &[b""]);
+        world.submit(&request, if number % 2 == 0 { R1 } else { R2 });
+    }
+    world.deliver_all();
+    world.heal();
+    world.pass(Span::seconds(3));
+    assert_eq!(world.views(), [View(0); 4]);
+    assert!(world.running().all(|replica| replica.memory_usage().waiting == 0));
+}
+
+/// NC-2: replica 3 is faulty, and has the key of a client. The primary receives none of these requests.
+#[test]
+fn requests_that_a_replica_relays_to_backups_start_no_timer() {
+    let mut world = World::new(4);
+    world.lose(|flight| matches!(flight.message, PeerMessage::Relay(_)));
+    for backup in [R1, R2] {
+        world.inject(R3, backup, PeerMessage::Relay(world.write(0, 1)));
+    }
+    world.pass(Span::seconds(3));
+    assert_eq!(world.views(), [View(0); 4]);
+}
+
 #[test]
 fn undecided_batches_of_old_views_are_deleted() {
     let settings = Settings { max_view_change_timeout: Span::seconds(4), ..Settings::default() };

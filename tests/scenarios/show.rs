@@ -221,7 +221,9 @@ pub fn memory(held: &quorate::replica::MemoryUsage) -> String {
 pub fn notice(notice: &Notice) -> Option<String> {
     Some(match notice {
         Notice::Rejected(..) | Notice::Decided(..) | Notice::Executed(..) => return None,
-        Notice::Searched(..) | Notice::StartAnswers(..) => return None,
+        Notice::Searched(..) | Notice::ExceededWindow(..) | Notice::StartAnswers(..) => {
+            return None;
+        }
         Notice::Stable(seq, _) => format!("stable at {seq}"),
         Notice::AsksForView { asked: view, why, .. } => format!("asks for view {view}: {why:?}"),
         Notice::Entered(view) => format!("enters view {view}"),

@@ -627,6 +627,7 @@ impl Checker {
             Notice::MayVote => self.check_first_checkpoint(id),
             Notice::Rejected(..)
             | Notice::Searched(_)
+            | Notice::ExceededWindow(..)
             | Notice::TransferBegan(_)
             | Notice::BeganEpoch(..)
             | Notice::AwaitsNextEpoch
