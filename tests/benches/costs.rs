@@ -91,6 +91,8 @@ impl Bench {
     fn measure(&mut self, kind: &Kind) -> (Cost, u64) {
         let (mut costs, mut peak_bytes) = (Vec::with_capacity(ROUNDS), 0);
         for _ in 0..ROUNDS {
+            // The allocator merges freed blocks at the next large allocation. They are not of this message.
+            drop(std::hint::black_box(Vec::<u8>::with_capacity(64 << 10)));
             let allocated = allocation_counter::measure(|| costs.push(self.cost(kind)));
             peak_bytes = allocated.bytes_max.max(peak_bytes);
         }
@@ -379,6 +381,11 @@ fn main() {
     let fetched_state = state.digest();
     let kinds = kinds(&world, fetches, &state);
     let mut bench = Bench { world, verifier, fetched_state };
+    // The first signature check and the first input of a replica prepare data for later ones.
+    bench.cost(&Kind::peer(
+        "",
+        &PeerMessage::Prepare(bench.world.prepare(2, 0, 500, Digest::default())),
+    ));
     println!(
         "| message | bytes | decode | judge | loop | answer | answer bytes \
          | CPU ns per byte | answer bytes per byte | peak memory per byte |"
