@@ -140,6 +140,10 @@ impl Replica {
     pub(super) fn on_status(&mut self, from: ReplicaId, status: Status) -> Result<(), Reject> {
         let now = self.now.instant;
         let pause = self.settings.status_interval.halved();
+        if status.executed < self.provable_through() {
+            // The peer must learn within its timeout that it is behind (VC-3).
+            self.peers.hasten_status(now, self.settings.status_interval);
+        }
         let of_member = self.committee.has(from).then(|| status.clone());
         if self.peers.on_status(from, of_member, now, pause) {
             let may_have_data = self.may_have_data(from);

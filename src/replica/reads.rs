@@ -296,7 +296,9 @@ impl Replica {
             let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
             let Some(pending) = self.reads.pop(executed) else { return };
             let PendingQuery { client, query, since, .. } = pending;
-            if self.now.instant.since(since) >= QUERY_TIMEOUT {
+            // A client without request numbers cannot order its query instead.
+            let can_expire = !matches!(query, Query::Session(_));
+            if can_expire && self.now.instant.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
             if !may_answer {

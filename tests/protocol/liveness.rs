@@ -435,6 +435,48 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     assert_eq!(answers_about_numbers(&world), 3);
 }
 
+/// CL-9: reads are dropped after ten seconds. With a longer timeout, VC-18 cannot prevent such a delay.
+#[test]
+fn query_for_request_numbers_is_answered_however_late() {
+    let settings = Settings { view_change_timeout: Span::seconds(16), ..Settings::default() };
+    let mut world = World::with(4, parameters(), settings);
+    world.crash(R0);
+    propose(&mut world, 2, Vec::new());
+    world.deliver_all();
+    ask_for_numbers(&mut world, &[R1, R2, R3]);
+    world.pass(Span::seconds(12));
+    assert_eq!(answers_about_numbers(&world), 0);
+    propose(&mut world, 1, Vec::new());
+    world.pass(Span::seconds(1));
+    assert_eq!(answers_about_numbers(&world), 3);
+}
+
+/// VC-3: the status of an idle replica is otherwise due once a second, as late as the peer's timeout.
+#[test]
+fn idle_replica_sends_its_status_often_while_a_peer_is_behind() {
+    let mut world = World::new(4);
+    world.lose(|flight| flight.to == R3);
+    world.order(1..=1);
+    world.pass(Span::seconds(3));
+    world.history.clear();
+    for _ in 0..5 {
+        let status = Status {
+            view: View(0),
+            active: true,
+            stable: Seq(0),
+            executed: Seq(0),
+            slots: List::default(),
+            view_changes: List::default(),
+        };
+        world.inject(R3, R1, PeerMessage::Status(status));
+        world.pass(Settings::default().status_interval);
+    }
+    let is_status = |flight: &&Flight| {
+        (flight.from, flight.to) == (R1, R2) && matches!(flight.message, PeerMessage::Status(_))
+    };
+    assert!(world.history.iter().filter(is_status).count() >= 4);
+}
+
 /// VC-18, VC-3
 #[test]
 fn query_at_restarted_replica_that_is_behind_costs_no_view() {
