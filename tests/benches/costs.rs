@@ -91,8 +91,7 @@ impl Bench {
     fn measure(&mut self, kind: &Kind) -> (Cost, u64) {
         let (mut costs, mut peak_bytes) = (Vec::with_capacity(ROUNDS), 0);
         for _ in 0..ROUNDS {
-            // The allocator merges freed blocks at the next large allocation. They are not of this message.
-            drop(std::hint::black_box(Vec::<u8>::with_capacity(64 << 10)));
+            settle_allocator();
             let allocated = allocation_counter::measure(|| costs.push(self.cost(kind)));
             peak_bytes = allocated.bytes_max.max(peak_bytes);
         }
@@ -143,6 +142,13 @@ impl Bench {
         cost.answer_bytes = parts.immediate.into_iter().chain(bound).chain(late).map(sent).sum();
         cost.answering = began.elapsed();
         cost
+    }
+}
+
+/// Lets the allocator sort the blocks that earlier messages have freed. It sorts some at each large allocation.
+fn settle_allocator() {
+    for _ in 0..10_000 {
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(64 << 10)));
     }
 }
 
