@@ -33,6 +33,9 @@ const MAX_FURTHER_FORWARDED: usize = 512;
 /// Minimum bytes of a large item. Smaller ones are forwarded without a limit.
 const MIN_LARGE_BYTES: usize = 4 << 10;
 
+/// Time that the primary may take for each earlier request of the same client that still waits (VC-19).
+const TIME_PER_EARLIER_REQUEST: Span = Span::milliseconds(2);
+
 /// The replica or client that sent an item. The primary serves requesters in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
@@ -72,8 +75,8 @@ pub struct PendingItem {
     /// The last batch that the primary may have proposed before it knew the item. Batches up to
     /// this one do not make the primary unfair.
     pub excused_through: Seq,
-    /// Whether the primary had room to propose the item when it arrived.
-    pub had_room: bool,
+    /// When the primary should be ready to propose the item, if it had room at the item's arrival (VC-19).
+    expected_at_primary: Option<Instant>,
     proposed: bool,
     /// When the request last got a higher acknowledgement, and what excused the primary then.
     renewed: (Instant, Seq),
@@ -161,6 +164,9 @@ impl Pool {
         self.next += 1;
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
+        // A large item takes longer to reach the primary: one second for each megabyte.
+        let transit = Span(bytes as u64);
+        let queueing = TIME_PER_EARLIER_REQUEST.times(queue.unproposed.len() as u64);
         queue.bytes += bytes;
         queue.operations += operations_in(&item);
         self.bytes += bytes;
@@ -172,7 +178,7 @@ impl Pool {
             item,
             since,
             excused_through,
-            had_room,
+            expected_at_primary: had_room.then(|| since.plus(transit).plus(queueing)),
             proposed: false,
             renewed: (since, excused_through),
             arrival,
@@ -322,7 +328,7 @@ impl Pool {
             pending.since = now;
             pending.excused_through = excused_through;
             pending.renewed = (now, excused_through);
-            pending.had_room = false;
+            pending.expected_at_primary = None;
             (pending.forwarded, pending.pause) = (now, Span(0));
         }
     }
@@ -461,10 +467,7 @@ impl Pool {
 
     /// Returns when the primary should have had an unproposed item, if it had room for it.
     pub(super) fn arrival_with_room(&self, key: ItemKey) -> Option<Instant> {
-        let pending = self.find(key)?;
-        // A large item takes longer to reach the primary: one second for each megabyte.
-        let transit = Span(wire::size(&pending.item) as u64);
-        (pending.had_room && !pending.proposed).then(|| pending.since.plus(transit))
+        self.find(key).filter(|pending| !pending.proposed)?.expected_at_primary
     }
 
     /// Returns when the oldest item arrived.

@@ -79,7 +79,7 @@ pub(super) struct ProgressMonitor {
     /// All numbers up to this one have a proposal or are decided.
     ordered_through: Seq,
     /// Ordering times: from the arrival of a request here, while the primary had room, until
-    /// its number and all lower ones have a proposal.
+    /// its number and all lower ones have a proposal, less the deductions of VC-19.
     ordering_times: VecDeque<Span>,
     /// Agreement times in this view: from the end of ordering until execution.
     agreement_times: VecDeque<Span>,

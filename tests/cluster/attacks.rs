@@ -216,11 +216,9 @@ async fn writes_stay_fast_under_refused_bundles() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// LI-5, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
-///
-/// The backups may still find the primary too slow: see the known gaps in `docs/threat-model.md`.
+/// LI-5, VC-19, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn primary_drops_no_request_of_a_flood_at_the_backups() {
+async fn primary_withstands_a_flood_at_the_backups() {
     let _alone = ONE_ATTACK.lock().await;
     // A primary that the machine has paused receives too many requests at once.
     for _ in 0..ROUNDS {
@@ -241,11 +239,12 @@ async fn primary_drops_no_request_of_a_flood_at_the_backups() {
         let dropped: u64 = (0..4).map(|id| dropped_relays(&processes, id)).sum();
         let view = status_of(&processes, 1).await.view;
         println!("{dropped} requests were dropped; from view {first} to {view}");
-        if dropped == 0 {
+        // A debug build on a busy machine may need more time for a request than VC-19 allows.
+        if dropped == 0 && (view == first || cfg!(debug_assertions)) {
             return;
         }
     }
-    panic!("the primary dropped requests in each round");
+    panic!("the primary dropped requests or lost its view in each round");
 }
 
 /// K6, X6: a client repeatedly asks for a large evidence record about the faulty replica.

@@ -944,6 +944,49 @@ fn backup_leaves_primary_that_became_slow() {
     }
 }
 
+/// VC-19
+#[test]
+fn burst_of_one_client_does_not_make_primary_look_slow() {
+    assert_eq!(order_burst(Span::milliseconds(2)), None);
+}
+
+/// VC-19
+#[test]
+fn backup_leaves_primary_that_orders_a_burst_slowly() {
+    assert_eq!(order_burst(Span::milliseconds(4)), Some((1, ViewChangeReason::Slow)));
+}
+
+/// VC-19
+#[test]
+fn burst_of_one_client_does_not_excuse_delays_of_another() {
+    let settings = Settings { view_change_timeout: Span::seconds(60), ..Settings::default() };
+    let mut solo = Solo::with(4, 3, parameters(), settings);
+    for number in 1..=200 {
+        solo.submit(&solo.write(1, number));
+    }
+    let times = [Span::milliseconds(150), Span::ZERO];
+    let cause = (0..20).find_map(|_| write_slowly(&mut solo, 0, 1, times).first().copied());
+    assert_eq!(cause, Some((1, ViewChangeReason::Slow)));
+}
+
+/// A backup receives 256 requests of a client at once, and the primary takes `time_each` for each. Returns the
+/// backup's first view-change.
+fn order_burst(time_each: Span) -> Option<(u64, ViewChangeReason)> {
+    let mut solo = Solo::new(3);
+    let requests: Vec<_> = (1..=256).map(|number| solo.write(0, number)).collect();
+    requests.iter().for_each(|request| drop(solo.submit(request)));
+    (1..).zip(requests.chunks(16)).find_map(|(seq, requests)| {
+        let mut out = solo.pass(time_each.times(16));
+        let batch = solo.batch_of(&requests.iter().collect::<Vec<_>>());
+        out.extend(solo.prepare_batch(0, seq, &batch));
+        for by in solo.others().into_iter().take(2) {
+            out.extend(solo.commit_from(by, 0, seq, batch.digest()));
+        }
+        out.extend(solo.tick());
+        out.view_change_reasons().first().copied()
+    })
+}
+
 /// A replica that has received a request of client 3.
 fn with_waiting_request(id: u16) -> Solo {
     let mut solo = Solo::new(id);
