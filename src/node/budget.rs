@@ -157,6 +157,19 @@ impl Budgets {
         }
     }
 
+    /// Waits until a client has paid for the requests that were forwarded so far (LI-5).
+    ///
+    /// An idle event loop does not end this wait: the work is the primary's. A client's connections wait
+    /// in turn. Otherwise, each could pass a request while the debt stays at [`MAX_FORWARDING_DEBT`].
+    pub(super) async fn wait_for_forwarding(&self, client: ClientId) {
+        let source = Source::Forwarded(client);
+        let _turn = self.long_work_permit(source).await;
+        let excess = self.excess(source);
+        if !excess.is_zero() {
+            tokio::time::sleep(excess).await;
+        }
+    }
+
     /// Runs some work on this thread, and charges a sender for the processor time.
     pub(super) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
         let before = processor_time();
@@ -323,9 +336,28 @@ mod tests {
     #[test]
     fn repeated_forwarding_delays_a_client_for_a_limited_time() {
         let budgets = budgets();
-        (0..1_000).for_each(|_| budgets.charge_forwarding(ClientId(0), Span::milliseconds(50)));
-        let wait = budgets.excess(Source::Forwarded(ClientId(0)));
-        assert!(!wait.is_zero() && wait < 2 * MAX_FORWARDING_DEBT, "{wait:?}");
+        let waits = (0..1_000).map(|_| {
+            budgets.charge_forwarding(ClientId(0), Span::milliseconds(50));
+            budgets.excess(Source::Forwarded(ClientId(0)))
+        });
+        let wait = waits.max().expect("a charge");
+        assert!(wait >= MAX_FORWARDING_DEBT && wait < 2 * MAX_FORWARDING_DEBT, "{wait:?}");
+    }
+
+    /// LI-5
+    #[tokio::test]
+    async fn connections_of_a_client_wait_for_forwarding_in_turn() {
+        let budgets = budgets();
+        let (source, debt) = (Source::Forwarded(ClientId(0)), Span::seconds(1_000));
+        let wait = |client| budgets.wait_for_forwarding(ClientId(client));
+        budgets.charge(source, debt);
+        let mut first = Box::pin(wait(0));
+        assert!(timeout(Duration::ZERO, &mut first).await.is_err());
+        budgets.with(source, |account| account.used.refund(debt.times(regain_factor(source))));
+        assert!(timeout(Duration::ZERO, wait(0)).await.is_err(), "the first one still waits");
+        assert!(timeout(Duration::ZERO, wait(1)).await.is_ok(), "another client");
+        drop(first);
+        assert!(timeout(Duration::ZERO, wait(0)).await.is_ok());
     }
 
     /// A sender pays nothing while the machine is paused or runs other processes.

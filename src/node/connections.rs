@@ -256,11 +256,7 @@ impl ConnectionContext {
         reader: &mut FrameReader,
     ) -> Result<Bytes, CloseReason> {
         let frame = self.next_frame(Source::Client(id), reader).await?;
-        // An idle event loop does not end this wait: the work is the primary's (LI-5).
-        let excess = self.budgets.excess(Source::Forwarded(id));
-        if !excess.is_zero() {
-            tokio::time::sleep(excess).await;
-        }
+        self.budgets.wait_for_forwarding(id).await;
         let is_present = self.directory.party_of(&tls_key) == Some(Party::Client(id));
         is_present.then_some(frame).ok_or(CloseReason::Removed)
     }
