@@ -373,7 +373,7 @@ impl Executor {
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
                 // A stored result is sent again only to a client that asks for it, and pays (LI-2).
-                Outcome::Repeated(_) | Outcome::Acknowledged => continue,
+                Outcome::Repeated | Outcome::Acknowledged => continue,
             };
             let (client, number) = (request.client, result.number);
             executed.answers.push(Answer { client, number, seq, operation, outcome });

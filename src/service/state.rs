@@ -77,8 +77,7 @@ pub struct RequestRef<'a> {
 pub struct Executed {
     /// The number of the operation.
     pub number: RequestNumber,
-    /// The digest of the operation that was executed under this number, now or earlier. If there
-    /// is none, that of the requested operation.
+    /// The digest of the requested operation and its session.
     pub operation: Digest,
     /// The outcome.
     pub outcome: Outcome,
@@ -89,8 +88,8 @@ pub struct Executed {
 pub enum Outcome {
     /// The operation was executed now.
     Executed(Kept),
-    /// An operation with this number was executed earlier. This is its reply.
-    Repeated(Kept),
+    /// An operation with this number was executed earlier. Its reply is still stored.
+    Repeated,
     /// The client had acknowledged the number, so there is no reply.
     Acknowledged,
     /// The operation was not executed.
@@ -461,12 +460,8 @@ impl State {
         if number <= session.record().acknowledged {
             return Executed { number, operation: requested(), outcome: Outcome::Acknowledged };
         }
-        if let Some(kept) = session.kept(&self.tree, context.client, number) {
-            return Executed {
-                number,
-                operation: kept.operation,
-                outcome: Outcome::Repeated(kept),
-            };
+        if session.has_kept(&self.tree, context.client, number) {
+            return Executed { number, operation: requested(), outcome: Outcome::Repeated };
         }
         if let Err(refusal) = self.require_room(context.client, session, number) {
             return Executed { number, operation: requested(), outcome: Outcome::Refused(refusal) };

@@ -25,13 +25,13 @@ const SESSION: SessionId = SessionId(5);
 
 /// CL-1, K2, P12
 #[test]
-fn repeated_request_executes_once_and_returns_stored_reply() {
+fn repeated_request_executes_once_and_keeps_its_reply() {
     let mut state = journal();
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     assert_eq!(kept.seq, Seq(1));
     let again = single(run(&mut state, 2, ALICE, 1, 0, &["a"]));
-    assert_eq!(again.operation, operation_digest(b"a"));
-    assert_eq!(again.outcome, Outcome::Repeated(kept));
+    assert_eq!(again.outcome, Outcome::Repeated);
+    assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     assert_eq!(stored_operations(&state), ["a"]);
 }
 
@@ -41,8 +41,9 @@ fn second_operation_with_same_number_is_not_executed() {
     let mut state = journal();
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     let other = single(run(&mut state, 2, ALICE, 1, 0, &["b"]));
-    assert_eq!(other.operation, operation_digest(b"a"), "the reply names the executed operation");
-    assert_eq!(other.outcome, Outcome::Repeated(kept));
+    assert_eq!(other.outcome, Outcome::Repeated);
+    assert_eq!(kept.operation, operation_digest(b"a"), "the reply names the executed operation");
+    assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     assert_eq!(stored_operations(&state), ["a"]);
 }
 
@@ -56,7 +57,8 @@ fn operation_digest_depends_on_session() {
     let (first, acknowledged) = (number(1), number(0));
     let request = RequestRef { client, session, first, acknowledged, operations: &operations };
     let again = single(state.execute(&moment(2), request));
-    assert_eq!((again.operation, again.outcome), (operation_digest(b"a"), Outcome::Repeated(kept)));
+    assert_eq!((kept.operation, again.outcome), (operation_digest(b"a"), Outcome::Repeated));
+    assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     let request = RequestRef { first: number(2), ..request };
     let next = executed(single(state.execute(&moment(3), request)));
     assert_ne!(next.operation, operation_digest(b"a"));
@@ -396,7 +398,7 @@ fn is_in_malformed_request(executed: &Executed) -> bool {
     match executed.outcome {
         Outcome::Refused(Refusal::BeyondWindow { .. } | Refusal::TooMuchKept { .. }) => false,
         Outcome::Refused(_) => true,
-        Outcome::Executed(_) | Outcome::Repeated(_) | Outcome::Acknowledged => false,
+        Outcome::Executed(_) | Outcome::Repeated | Outcome::Acknowledged => false,
     }
 }
 
@@ -659,10 +661,7 @@ impl Model {
                 Some(refusal) => Outcome::Refused(refusal),
                 None => self.execute_operation(seq, asked.client, number, operation),
             };
-            let operation = match &outcome {
-                Outcome::Executed(kept) | Outcome::Repeated(kept) => kept.operation,
-                Outcome::Acknowledged | Outcome::Refused(_) => operation_digest(operation),
-            };
+            let operation = operation_digest(operation);
             if let Ok(number) = u64::try_from(number) {
                 outcomes.push(Executed { number: RequestNumber(number), operation, outcome });
             }
@@ -708,8 +707,8 @@ impl Model {
         if number <= client.floor {
             return Outcome::Acknowledged;
         }
-        if let Some(kept) = client.kept(number) {
-            return Outcome::Repeated(kept.clone());
+        if client.kept(number).is_some() {
+            return Outcome::Repeated;
         }
         if number > client.floor + 4 {
             return Outcome::Refused(Refusal::BeyondWindow { last: saturated(client.floor + 4) });
