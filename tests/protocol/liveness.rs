@@ -205,15 +205,7 @@ fn answers_to_many_statuses_are_limited() {
     world.order(1..=7);
     world.pass(Span::seconds(2));
     for _ in 0..100 {
-        let status = Status {
-            view: View(0),
-            active: true,
-            stable: Seq(0),
-            executed: Seq(0),
-            slots: Vec::new().into(),
-            view_changes: Vec::new().into(),
-        };
-        world.inject(R3, R0, PeerMessage::Status(status));
+        world.inject(R3, R0, status_at_genesis());
     }
     assert!(world.network.len() <= 3 * 7, "{} answers", world.network.len());
 }
@@ -460,15 +452,7 @@ fn idle_replica_sends_its_status_often_while_a_peer_is_behind() {
     world.pass(Span::seconds(3));
     world.history.clear();
     for _ in 0..5 {
-        let status = Status {
-            view: View(0),
-            active: true,
-            stable: Seq(0),
-            executed: Seq(0),
-            slots: List::default(),
-            view_changes: List::default(),
-        };
-        world.inject(R3, R1, PeerMessage::Status(status));
+        world.inject(R3, R1, status_at_genesis());
         world.pass(Settings::default().status_interval);
     }
     let is_status = |flight: &&Flight| {
@@ -496,6 +480,18 @@ fn query_at_restarted_replica_that_is_behind_costs_no_view() {
     world.heal();
     world.pass(Span::seconds(1));
     assert_eq!((world.views(), answers_about_numbers(&world)), (vec![View(0); 4], 1));
+}
+
+/// The status of a replica that has executed nothing.
+fn status_at_genesis() -> PeerMessage {
+    PeerMessage::Status(Status {
+        view: View(0),
+        active: true,
+        stable: Seq(0),
+        executed: Seq(0),
+        slots: List::default(),
+        view_changes: List::default(),
+    })
 }
 
 fn ask_for_numbers(world: &mut World, replicas: &[ReplicaId]) {
