@@ -4,9 +4,12 @@ use crate::support::{Out, Solo, get, put};
 use crate::world::client_key;
 use quorate::crypto::{PublicKey, SecretKey};
 use quorate::message::{
-    Change, Command, CommandRefusal, CommandResult, ReplyOutcome, Request, Signed, SignedCommand,
+    Change, Command, CommandRefusal, CommandResult, Reply, ReplyOutcome, Request, Signed,
+    SignedCommand,
 };
-use quorate::service::kv::{Action, KeyValue, KvOperation, KvRefusal, KvResult, Range};
+use quorate::service::kv::{
+    Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort,
+};
 use quorate::service::{
     ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Limits, Moment, RequestRef,
     Right, Rights, State,
@@ -179,6 +182,31 @@ fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
     assert_eq!(results.iter().filter(|result| **result == refused).count(), 1, "{results:?}");
     assert_eq!(results[5], refused, "four for this second, and one in advance");
     assert!(matches!(put_at(1), KvResult::Done { .. }));
+}
+
+/// CM-9: a client may be one second ahead, and pays 5 µs for each entry after the first 50.
+#[test]
+fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
+    let mut solo = Solo::new(1);
+    let mut results_of = |client, first, operations: &[Vec<u8>]| {
+        let operations: Vec<&[u8]> = operations.iter().map(Vec::as_slice).collect();
+        let request = solo.request(client, first, first - 1, &operations);
+        let result = |reply: Reply| match reply.outcome {
+            ReplyOutcome::Executed(result) => KvResult::from_bytes(&result).expect("a result"),
+            outcome => panic!("{outcome:?}"),
+        };
+        order(&mut solo, &request).replies().into_iter().map(result).collect::<Vec<_>>()
+    };
+    for first in (1..=1_050).step_by(210) {
+        let puts: Vec<_> = (first..first + 210).map(|key| put(&key.to_string(), "x")).collect();
+        results_of(0, first, &puts);
+    }
+    let sort = Some(Sort { by: Field::Modified, is_descending: true });
+    let range = Range { limit: 1, sort, ..Range::of(KeyRange::prefix(b"")) };
+    let scans = vec![KvOperation::Do(Action::Range(range)).to_bytes(); 256];
+    let results = results_of(1, 1, &scans);
+    assert_eq!(results.iter().position(is_refusal), Some(200), "200 scans cost one second");
+    assert!(!is_refusal(&results_of(2, 1, &scans[..1])[0]), "other clients pay nothing");
 }
 
 #[test]
