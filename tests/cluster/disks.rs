@@ -136,6 +136,17 @@ async fn node_refuses_old_backup_or_empty_disk() {
     scenario.wait_until_caught_up().await;
 }
 
+/// EP-2, S10: no other replica runs, so none can show this replica its earlier votes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
+    let mut scenario = Scenario::begin().await;
+    (0..4).for_each(|id| scenario.processes.kill(id));
+    fs::remove_dir_all(scenario.data()).expect("the folder exists");
+    let (code, message) = scenario.start_and_fail().await;
+    assert_eq!(code, NOT_VERIFIED, "{message}");
+    assert!(message.contains("this replica ran before"), "{message}");
+}
+
 /// S12.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_refuses_data_of_other_replica_or_cluster() {

@@ -5,7 +5,7 @@ use crate::world::{R0, World, client_key, parameters};
 use quorate::message::{
     Batch, ClientMessage, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject,
 };
-use quorate::replica::{Notice, Settings};
+use quorate::replica::{Notice, Record, Settings};
 use quorate::service::KeyRange;
 use quorate::service::kv::{KvOperation, Watch};
 use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, View};
@@ -88,19 +88,35 @@ fn evidence_records_are_limited_in_number_and_size() {
         assert_eq!(receive(&mut solo, evidence), expected);
         assert_eq!(solo.replica().evidence().len(), 1);
     }
-    let new_view = |solo: &Solo, proposals| {
-        let by = ReplicaId(1);
-        let proposal = solo.pre_prepare(1, 1, Digest::of(b"one"));
-        let pre_prepares = vec![proposal; proposals].into();
-        solo.sign(NewView { view: View(1), by, view_changes: vec![].into(), pre_prepares })
-    };
-    let pair = |first, second| Evidence::NewView(Box::new(first), Box::new(second));
-    let large = pair(new_view(&solo, 40_000), new_view(&solo, 1));
+    let large = conflicting_new_views(&solo, 40_000);
     assert_eq!(receive(&mut solo, large), Some(Reject::Duplicate));
     assert_eq!(solo.replica().evidence().len(), 1);
-    let small = pair(new_view(&solo, 1), new_view(&solo, 2));
+    let small = conflicting_new_views(&solo, 2);
     assert_eq!(receive(&mut solo, small), None);
     assert_eq!(solo.replica().evidence().len(), 2);
+}
+
+/// A faulty replica could otherwise make each checkpoint write megabytes.
+#[test]
+fn compacted_log_repeats_only_small_evidence() {
+    for (proposals, is_repeated) in [(2, true), (1_000, false)] {
+        let parameters = Parameters { window: 512, ..parameters() };
+        let mut solo = Solo::with(4, 3, parameters, Settings::default());
+        solo.peer(2, PeerMessage::Evidence(conflicting_new_views(&solo, proposals)));
+        assert_eq!(solo.replica().evidence().len(), 1);
+        let head = solo.advance_to(8).compaction.expect("the log is compacted").head;
+        assert_eq!(head.iter().any(|record| matches!(record, Record::Evidence(_))), is_repeated);
+    }
+}
+
+/// Evidence against replica 1: a new-view with one pre-prepare, and one with this number.
+fn conflicting_new_views(solo: &Solo, proposals: usize) -> Evidence {
+    let new_view = |proposals| {
+        let (view, by) = (View(1), ReplicaId(1));
+        let pre_prepares = vec![solo.pre_prepare(1, 1, Digest::of(b"one")); proposals].into();
+        Box::new(solo.sign(NewView { view, by, view_changes: vec![].into(), pre_prepares }))
+    };
+    Evidence::NewView(new_view(proposals), new_view(1))
 }
 
 #[test]
