@@ -6,7 +6,7 @@
 //! Decoding does not trust lengths: a [`List`] or [`Blob`] longer than the remaining input is
 //! refused before memory is allocated. Trailing bytes are refused.
 //!
-//! Only this module uses bincode, so another library with the same format can replace it.
+//! Only this module configures bincode. Other modules derive or implement its traits.
 
 use bincode::de::read::Reader;
 use bincode::de::{BorrowDecode, BorrowDecoder, Decode, Decoder};
