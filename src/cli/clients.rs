@@ -228,7 +228,9 @@ impl Check {
         let (_, record) = find(&clients, name)?;
         let is_written = *access == Access::Write;
         let touched = Touched { keys: KeyRange::single(key.as_bytes()), is_written };
-        record.require(|| vec![touched]).map_err(|why| Failure::new(Exit::Refused, why))?;
+        record
+            .require(|| vec![touched])
+            .map_err(|why| Failure::new(Exit::Refused, why.to_string()))?;
         let decides = |right: &&Right| {
             right.keys.contains(key.as_bytes()) && if is_written { right.write } else { right.read }
         };

@@ -8,7 +8,7 @@ use super::signals::Stops;
 use super::{Exit, Failure};
 use crate::client::{Error, KeyValueClient, Lock as LockGuard};
 use crate::service::kv::{Event, KvRefusal, LeaseOperation};
-use crate::service::{KeyRange, pause_in};
+use crate::service::{Denial, KeyRange};
 use crate::types::Span;
 use crate::wire::Blob;
 use clap::{Args, Subcommand};
@@ -298,7 +298,7 @@ impl Lease {
 /// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (CM-9).
 fn should_retry_renewal(error: &Error) -> bool {
     error.is_outage()
-        || matches!(error, Error::Service(KvRefusal::ByState { reason }) if pause_in(reason).is_some())
+        || matches!(error, Error::Service(KvRefusal::Denied(Denial::RateLimited { .. })))
 }
 
 impl Lock {
@@ -425,10 +425,10 @@ mod tests {
 
     #[test]
     fn renewal_is_retried_after_rate_refusal_but_not_after_other_refusals() {
-        let refused = |reason: &str| Error::Service(KvRefusal::ByState { reason: reason.into() });
-        let too_fast = refused("billing may execute 2 operations per second: wait 60500 ms");
+        let refused = |denial| Error::Service(KvRefusal::Denied(denial));
+        let too_fast = refused(Denial::RateLimited { retry_after: Span::seconds(61) });
         assert!(should_retry_renewal(&too_fast));
-        assert!(!should_retry_renewal(&refused("billing has no right to write the key \"a\"")));
+        assert!(!should_retry_renewal(&refused(Denial::Unlisted)));
         assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease { lease: 7 })));
     }
 }

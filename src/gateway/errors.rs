@@ -1,8 +1,8 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
 use crate::client::{Error, SubmitError};
+use crate::service::Denial;
 use crate::service::kv::KvRefusal;
-use crate::service::pause_in;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -96,8 +96,8 @@ pub(super) fn is_final(error: &Error) -> bool {
 
 /// How long to wait if the cluster refused a request because of the client's rate.
 pub(super) fn pause_of(refusal: &KvRefusal) -> Option<Duration> {
-    let KvRefusal::ByState { reason } = refusal else { return None };
-    pause_in(reason).map(|pause| Duration::from_micros(pause.0))
+    let KvRefusal::Denied(Denial::RateLimited { retry_after }) = refusal else { return None };
+    Some(Duration::from_millis(retry_after.0.div_ceil(1_000)))
 }
 
 fn of_refusal(refusal: &KvRefusal) -> Status {
@@ -115,13 +115,15 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Future => future_revision(),
         KvRefusal::Full { .. } | KvRefusal::Quota { .. } => no_space(),
         KvRefusal::OtherLease { .. } => permission_denied(),
-        KvRefusal::ByState { .. } if pause_of(refusal).is_some() => too_many_requests(),
-        KvRefusal::ByState { .. } => {
+        KvRefusal::Denied(Denial::RateLimited { .. }) => too_many_requests(),
+        KvRefusal::Denied(Denial::QueryTooLarge { .. }) => request_too_large(),
+        KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {
             tracing::warn!(%refusal, "the cluster refused a request");
             permission_denied()
         }
-        KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {
-            Status::internal(refusal.to_string())
-        }
+        KvRefusal::Unreadable
+        | KvRefusal::WriteAsQuery
+        | KvRefusal::Nesting
+        | KvRefusal::Denied(Denial::ResultTooLarge { .. }) => Status::internal(refusal.to_string()),
     }
 }

@@ -235,8 +235,7 @@ impl Feeds {
         let folders = folders.filter(|folder| folder.covers(keys)).take(MAX_FOLDERS);
         for range in std::iter::once(KeyRange::all()).chain(folders) {
             match self.require_readable(&range).await {
-                Err(error @ Error::Service(KvRefusal::ByState { .. }))
-                    if errors::is_final(&error) => {}
+                Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {}
                 other => return other.map(|()| range),
             }
         }
@@ -274,7 +273,7 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
                     watch = client.watch_after(keys.clone(), latest);
                 }
             }
-            Err(error @ Error::Service(KvRefusal::ByState { .. })) if errors::is_final(&error) => {
+            Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {
                 feed.forbid();
             }
             Err(error) => {

@@ -1,6 +1,7 @@
 //! The clients of the cluster. They are part of the replicated state, so that all replicas agree on who
 //! may send requests (CM-1).
 
+use super::denial::Denial;
 use super::namespace::{SYSTEM, key_in};
 use super::rights::{MAX_RANGES, Rights, Touched};
 use super::session::Session;
@@ -69,47 +70,17 @@ impl ClientRecord {
         keys.map(|key| owner_key(&key)).chain(name).collect()
     }
 
-    /// Requires the rights to all keys that an operation touches. Returns the reason of a refusal.
-    pub fn require(&self, touched: impl FnOnce() -> Vec<Touched>) -> Result<(), String> {
+    /// Requires the rights to all keys that an operation touches.
+    pub fn require(&self, touched: impl FnOnce() -> Vec<Touched>) -> Result<(), Denial> {
         if self.rights.are_unlimited() {
             return Ok(());
         }
-        match touched().iter().find(|touched| !self.rights.allow(touched)) {
+        match touched().into_iter().find(|touched| !self.rights.allow(touched)) {
             None => Ok(()),
-            Some(touched) => {
-                let name = String::from_utf8_lossy(&self.name);
-                let verb = if touched.is_written { "write" } else { "read" };
-                let more = if touched.keys.is_single() { "" } else { " and later ones" };
-                // Other builds must write the same: Rust's `Debug` depends on the version of Unicode.
-                let key = touched.keys.from.escape_ascii();
-                Err(format!("{name} has no right to {verb} the key \"{key}\"{more}"))
+            Some(Touched { keys, is_written }) => {
+                Err(Denial::Forbidden { keys, is_write: is_written })
             }
         }
-    }
-
-    /// Requires that the client does not exceed its maximum rate. Returns the reason of a refusal.
-    pub(super) fn require_rate(
-        &self,
-        session: &Session,
-        time: Timestamp,
-        is_renewal: impl FnOnce() -> bool,
-    ) -> Result<(), String> {
-        session.require_paid(time).or_else(|wait| {
-            if wait <= MAX_AHEAD_FOR_RENEWALS && is_renewal() {
-                return Ok(());
-            }
-            Err(self.describe_pause(wait))
-        })
-    }
-
-    /// The reason of a refusal because of the rate. [`pause_in`] reads it.
-    fn describe_pause(&self, pause: Span) -> String {
-        let name = String::from_utf8_lossy(&self.name);
-        let reason = match self.rights.max_rate {
-            Some(rate) => format!("may execute {rate} operations per second"),
-            None => "has read or changed very many keys".to_string(),
-        };
-        format!("{name} {reason}: wait {} ms", pause.0.div_ceil(1_000))
     }
 
     /// Whether a request that this key signed is the client's.
@@ -118,11 +89,18 @@ impl ClientRecord {
     }
 }
 
-/// How long a client must wait, if this is the reason of a refusal because of its rate.
-pub fn pause_in(reason: &[u8]) -> Option<Span> {
-    let reason = std::str::from_utf8(reason).ok()?;
-    let pause = reason.strip_suffix(" ms")?.rsplit_once(": wait ")?.1;
-    Some(Span::milliseconds(pause.parse().ok()?))
+/// Requires that a client does not exceed its maximum rate (CM-8).
+pub(super) fn require_rate(
+    session: &Session,
+    time: Timestamp,
+    is_renewal: impl FnOnce() -> bool,
+) -> Result<(), Denial> {
+    match session.require_paid(time) {
+        Err(retry_after) if retry_after > MAX_AHEAD_FOR_RENEWALS || !is_renewal() => {
+            Err(Denial::RateLimited { retry_after })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A change of the clients. It takes effect with the next operation.
@@ -376,23 +354,5 @@ impl<'a> Clients<'a> {
 
     pub(super) fn into_changed(self) -> BTreeMap<ClientId, ClientRecord> {
         self.changed
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_is_read_only_from_a_refusal_because_of_the_rate() {
-        let mut client = ClientRecord { name: Blob::from("billing"), ..ClientRecord::default() };
-        for max_rate in [None, Some(2)] {
-            client.rights.max_rate = max_rate;
-            let reason = client.describe_pause(Span(1_500));
-            assert_eq!(pause_in(reason.as_bytes()), Some(Span::milliseconds(2)), "{reason}");
-        }
-        let others =
-            [b"billing has no right to write the key \": wait 5 ms\"" as &[u8], b"", b"\xff ms"];
-        assert!(others.into_iter().all(|reason| pause_in(reason).is_none()));
     }
 }

@@ -36,7 +36,7 @@ pub use records::Summary;
 
 use super::rights::Touched;
 use super::tree::KeyRange;
-use super::{Context, Data, Service, View};
+use super::{Context, Data, Denial, Service, View};
 use crate::types::ClientId;
 use evaluate::{Changes, Evaluation};
 
@@ -121,8 +121,8 @@ impl Service for KeyValue {
         history::save(data, &before, &summary);
     }
 
-    fn refusal(&self, reason: &str) -> Vec<u8> {
-        KvResult::Refused(KvRefusal::ByState { reason: reason.into() }).to_bytes()
+    fn refusal(&self, denial: Denial) -> Vec<u8> {
+        KvResult::Refused(KvRefusal::Denied(denial)).to_bytes()
     }
 }
 

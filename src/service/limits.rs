@@ -1,6 +1,6 @@
 //! The limits of clients' requests, and the reasons to refuse an operation.
 
-use super::Service;
+use super::{Denial, Service};
 use crate::types::RequestNumber;
 use bincode::{Decode, Encode};
 
@@ -33,8 +33,7 @@ impl Limits {
         if bytes <= limit {
             return result;
         }
-        let reason = format!("a result of {bytes} bytes, and the limit is {limit}");
-        let mut refusal = service.refusal(&reason);
+        let mut refusal = service.refusal(Denial::ResultTooLarge { bytes, limit });
         refusal.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
         refusal
     }

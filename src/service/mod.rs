@@ -10,6 +10,7 @@
 
 pub mod clients;
 pub mod data;
+mod denial;
 pub mod kv;
 mod limits;
 mod namespace;
@@ -20,8 +21,9 @@ pub mod state;
 pub mod timers;
 pub mod tree;
 
-pub use clients::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, Clients, pause_in};
+pub use clients::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, Clients};
 pub use data::{Data, View};
+pub use denial::Denial;
 pub use reader::{Reader, Replies};
 pub use rights::{Right, Rights, Touched};
 pub use session::Kept;
@@ -31,7 +33,7 @@ pub use state::{
 pub use tree::{Entry, KeyRange, Tree};
 
 use crate::types::{ClientId, Seq, Timestamp};
-use crate::wire::Blob;
+use crate::wire::{self, Blob};
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +84,8 @@ pub struct Answer {
 ///   effect on every replica. Use no clock, no random numbers and no hash map's order, and store
 ///   nothing outside `data`. The agreed time is [`Context::time`].
 /// - **No panics.** Clients may send any bytes, and a panic would stop every replica.
-/// - **Refusals without effect.** To refuse an operation, return a result that says why, and leave the
-///   data unchanged.
+/// - **Refusals without effect.** To refuse an operation, return an error code, and leave the data
+///   unchanged. Results are part of the replicated state: rewording a stored message makes replicas diverge.
 /// - **Reads.** [`Service::apply`] must answer queries, too: `Client::read` orders a query if the
 ///   replicas' answers differ.
 /// - **Rights.** [`Service::touches`] must name every key that the operation reads or writes.
@@ -109,6 +111,12 @@ pub struct Answer {
 ///
 /// const INITIAL_BALANCE: u64 = 100;
 ///
+/// const TRANSFERRED: u8 = 0;
+/// const SAME_ACCOUNT: u8 = 1;
+/// const INSUFFICIENT_BALANCE: u8 = 2;
+/// const OVERFLOW: u8 = 3;
+/// const MALFORMED: u8 = 4;
+///
 /// /// Decodes a stored balance. Accounts without one have the initial balance.
 /// fn balance(stored: Option<&[u8]>) -> u64 {
 ///     let bytes = stored.and_then(|bytes| bytes.try_into().ok());
@@ -124,26 +132,26 @@ pub struct Answer {
 ///         };
 ///         let sender = context.client.0;
 ///         if sender == recipient {
-///             return self.refusal("sender and recipient are the same");
+///             return vec![SAME_ACCOUNT];
 ///         }
 ///         let balance_of = |account: u32| {
 ///             balance(data.get(&account.to_be_bytes()).map(|entry| &*entry.value))
 ///         };
 ///         let Some(sender_balance) = balance_of(sender).checked_sub(amount) else {
-///             return self.refusal("insufficient balance");
+///             return vec![INSUFFICIENT_BALANCE];
 ///         };
 ///         let Some(recipient_balance) = balance_of(recipient).checked_add(amount) else {
-///             return self.refusal("the recipient's balance would overflow");
+///             return vec![OVERFLOW];
 ///         };
 ///         data.put(&sender.to_be_bytes(), sender_balance.to_le_bytes().to_vec());
 ///         data.put(&recipient.to_be_bytes(), recipient_balance.to_le_bytes().to_vec());
-///         b"transferred".to_vec()
+///         vec![TRANSFERRED]
 ///     }
 ///
 ///     /// Reads the balance of an account.
 ///     fn query(&self, _client: ClientId, operation: &[u8], data: &View<'_>) -> Vec<u8> {
 ///         let Ok(account) = wire::decode::<u32>(operation, 4) else {
-///             return self.refusal("not an account");
+///             return vec![MALFORMED];
 ///         };
 ///         let stored = data.get(&account.to_be_bytes());
 ///         balance(stored.map(|entry| &*entry.value)).to_le_bytes().to_vec()
@@ -170,7 +178,7 @@ pub struct Answer {
 ///     },
 /// );
 /// let Outcome::Executed(stored) = &executed[0].outcome else { panic!("not executed") };
-/// assert_eq!(stored.result, Blob::from("transferred"));
+/// assert_eq!(stored.result, Blob::from(vec![TRANSFERRED]));
 ///
 /// let answer = state.query(alice, &wire::encode(&bob.0));
 /// assert_eq!(answer.result, 130u64.to_le_bytes());
@@ -283,9 +291,10 @@ pub trait Service: Send + Sync {
         Vec::new()
     }
 
-    /// Encodes a refusal by the replica as a result, for example if a result is too large.
-    fn refusal(&self, reason: &str) -> Vec<u8> {
-        reason.as_bytes().to_vec()
+    /// Encodes a denial as a result of this service. Do not include its message: results are part of
+    /// the checkpoint digest, so they must not change between releases.
+    fn refusal(&self, denial: Denial) -> Vec<u8> {
+        wire::encode(&denial)
     }
 }
 

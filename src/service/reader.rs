@@ -2,10 +2,10 @@
 
 use super::clients;
 use super::data::{View, data_range};
-use super::limits::{Limits, Refusal};
+use super::limits::Limits;
 use super::session::{Kept, Session};
 use super::tree::{KeyRange, Tree};
-use super::{Answer, Service};
+use super::{Answer, Denial, Service};
 use crate::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
 
@@ -32,8 +32,7 @@ impl Reader {
         let bytes = operation.len() as u64;
         let limit = self.limits.operation_bytes;
         if bytes > limit {
-            let refusal = Refusal::OperationTooLarge { bytes, limit };
-            let result = self.service.refusal(&refusal.to_string());
+            let result = self.service.refusal(Denial::QueryTooLarge { bytes, limit });
             return Answer { result, changed: Seq::GENESIS };
         }
         if let Some(result) = clients::answer(&self.tree, operation) {
@@ -42,8 +41,8 @@ impl Reader {
         // The answer depends on the client's rights, too. So answers before and after a change of them
         // never match.
         let record_changed = clients::change_of(&self.tree, client);
-        if let Err(reason) = self.require_rights(client, operation) {
-            return Answer { result: self.service.refusal(&reason), changed: record_changed };
+        if let Err(denial) = self.require_rights(client, operation) {
+            return Answer { result: self.service.refusal(denial), changed: record_changed };
         }
         let view = View::new(&self.tree);
         let result = self.service.query(client, operation, &view);
@@ -66,10 +65,10 @@ impl Reader {
         (ranges.map(|ranges| ranges.iter().map(data_range).collect()), view.work())
     }
 
-    /// Requires the client's rights to read what a query reads. Returns the reason of a refusal.
-    pub fn require_rights(&self, client: ClientId, operation: &[u8]) -> Result<(), String> {
+    /// Requires the client's rights to read what a query reads.
+    pub fn require_rights(&self, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
-        let record = record.ok_or_else(|| Refusal::Unlisted.to_string())?;
+        let record = record.ok_or(Denial::Unlisted)?;
         record.require(|| self.service.touches(operation))
     }
 

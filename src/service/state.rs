@@ -475,14 +475,15 @@ impl State {
         let result = result.unwrap_or_else(|| {
             let is_allowed = client.require(|| self.service.touches(operation));
             let is_renewal = || self.service.is_renewal(operation);
-            match is_allowed.and_then(|()| client.require_rate(session, context.time, is_renewal)) {
+            match is_allowed.and_then(|()| clients::require_rate(session, context.time, is_renewal))
+            {
                 Ok(()) => {
                     let mut data = Data::new(&mut self.tree, context.seq);
                     let result = self.service.apply(context, operation, &mut data);
                     session.pay(client.rights.max_rate, data.work(), context.time);
                     result
                 }
-                Err(reason) => self.service.refusal(&reason),
+                Err(denial) => self.service.refusal(denial),
             }
         });
         let result = self.limits.bounded(result, &*self.service).into();

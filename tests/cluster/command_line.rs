@@ -438,12 +438,12 @@ fn limited_client_is_refused_beyond_its_rights() {
     assert!(billing(1, &format!("put b/2 {value}")).contains("would exceed 1000 bytes"));
     manage("rights billing --allow rw:b/ --max-bytes 1");
     billing(0, "del b/1");
-    assert!(billing(1, "watch other").contains("billing has no right to read"));
+    assert!(billing(1, "watch other").contains("has no right to read"));
 
     billing(1, "put other 1 --receipt refusal");
     let verify = "receipt verify refusal --cluster config/cluster.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
-    assert!(offline.contains("refused: billing has no right to write"), "{offline}");
+    assert!(offline.contains("has no right to write"), "{offline}");
     assert!(offline.contains("Name:       not in the cluster file"), "{offline}");
     let online = until_found("an answer within the default timeout", || {
         let mut command = quorate();

@@ -6,6 +6,8 @@
 use crate::samples::{self, Samples};
 use crate::support::digest;
 use quorate::message::{Batch, Body};
+use quorate::service::{Denial, KeyRange};
+use quorate::types::Span;
 use quorate::types::{Epoch, Timestamp};
 use quorate::wire::{self, Wire};
 use std::collections::BTreeMap;
@@ -59,6 +61,16 @@ fn vectors() -> BTreeMap<String, Vec<u8>> {
     vectors.add_all(RECORD, name_of_record, samples.records());
     vectors.add_all(ITEM, name_of_item, samples.items());
     vectors.add_all(EVIDENCE, name_of_evidence, samples.evidence());
+    let keys = KeyRange::prefix(b"a");
+    for (name, denial) in [
+        ("unlisted", Denial::Unlisted),
+        ("forbidden", Denial::Forbidden { keys, is_write: true }),
+        ("rate-limited", Denial::RateLimited { retry_after: Span(250) }),
+        ("query-too-large", Denial::QueryTooLarge { bytes: 2, limit: 1 }),
+        ("result-too-large", Denial::ResultTooLarge { bytes: 2, limit: 1 }),
+    ] {
+        vectors.add(&format!("denial-{name}"), &denial);
+    }
     vectors.add("genesis", &samples.genesis());
     vectors.add("cluster-id", &samples.genesis().cluster());
     vectors.add("batch", &samples.batch());

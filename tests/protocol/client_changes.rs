@@ -11,8 +11,8 @@ use quorate::service::kv::{
     Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort,
 };
 use quorate::service::{
-    ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Limits, Moment, RequestRef,
-    Right, Rights, State,
+    ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Limits, Moment,
+    RequestRef, Right, Rights, State,
 };
 use quorate::types::{ClientId, RequestNumber, Seq, SessionId, Span, Timestamp};
 use quorate::wire::{self, Blob, List};
@@ -176,8 +176,8 @@ fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
         let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
         KvResult::from_bytes(&result).expect("a result")
     };
-    let reason = "client-2 may execute 4 operations per second: wait 250 ms".into();
-    let refused = KvResult::Refused(KvRefusal::ByState { reason });
+    let denial = Denial::RateLimited { retry_after: Span::milliseconds(250) };
+    let refused = KvResult::Refused(KvRefusal::Denied(denial));
     let results: Vec<_> = (0..6).map(|_| put_at(0)).collect();
     assert_eq!(results.iter().filter(|result| **result == refused).count(), 1, "{results:?}");
     assert_eq!(results[5], refused, "four for this second, and one in advance");
@@ -239,7 +239,7 @@ fn result_of(solo: &mut Solo, number: u64, operation: &[u8]) -> KvResult {
 }
 
 fn is_refusal(result: &KvResult) -> bool {
-    matches!(result, KvResult::Refused(KvRefusal::ByState { .. }))
+    matches!(result, KvResult::Refused(KvRefusal::Denied(_)))
 }
 
 #[test]

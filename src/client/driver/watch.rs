@@ -165,7 +165,7 @@ async fn ask(client: KeyValueClient, question: Question, must_catch_up: bool) ->
         until = match client.revision().await {
             Ok(latest) if latest > question.after => latest,
             // A client that has reached its maximum rate catches up one by one.
-            Ok(_) | Err(Error::Service(KvRefusal::ByState { .. })) => 0,
+            Ok(_) | Err(Error::Service(KvRefusal::Denied(_))) => 0,
             Err(error) => return Err(error),
         };
     }

@@ -1,5 +1,6 @@
 //! Operations and results of the key-value store, and the rules for well-formed operations.
 
+use crate::service::Denial;
 use crate::service::rights::Touched;
 use crate::service::tree::KeyRange;
 use crate::types::Span;
@@ -452,12 +453,9 @@ pub enum KvRefusal {
         /// The maximum, in bytes.
         limit: u64,
     },
-    /// The replica refused the operation.
-    #[error("{}", String::from_utf8_lossy(reason))]
-    ByState {
-        /// The reason, as text.
-        reason: Blob,
-    },
+    /// The replica refused the operation on behalf of the store.
+    #[error(transparent)]
+    Denied(Denial),
 }
 
 impl Range {

@@ -3,7 +3,7 @@
 use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
-use crate::service::View;
+use crate::service::{Denial, View};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -182,14 +182,15 @@ fn result_above_limit_is_stored_as_refusal() {
     let limits = Limits { result_bytes: 200, kept_bytes: 200, ..LIMITS };
     let mut state = State::genesis(Arc::new(LargeResults), limits, [ALICE]);
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
-    assert_eq!(kept.result, Blob::from("a result of 1000 bytes, and the limit is 200"));
+    let denial = Denial::ResultTooLarge { bytes: 1000, limit: 200 };
+    assert_eq!(wire::decode(&kept.result, 200), Ok(denial));
     assert_eq!(state.query(ALICE, b"a").result, kept.result.to_vec());
 }
 
 #[test]
 fn refuses_query_above_operation_limit() {
     let answer = journal().query(ALICE, b"aaaaaaa");
-    assert_eq!(answer.result, b"an operation of 7 bytes, and the limit is 6");
+    assert_eq!(wire::decode(&answer.result, 200), Ok(Denial::QueryTooLarge { bytes: 7, limit: 6 }));
     assert_eq!(answer.changed, Seq::GENESIS);
 }
 

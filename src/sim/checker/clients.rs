@@ -7,9 +7,9 @@ use crate::crypto::PublicKey;
 use crate::message::{Genesis, Request};
 use crate::service::kv::{Action, KvOperation};
 use crate::service::{
-    ClientChange, ClientKeys, ClientRecord, ClientRefusal, KeyRange, Refusal, Rights,
+    ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Rights,
 };
-use crate::types::{ClientId, Timestamp};
+use crate::types::{ClientId, Span, Timestamp};
 use crate::wire::Blob;
 use std::collections::BTreeMap;
 
@@ -45,10 +45,10 @@ impl Clients {
     }
 
     /// Returns why a client gets no answer to a quorum read. Its rate does not count (CM-8).
-    pub fn refusal_of_read(&self, client: ClientId, operation: &[u8]) -> Option<Blob> {
+    pub fn refusal_of_read(&self, client: ClientId, operation: &[u8]) -> Option<Denial> {
         match self.records.get(client.0 as usize).filter(|record| !record.is_revoked) {
             Some(record) => forbidden(record, operation),
-            None => Some(Refusal::Unlisted.to_string().as_str().into()),
+            None => Some(Denial::Unlisted),
         }
     }
 
@@ -68,20 +68,17 @@ impl Clients {
     }
 
     /// Returns why a client may not execute an operation.
-    pub fn refusal(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Blob> {
+    pub fn refusal(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Denial> {
         let record = &self.records[client.0 as usize];
         forbidden(record, operation).or_else(|| {
             let rate = u64::from(record.rights.max_rate?);
-            let name = String::from_utf8_lossy(&record.name);
             let paid = self.paid.entry(client).or_default();
             let late = (*paid).saturating_sub(time + 1_000_000);
             if late == 0 {
                 *paid = time.max(*paid) + 1_000_000 / rate;
                 return None;
             }
-            let wait = late.div_ceil(1_000);
-            let text = format!("{name} may execute {rate} operations per second: wait {wait} ms");
-            Some(Blob::from(text.as_str()))
+            Some(Denial::RateLimited { retry_after: Span(late) })
         })
     }
 
@@ -137,17 +134,13 @@ enum Access {
 }
 
 /// Names the first keys of an operation to which the client has no right (CM-4).
-fn forbidden(record: &ClientRecord, operation: &[u8]) -> Option<Blob> {
+fn forbidden(record: &ClientRecord, operation: &[u8]) -> Option<Denial> {
     let operation = KvOperation::from_bytes(operation).ok()?;
     operation.check().ok()?;
     let mut needed = accesses(&operation).into_iter();
     let (keys, access) =
         needed.find(|(keys, access)| !is_allowed(&record.rights, keys, *access))?;
-    let name = String::from_utf8_lossy(&record.name);
-    let verb = if access == Access::Write { "write" } else { "read" };
-    let more = if keys == KeyRange::single(&keys.from) { "" } else { " and later ones" };
-    let key = keys.from.escape_ascii();
-    Some(format!("{name} has no right to {verb} the key \"{key}\"{more}").as_str().into())
+    Some(Denial::Forbidden { keys, is_write: access == Access::Write })
 }
 
 /// Whether rights cover a range. A gap would begin with the range, or at the end of a right.

@@ -8,6 +8,7 @@ use crate::message::{
     Admins, Change, CommandRefusal, CommandResult, Configuration, Genesis, Learner, Member,
     NextKey, NextMember as Summary, Overview, Parameters, SignedCommand,
 };
+use crate::service::Denial;
 use crate::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use crate::wire::{self, Blob};
 use std::collections::{BTreeMap, BTreeSet};
@@ -262,7 +263,7 @@ impl Members {
     }
 
     /// Returns why a client may not execute an operation at this time.
-    pub fn refuse(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Blob> {
+    pub fn refuse(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Denial> {
         self.clients.refusal(client, operation, time)
     }
 

@@ -164,8 +164,8 @@ impl Replay {
         let unchanged = self.clients.range(..=at).rev().take_while(is_same);
         let changed = unchanged.last().map_or(0, |(seq, _)| *seq);
         match clients.refusal_of_read(client, operation) {
-            Some(reason) => {
-                (KvResult::Refused(KvRefusal::ByState { reason }).to_bytes().into(), changed)
+            Some(denial) => {
+                (KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(), changed)
             }
             None => (self.query(operation, at), changed.max(self.last_change(operation, at))),
         }
@@ -238,7 +238,7 @@ impl Replay {
         let result: Blob = match SignedCommand::from_operation(operation) {
             Some(Ok(command)) => wire::encode(&self.members.execute(&command, time.0)).into(),
             Some(Err(_)) | None => match self.members.refuse(client, operation, time.0) {
-                Some(reason) => KvResult::Refused(KvRefusal::ByState { reason }).to_bytes().into(),
+                Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
                 None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
             },
         };
