@@ -39,7 +39,7 @@ pub struct ReplicaEntry {
     pub address: String,
     /// Public key that verifies its votes in the first epoch.
     pub key: PublicKey,
-    /// Permanent public key, of its TLS certificates and of announcements of later voting keys.
+    /// Permanent public key, for TLS and for announcements of later voting keys.
     pub tls_key: PublicKey,
 }
 
@@ -48,7 +48,7 @@ pub struct ReplicaEntry {
 pub struct ClientEntry {
     /// Public key that verifies its requests.
     pub key: PublicKey,
-    /// Public key of its TLS certificates.
+    /// Public key for TLS.
     pub tls_key: PublicKey,
 }
 

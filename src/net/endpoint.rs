@@ -5,11 +5,11 @@ use crate::net::admission::Admission;
 use crate::net::directory::{Directory, Party};
 use crate::net::frame::{FrameError, FrameReader, FrameWriter, Stream};
 use crate::net::hello::{Answer, Hello, MAX_HELLO_BYTES, sanitize};
-use crate::net::identity::{CertificateError, Certificates, Identity};
+use crate::net::identity::Identity;
 use crate::net::limits::Limits;
 use crate::net::refusal::{Counters, Refusal};
 use crate::net::tls::{Materials, PROTOCOL};
-use crate::net::verifier::{key_in, refusal_of};
+use crate::net::verifier::{decode_key, refusal_of};
 use crate::types::{ClientId, ReplicaId};
 use crate::wire;
 use bytes::Bytes;
@@ -32,9 +32,6 @@ pub enum BadEndpoint {
          file or the right cluster file"
     )]
     KeyMismatch(Party),
-    /// No certificate can be made for the key.
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
     /// The TLS library rejects the configuration.
     #[error("the TLS library rejects the configuration: {0}")]
     Tls(#[from] rustls::Error),
@@ -125,8 +122,8 @@ impl Endpoint {
         if listed.is_some_and(|key| key != identity.public()) {
             return Err(BadEndpoint::KeyMismatch(local));
         }
-        let certificates = Arc::new(Certificates::new(&identity)?);
-        let materials = Materials { directory: Arc::clone(&directory), local, certificates };
+        let key = Arc::new(identity.raw_key()?);
+        let materials = Materials { directory: Arc::clone(&directory), local, key };
         let shared = Shared {
             hello: Hello::of(&directory, local),
             limits,
@@ -240,7 +237,7 @@ impl Endpoint {
         let (_, tls_key) = self.shared.party_of(tls.peer_certificates())?;
         let (mut reader, mut writer) = self.shared.halves(stream.into());
         let hello = Bytes::from(wire::encode(&self.shared.hello));
-        // A peer that refuses our certificate sends the reason before it closes the connection.
+        // A peer that refuses our key sends the reason before it closes the connection.
         // Read it before reporting a failed write.
         let written = writer.write(&[hello]).await;
         let answer: Answer = first_message(&mut reader).await?;
@@ -309,10 +306,9 @@ impl Shared {
     /// The member whose TLS key the peer has shown.
     pub fn party_of(
         &self,
-        certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>,
+        raw_keys: Option<&[rustls::pki_types::CertificateDer<'_>]>,
     ) -> Result<(Party, PublicKey), Refusal> {
-        let certificate = certificates.and_then(<[_]>::first).ok_or(Refusal::NoCertificate)?;
-        let key = key_in(certificate)?;
+        let key = decode_key(raw_keys.and_then(<[_]>::first).ok_or(Refusal::NoKey)?)?;
         let party = self.directory.party_of(&key).ok_or(Refusal::NotListed(key))?;
         Ok((party, key))
     }

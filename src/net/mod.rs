@@ -7,8 +7,8 @@
 //! | module | task |
 //! | --- | --- |
 //! | [`directory`] | the listed members |
-//! | [`identity`] | the local TLS key and its certificates |
-//! | [`verifier`] | verification of certificates |
+//! | [`identity`] | the local TLS key |
+//! | [`verifier`] | verification of a peer's key |
 //! | [`hello`] | the first message of each side |
 //! | [`frame`] | reading and writing frames |
 //! | [`admission`] | limits on the number and rate of connections |

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 /// Why a connection was refused or failed. The codes in brackets are faults in `docs/faults.md`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The peer sent no certificate (X4).
-    #[error("it sent no TLS certificate: it is not a quorate node, or the port is wrong")]
-    NoCertificate,
+    /// The peer presented no key (X4).
+    #[error("it presented no TLS key: it is not a quorate node, or the port is wrong")]
+    NoKey,
     /// The peer's key belongs to another cluster or to nobody (X3).
     #[error(
         "its TLS key {0} is not in the cluster file of this node: use the same cluster.toml on \
@@ -36,18 +36,18 @@ pub enum Refusal {
     /// A replica dialed itself.
     #[error("it is {0} itself: the cluster file lists this address for another replica")]
     OwnAddress(Party),
-    /// The peer's certificate has expired (X3).
-    #[error("its certificate has expired: set the clocks of both hosts, which differ by days")]
-    CertificateExpired,
-    /// The peer's certificate is not valid yet (X3).
-    #[error("its certificate is not valid yet: set the clocks of both hosts, which differ by days")]
-    CertificateNotYetValid,
-    /// The certificate is for another purpose (X3).
-    #[error("its certificate is for another purpose: it is not a quorate node")]
-    CertificatePurpose,
-    /// The certificate is malformed or has an invalid signature.
-    #[error("its certificate is invalid ({0}): it is not a quorate node")]
-    BadCertificate(String),
+    /// The peer uses X.509, or a key of another algorithm (X4).
+    #[error(
+        "it uses an X.509 certificate or another key type, but a raw Ed25519 public key is \
+         required: it is not a quorate node, or the port is wrong"
+    )]
+    WrongKeyType,
+    /// The peer presented a listed key, but did not sign the handshake with it (X3).
+    #[error(
+        "its handshake signature is invalid: it presents a listed TLS key without having the \
+         private key; find out who uses its address"
+    )]
+    BadSignature,
     /// The peer does not support TLS 1.3 (X4).
     #[error("it does not support TLS 1.3: it is not a quorate node")]
     OldTls,
@@ -117,14 +117,12 @@ impl Refusal {
     /// The label of this reason in metrics.
     pub fn cause(&self) -> &'static str {
         match self {
-            Refusal::NoCertificate => "no_certificate",
+            Refusal::NoKey => "no_key",
             Refusal::NotListed(_) | Refusal::NotListedYet => "not_listed",
             Refusal::WrongParty { .. } => "wrong_party",
             Refusal::OwnAddress(_) => "own_address",
-            Refusal::CertificateExpired => "certificate_expired",
-            Refusal::CertificateNotYetValid => "certificate_not_yet_valid",
-            Refusal::CertificatePurpose => "certificate_purpose",
-            Refusal::BadCertificate(_) => "bad_certificate",
+            Refusal::WrongKeyType => "wrong_key_type",
+            Refusal::BadSignature => "bad_signature",
             Refusal::OldTls => "old_tls",
             Refusal::WrongProtocol => "wrong_protocol",
             Refusal::HandshakeFailed(_) => "handshake_failed",

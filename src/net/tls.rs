@@ -1,12 +1,12 @@
-//! Configuration of the TLS library: TLS 1.3 only.
+//! Configuration of the TLS library: TLS 1.3 only, with raw public keys on both sides.
 //!
 //! Session resumption is disabled, since it would skip the check of the peer's key.
 
 use crate::net::directory::{Directory, Party};
-use crate::net::identity::Certificates;
 use crate::net::verifier::Verifier;
-use rustls::client::Resumption;
-use rustls::server::NoServerSessionStorage;
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(crate) const PROTOCOL: &[u8] = b"quorate/1";
 pub(crate) struct Materials {
     pub directory: Arc<Directory>,
     pub local: Party,
-    pub certificates: Arc<Certificates>,
+    pub key: Arc<CertifiedKey>,
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
@@ -31,10 +31,11 @@ impl Materials {
 
     /// Configuration for incoming connections.
     pub fn server(&self) -> Result<ServerConfig, rustls::Error> {
+        let key = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.key));
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(self.verifier(None))
-            .with_cert_resolver(Arc::clone(&self.certificates) as _);
+            .with_cert_resolver(Arc::new(key));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -44,11 +45,12 @@ impl Materials {
 
     /// Configuration for a connection to exactly this member.
     pub fn client(&self, expected: Party) -> Result<ClientConfig, rustls::Error> {
+        let key = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.key));
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(Some(expected)))
-            .with_client_cert_resolver(Arc::clone(&self.certificates) as _);
+            .with_client_cert_resolver(Arc::new(key));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;

@@ -1,15 +1,15 @@
-//! Verifies certificates: the key is listed, the certificate is valid now, for this purpose, and
-//! signed by its own key.
+//! Verifies a peer's raw public key (RFC 7250): it is a listed Ed25519 key, and it signed the
+//! handshake (ID-5).
 //!
-//! Names in certificates are ignored, and there are no authorities: only the cluster file is
-//! trusted.
+//! rustls passes a raw public key as a `CertificateDer`, and refuses peers that offer only X.509.
 
 use crate::crypto::PublicKey;
 use crate::net::directory::{Directory, Party};
+use crate::net::identity::KEY_PREFIX;
 use crate::net::refusal::Refusal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::{aws_lc_rs, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, PeerIncompatible,
@@ -17,30 +17,13 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// The only allowed algorithm, Ed25519, for certificates and handshakes.
-static ALGORITHMS: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
-    all: &[webpki::aws_lc_rs::ED25519],
-    mapping: &[(SignatureScheme::ED25519, &[webpki::aws_lc_rs::ED25519])],
-};
-
-/// Encoded object identifier of `id-kp-serverAuth`.
-const SERVER: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-/// Encoded object identifier of `id-kp-clientAuth`.
-const CLIENT: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-
-/// Encoding in a certificate before the 32 bytes of an Ed25519 key.
-const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
-
-/// Extracts the key of a certificate.
-pub(crate) fn key_in(certificate: &CertificateDer<'_>) -> Result<PublicKey, Refusal> {
-    let parsed = webpki::EndEntityCert::try_from(certificate)
-        .map_err(|error| Refusal::BadCertificate(error.to_string()))?;
-    let info = parsed.subject_public_key_info();
-    let bytes = info.strip_prefix(&KEY_PREFIX).and_then(|rest| rest.try_into().ok());
-    bytes.map(PublicKey).ok_or_else(|| Refusal::BadCertificate("its key is not Ed25519".into()))
+/// Decodes a raw public key. An Ed25519 key has exactly one encoding.
+pub(crate) fn decode_key(raw_key: &[u8]) -> Result<PublicKey, Refusal> {
+    let bytes = raw_key.strip_prefix(&KEY_PREFIX).and_then(|rest| rest.try_into().ok());
+    bytes.map(PublicKey).ok_or(Refusal::WrongKeyType)
 }
 
-/// Verifies the certificate of a peer.
+/// Verifies the key of a peer.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub directory: Arc<Directory>,
@@ -51,59 +34,37 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    fn verify(
-        &self,
-        certificate: &CertificateDer<'_>,
-        purpose: &'static [u8],
-        now: UnixTime,
-    ) -> Result<(), Refusal> {
-        let key = key_in(certificate)?;
+    fn verify(&self, raw_key: &[u8]) -> Result<(), Refusal> {
+        let key = decode_key(raw_key)?;
         let is_outdated = self.expected.is_none() && self.directory.is_outdated();
         let unlisted = if is_outdated { Refusal::NotListedYet } else { Refusal::NotListed(key) };
         let found = self.directory.party_of(&key).ok_or(unlisted)?;
         match self.expected {
-            Some(expected) if found != expected => {
-                return Err(Refusal::WrongParty { expected, found });
-            }
-            None if found == self.local => return Err(Refusal::OwnAddress(found)),
-            Some(_) | None => {}
+            Some(expected) if found != expected => Err(Refusal::WrongParty { expected, found }),
+            None if found == self.local => Err(Refusal::OwnAddress(found)),
+            Some(_) | None => Ok(()),
         }
-        verify_certificate(certificate, purpose, now)
     }
 }
 
-/// Checks that the certificate is valid now, for this purpose, and signed by its own key.
-fn verify_certificate(
-    certificate: &CertificateDer<'_>,
-    purpose: &'static [u8],
-    now: UnixTime,
-) -> Result<(), Refusal> {
-    let bad = |error: webpki::Error| Refusal::BadCertificate(error.to_string());
-    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(bad)?;
-    // As its own trust anchor, the certificate proves only that its key signed it. The key is
-    // trusted because the cluster file lists it.
-    let anchors = [webpki::anchor_from_trusted_cert(certificate).map_err(bad)?];
-    let usage = webpki::KeyUsage::required(purpose);
-    match parsed.verify_for_usage(ALGORITHMS.all, &anchors, &[], now, usage, None, None) {
-        Ok(_) => Ok(()),
-        Err(webpki::Error::CertExpired { .. }) => Err(Refusal::CertificateExpired),
-        Err(webpki::Error::CertNotValidYet { .. }) => Err(Refusal::CertificateNotYetValid),
-        Err(webpki::Error::RequiredEkuNotFoundContext(_) | webpki::Error::EmptyEkuExtension) => {
-            Err(Refusal::CertificatePurpose)
-        }
-        Err(error) => Err(bad(error)),
-    }
+/// Checks that the peer has the private key. A signature of another algorithm than the key's fails.
+fn verify_signature(
+    message: &[u8],
+    raw_key: &[u8],
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, rustls::Error> {
+    let key = SubjectPublicKeyInfoDer::from(raw_key);
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
+        .map_err(|_| CertificateError::BadSignature.into())
 }
 
 /// Converts a refusal to an error of the TLS library.
 ///
-/// The library sends the peer a fitting alert, so that, for example, a wrong clock is visible on
-/// both sides.
+/// The error selects the alert, by which the peer tells a key that is not listed yet from one that
+/// is not listed.
 fn as_tls(refusal: Refusal) -> rustls::Error {
     rustls::Error::InvalidCertificate(match refusal {
-        Refusal::CertificateExpired => CertificateError::Expired,
-        Refusal::CertificateNotYetValid => CertificateError::NotValidYet,
-        Refusal::CertificatePurpose => CertificateError::InvalidPurpose,
         Refusal::NotListedYet => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     })
@@ -114,13 +75,7 @@ pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(tls) = tls else { return Refusal::HandshakeFailed(error.to_string()) };
     match tls {
-        rustls::Error::InvalidCertificate(CertificateError::Expired) => Refusal::CertificateExpired,
-        rustls::Error::InvalidCertificate(CertificateError::NotValidYet) => {
-            Refusal::CertificateNotYetValid
-        }
-        rustls::Error::InvalidCertificate(CertificateError::InvalidPurpose) => {
-            Refusal::CertificatePurpose
-        }
+        rustls::Error::InvalidCertificate(CertificateError::BadSignature) => Refusal::BadSignature,
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)
         | rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA) => {
             Refusal::NotListedYet
@@ -128,11 +83,13 @@ pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(other))) => {
             match other.downcast_ref::<Refusal>() {
                 Some(refusal) => refusal.clone(),
-                None => Refusal::BadCertificate(other.to_string()),
+                None => Refusal::HandshakeFailed(other.to_string()),
             }
         }
-        rustls::Error::InvalidCertificate(other) => Refusal::BadCertificate(format!("{other:?}")),
-        rustls::Error::NoCertificatesPresented => Refusal::NoCertificate,
+        rustls::Error::NoCertificatesPresented => Refusal::NoKey,
+        rustls::Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension) => {
+            Refusal::WrongKeyType
+        }
         rustls::Error::NoApplicationProtocol => Refusal::WrongProtocol,
         rustls::Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired
@@ -151,15 +108,14 @@ pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
 fn describe_alert(alert: rustls::AlertDescription) -> String {
     use rustls::AlertDescription as Alert;
     match alert {
-        Alert::CertificateExpired => "our certificate has expired by its clock: set the clocks of \
-                                      both hosts"
-            .into(),
         Alert::CertificateUnknown => "our TLS key is not listed. The keys of a client may have been \
                                       replaced or revoked: see 'quorate client list'. A new replica \
                                       must be admitted: see 'quorate member list'. Otherwise, compare \
                                       cluster.toml and its addresses on both hosts"
             .into(),
-        Alert::CertificateRequired => "it requires a certificate, but this node sent none".into(),
+        Alert::HandshakeFailure => "it does not accept raw public keys or our algorithms, so it is \
+                                    not a quorate node: check its port"
+            .into(),
         Alert::NoApplicationProtocol => "it does not support the quorate protocol".into(),
         Alert::ProtocolVersion => "it does not support TLS 1.3".into(),
         other => format!("alert {other:?}"),
@@ -169,13 +125,13 @@ fn describe_alert(alert: rustls::AlertDescription) -> String {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        end_entity: &CertificateDer<'_>,
+        raw_key: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(end_entity, SERVER, now).map_err(as_tls)?;
+        self.verify(raw_key).map_err(as_tls)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -191,14 +147,18 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        certificate: &CertificateDer<'_>,
+        raw_key: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &ALGORITHMS)
+        verify_signature(message, raw_key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ALGORITHMS.supported_schemes()
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
     }
 }
 
@@ -209,11 +169,11 @@ impl ClientCertVerifier for Verifier {
 
     fn verify_client_cert(
         &self,
-        end_entity: &CertificateDer<'_>,
+        raw_key: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.verify(end_entity, CLIENT, now).map_err(as_tls)?;
+        self.verify(raw_key).map_err(as_tls)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -229,13 +189,17 @@ impl ClientCertVerifier for Verifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        certificate: &CertificateDer<'_>,
+        raw_key: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &ALGORITHMS)
+        verify_signature(message, raw_key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ALGORITHMS.supported_schemes()
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
     }
 }

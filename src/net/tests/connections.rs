@@ -104,7 +104,7 @@ async fn dialing_unreachable_or_unlisted_replica_fails() {
 
 /// Fault X2: the addresses of two replicas are swapped, or one replica impersonates another.
 #[tokio::test]
-async fn valid_certificate_of_wrong_replica_is_refused() {
+async fn listed_key_of_wrong_replica_is_refused() {
     let mut cluster = TestCluster::default();
     let (listening, _acceptor) = cluster.listen().await;
     cluster.addresses.swap(0, 2);

@@ -4,8 +4,8 @@
 //! would not do.
 
 mod admission;
-mod certificates;
 mod connections;
 mod frames;
+mod keys;
 mod support;
 mod unauthorised;

@@ -2,17 +2,19 @@
 
 use crate::crypto::{PublicKey, SecretKey};
 use crate::message::genesis::{Genesis, Parameters};
-use crate::net::identity::{Validity, certificate};
 use crate::net::tls::PROTOCOL;
+use crate::net::verifier::Verifier;
 use crate::net::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Listed, Party};
 use crate::types::{ClientId, ReplicaId};
 use bytes::Bytes;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme};
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::ServerName;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 
@@ -121,78 +123,67 @@ pub async fn wait_for_refusal(endpoint: &Endpoint, cause: &str) {
     }
 }
 
-/// Accepts any certificate.
-#[derive(Debug)]
-struct AcceptAny;
+/// What a hostile peer presents in the handshake.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    pub key: Option<Arc<CertifiedKey>>,
+    /// Whether it negotiates raw public keys instead of X.509.
+    pub is_raw: bool,
+}
 
-impl ServerCertVerifier for AcceptAny {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ED25519]
+impl Credentials {
+    /// What the member itself would present.
+    pub fn of(party: Party) -> Credentials {
+        Credentials { key: Some(Arc::new(raw_key(secret(party)))), is_raw: true }
     }
 }
 
-/// A certificate with its private key.
-pub type Credentials = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+impl ResolvesClientCert for Credentials {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.key.clone()
+    }
 
-/// Creates a certificate with a changed validity.
-pub fn credentials(
-    party: Party,
-    secret: &SecretKey,
-    change: impl FnOnce(&mut Validity),
-) -> Credentials {
-    let mut validity = Validity::at(SystemTime::now());
-    change(&mut validity);
-    let der = secret.to_der();
-    let der = PrivatePkcs8KeyDer::from(der.to_vec());
-    let key_pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519);
-    let certificate = certificate(party, &key_pair.expect("a key"), &validity);
-    (vec![certificate.expect("a certificate")], PrivateKeyDer::from(der))
+    fn only_raw_public_keys(&self) -> bool {
+        self.is_raw
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+impl ResolvesServerCert for Credentials {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.key.clone()
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        self.is_raw
+    }
+}
+
+pub fn raw_key(secret: SecretKey) -> CertifiedKey {
+    Identity::new(replica(1), secret).raw_key().expect("a valid key")
+}
+
+/// Accepts replica 0, which is the correct peer in all tests.
+fn verifier() -> Arc<Verifier> {
+    let directory = Arc::new(TestCluster::default().directory());
+    Arc::new(Verifier { directory, local: replica(1), expected: Some(replica(0)) })
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// TLS configuration of a hostile peer, with or without a certificate.
-pub fn tls_config(credentials: Option<Credentials>, protocols: &[&[u8]]) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider())
+/// TLS configuration of a hostile peer.
+pub fn tls_config(credentials: Credentials, protocols: &[&[u8]]) -> ClientConfig {
+    let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAny));
-    let mut config = match credentials {
-        None => builder.with_no_client_auth(),
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key).expect("a key"),
-    };
+        .with_custom_certificate_verifier(verifier())
+        .with_client_cert_resolver(Arc::new(credentials));
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     config
 }
@@ -208,21 +199,18 @@ pub async fn dial(config: ClientConfig, to: SocketAddr) -> std::io::Result<Tls> 
 
 /// Connects as a listed member, up to the end of the TLS handshake.
 pub async fn dial_as(party: Party, to: SocketAddr) -> Tls {
-    let credentials = credentials(party, &secret(party), |_| ());
-    dial(tls_config(Some(credentials), &[PROTOCOL]), to).await.expect("a listed key")
+    dial(tls_config(Credentials::of(party), &[PROTOCOL]), to).await.expect("a listed key")
 }
 
-/// Accepts one connection with this certificate, and requires none of the peer.
+/// Accepts one connection of replica 0 with these credentials.
 pub async fn serve(credentials: Credentials) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind(anywhere()).await.expect("a free port");
     let address = listener.local_addr().expect("a bound port");
-    let (chain, key) = credentials;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("TLS 1.3")
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .expect("a key");
+        .with_client_cert_verifier(verifier())
+        .with_cert_resolver(Arc::new(credentials));
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     tokio::spawn(async move {

@@ -195,9 +195,8 @@ async fn slow_handshake_times_out() {
     // earlier, which is fine.
     let limits = Limits { handshake_timeout: Duration::from_secs(1), ..limits };
     let (listening, acceptor) = TestCluster { limits, ..TestCluster::default() }.listen().await;
-    let credentials = credentials(replica(1), &secret(replica(1)), |_| ());
-    if let Ok(mut stream) =
-        dial(tls_config(Some(credentials), &[PROTOCOL]), acceptor.local_addr()).await
+    let credentials = Credentials::of(replica(1));
+    if let Ok(mut stream) = dial(tls_config(credentials, &[PROTOCOL]), acceptor.local_addr()).await
     {
         let _ = stream.write_all(&[1, 0]).await;
         let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut [0; 8]))
