@@ -186,6 +186,9 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Time to save the session file at exit. A stalled disk must not delay the report of a lost lock.
+const MAX_CLOSE: Duration = Duration::from_secs(1);
+
 impl CommonArgs {
     /// The default options for this configuration file.
     pub fn of(config: &Path) -> CommonArgs {
@@ -201,7 +204,8 @@ impl CommonArgs {
         on_runtime(async {
             let client = Client::connect(access).await.map_err(failure_to_connect)?;
             let result = work(&client).await;
-            client.close().await;
+            // After a timeout, the next session skips some request numbers, which does no harm.
+            let _ = tokio::time::timeout(MAX_CLOSE, client.close()).await;
             result
         })
     }
@@ -274,7 +278,7 @@ impl CommonArgs {
     }
 }
 
-/// Runs a future on a new runtime. The future goes on while another thread writes to a slow disk.
+/// Runs a future on a new runtime.
 pub(super) fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build();

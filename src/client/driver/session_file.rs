@@ -114,11 +114,19 @@ impl SessionFile {
         Ok((opened, start))
     }
 
+    /// Whether [`SessionFile::reserve`] has nothing to write.
+    pub(super) fn covers(&self, start: Start) -> bool {
+        match start {
+            Start::Continue { used, .. } => Some(used.0) <= self.reserved,
+            Start::New | Start::Lost => self.reserved.is_none(),
+        }
+    }
+
     /// Makes sure that no later session uses the numbers up to `start`. Must be called before a
     /// request with them is sent.
     pub(super) fn reserve(&mut self, start: Start) -> Result<(), SessionFileError> {
         let Start::Continue { used, executed } = start else { return self.clear() };
-        if Some(used.0) <= self.reserved {
+        if self.covers(start) {
             return Ok(());
         }
         let reserved = used.0.saturating_add(self.ahead);

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinError;
 
 /// How often a client without any connection checks whether the replicas refuse it.
 const REFUSAL_CHECK: Span = Span::milliseconds(50);
@@ -134,7 +135,7 @@ impl Driver {
         let mut taken = Vec::new();
         let mut alarm = Alarm::default();
         'until_closed: loop {
-            self.advance();
+            self.advance().await;
             let due = self.deadline().and_then(|due| self.moment(due));
             tokio::select! {
                 count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room() => {
@@ -170,7 +171,7 @@ impl Driver {
                 }
             }
         }
-        self.save_numbers();
+        self.save_numbers().await;
         if let Some(done) = closed {
             // An error means that the caller no longer waits for the end.
             let _ = done.send(());
@@ -237,7 +238,7 @@ impl Driver {
     }
 
     /// Passes requests to the session, answers callers, and sends the session's messages.
-    fn advance(&mut self) {
+    async fn advance(&mut self) {
         self.notice_sleep();
         self.follow_members();
         self.submit_waiting();
@@ -250,7 +251,7 @@ impl Driver {
             outcomes.into_iter().for_each(|(ticket, outcome)| self.on_outcome(ticket, outcome));
             self.submit_waiting();
         }
-        if let Err(error) = self.reserve_numbers() {
+        if let Err(error) = self.reserve_numbers().await {
             self.refuse_unsent(&error);
             return;
         }
@@ -524,18 +525,32 @@ impl Driver {
     }
 
     /// Saves the numbers of new requests to disk, before they are sent.
-    fn reserve_numbers(&mut self) -> Result<(), Error> {
-        let Some(file) = &mut self.file else { return Ok(()) };
-        let reserved = file.reserve(self.session.resume_point());
+    async fn reserve_numbers(&mut self) -> Result<(), Error> {
+        let start = self.session.resume_point();
+        let Some(mut file) = self.file.take_if(|file| !file.covers(start)) else { return Ok(()) };
+        let (reserved, file) = on_blocking_thread(move || (file.reserve(start), file)).await;
+        self.file = Some(file);
         reserved.map_err(|error| Error::SessionFile(error.to_string()))
     }
 
     /// Saves the numbers for the next session, at the end of this one.
-    fn save_numbers(&mut self) {
-        let Some(file) = &mut self.file else { return };
-        if let Err(error) = file.save(self.session.resume_point()) {
+    async fn save_numbers(&mut self) {
+        let Some(mut file) = self.file.take() else { return };
+        let start = self.session.resume_point();
+        if let Err(error) = on_blocking_thread(move || file.save(start)).await {
             tracing::warn!(%error, "cannot save the request numbers; the next session skips some");
         }
+    }
+}
+
+/// Runs disk I/O outside the runtime's workers. One blocked worker can stop all timers of the
+/// runtime, including the one that reports a lost lease (TM-5).
+async fn on_blocking_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task next.
+        Err(Err(_)) => std::future::pending().await,
     }
 }
 
@@ -637,13 +652,13 @@ mod tests {
     #[tokio::test]
     async fn request_reported_as_not_sent_is_never_sent() {
         let mut driver = driver(None, connections());
-        let mut answer = send(&mut driver, Request::Submit);
+        let mut answer = send(&mut driver, Request::Submit).await;
         driver.session.on_tick(Instant(60_000_000));
-        driver.advance();
+        driver.advance().await;
         let received = answer.try_recv();
         assert!(matches!(received, Ok(Err(Error::NotSent { .. }))), "{received:?}");
         driver.session.on_tick(Instant(120_000_000));
-        driver.advance();
+        driver.advance().await;
         for link in driver.connections.links.all() {
             assert_eq!(link.outbox().depth().0, 0, "a message waits for a connection");
         }
@@ -651,11 +666,14 @@ mod tests {
 
     #[tokio::test]
     async fn refusals_fail_a_request_only_if_no_quorum_is_left() {
-        assert!(is_failed_by_refusals(3, 1, 0));
-        assert!(!is_failed_by_refusals(2, 2, 0), "one may be faulty, and one behind");
-        assert!(!is_failed_by_refusals(3, 0, 1), "three may have been replaced");
-        assert!(!is_failed_by_refusals(3, 3, 0), "a quorum of later members may be restarting");
-        assert!(is_failed_by_refusals(4, 2, 0));
+        assert!(is_failed_by_refusals(3, 1, 0).await);
+        assert!(!is_failed_by_refusals(2, 2, 0).await, "one may be faulty, and one behind");
+        assert!(!is_failed_by_refusals(3, 0, 1).await, "three may have been replaced");
+        assert!(
+            !is_failed_by_refusals(3, 3, 0).await,
+            "a quorum of later members may be restarting"
+        );
+        assert!(is_failed_by_refusals(4, 2, 0).await);
     }
 
     #[tokio::test]
@@ -682,9 +700,9 @@ mod tests {
     }
 
     /// Whether a request fails at once, with so many links in each state.
-    fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
+    async fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
         let mut driver = driver(None, connections());
-        let mut answer = send(&mut driver, Request::Submit);
+        let mut answer = send(&mut driver, Request::Submit).await;
         driver.connections.links = links_in_states(refused, unreachable, dialing);
         driver.check_refusals(driver.now());
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
@@ -695,7 +713,7 @@ mod tests {
     /// A time so late that the maximum delay of a bundle never ends in a test.
     const LATER: Instant = Instant(u64::MAX / 2);
 
-    fn send(driver: &mut Driver, request: fn(Vec<Blob>) -> Request) -> AnswerReceiver {
+    async fn send(driver: &mut Driver, request: fn(Vec<Blob>) -> Request) -> AnswerReceiver {
         let (answer, receiver) = oneshot::channel();
         match request(vec![Blob::from("x")]) {
             Request::Submit(operations) => {
@@ -703,12 +721,12 @@ mod tests {
             }
             request => driver.enqueue(request, Instant(u64::MAX), answer),
         }
-        driver.advance();
+        driver.advance().await;
         receiver
     }
 
     /// Delivers the replies of `W` replicas about a number.
-    fn deliver_replies(driver: &mut Driver, number: u64) {
+    async fn deliver_replies(driver: &mut Driver, number: u64) {
         for replica in (0..2).map(ReplicaId) {
             let reply = Reply {
                 client: ClientId(0),
@@ -721,7 +739,7 @@ mod tests {
             let taken = driver.session.on_message(driver.now(), replica, ToClient::Reply(reply));
             taken.expect("the operation is open");
         }
-        driver.advance();
+        driver.advance().await;
     }
 
     fn sent_to_primary(driver: &Driver) -> usize {
@@ -731,14 +749,15 @@ mod tests {
     #[tokio::test]
     async fn waiting_operations_are_sent_when_the_bundle_in_progress_ends() {
         let mut driver = connected_driver(None);
-        let mut first = send(&mut driver, Request::Submit);
-        let mut others = [send(&mut driver, Request::Submit), send(&mut driver, Request::Submit)];
+        let mut first = send(&mut driver, Request::Submit).await;
+        let mut others =
+            [send(&mut driver, Request::Submit).await, send(&mut driver, Request::Submit).await];
         assert_eq!(sent_to_primary(&driver), 1, "the others wait");
-        deliver_replies(&mut driver, 1);
+        deliver_replies(&mut driver, 1).await;
         assert!(matches!(first.try_recv(), Ok(Ok(Outcome::Done(_)))));
         assert_eq!(sent_to_primary(&driver), 2, "the others form one bundle");
-        deliver_replies(&mut driver, 2);
-        deliver_replies(&mut driver, 3);
+        deliver_replies(&mut driver, 2).await;
+        deliver_replies(&mut driver, 3).await;
         others.iter_mut().for_each(|other| {
             assert!(matches!(other.try_recv(), Ok(Ok(Outcome::Done(_)))));
         });
@@ -749,27 +768,53 @@ mod tests {
     async fn requests_with_receipts_are_not_bundled_and_delay_no_others() {
         let mut driver = connected_driver(None);
         for _ in 0..8 {
-            drop(send(&mut driver, Request::SubmitWithReceipts));
+            drop(send(&mut driver, Request::SubmitWithReceipts).await);
         }
         assert_eq!(sent_to_primary(&driver), 8);
-        drop(send(&mut driver, Request::Submit));
+        drop(send(&mut driver, Request::Submit).await);
         assert_eq!(sent_to_primary(&driver), 9);
+    }
+
+    fn driver_with_file(directory: &std::path::Path) -> Driver {
+        let (path, cluster) = (directory.join("session"), ClusterId(crate::types::Digest([7; 32])));
+        let opened = SessionFile::open(&path, cluster, ClientId(0), Duration::ZERO);
+        connected_driver(Some(opened.expect("the file is unlocked").0))
+    }
+
+    /// TM-5: the write stalls because the runtime's only blocking thread is busy.
+    #[test]
+    fn stalled_write_of_session_file_delays_the_request_but_no_timer() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.max_blocking_threads(1).enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            let directory = tempfile::tempdir().expect("a directory");
+            let mut driver = driver_with_file(directory.path());
+            // The first step replaces the links.
+            driver.advance().await;
+            let link = driver.connections.links.to(ReplicaId(0)).expect("a member");
+            let (resume, stalled) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || stalled.recv());
+
+            let mut sending = std::pin::pin!(send(&mut driver, Request::Submit));
+            let waited = tokio::time::timeout(Duration::from_millis(1), &mut sending).await;
+            assert!(waited.is_err(), "the file was written on the thread of the timers");
+            assert_eq!(link.outbox().depth().0, 0, "the number is not on disk yet");
+            drop(resume);
+            drop(sending.await);
+            assert_eq!(link.outbox().depth().0, 1);
+        });
     }
 
     /// K9
     #[tokio::test]
     async fn failed_write_of_session_file_fails_only_unsent_requests() {
         let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("session");
-        let cluster = ClusterId(crate::types::Digest([7; 32]));
-        let opened = SessionFile::open(&path, cluster, ClientId(0), Duration::ZERO);
-        let (file, _) = opened.expect("the file is unlocked");
-        let mut driver = connected_driver(Some(file));
+        let mut driver = driver_with_file(folder.path());
 
-        let mut sent = send(&mut driver, Request::Submit);
+        let mut sent = send(&mut driver, Request::Submit).await;
         assert_eq!(sent_to_primary(&driver), 1);
         driver.file.as_mut().expect("the driver has a file").make_read_only();
-        let mut unsent = send(&mut driver, Request::SubmitWithReceipts);
+        let mut unsent = send(&mut driver, Request::SubmitWithReceipts).await;
         assert!(matches!(unsent.try_recv(), Ok(Err(Error::SessionFile(_)))));
         assert!(sent.try_recv().is_err(), "the first request is still in progress");
         assert_eq!(sent_to_primary(&driver), 1, "the second request was not sent");
