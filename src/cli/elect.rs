@@ -66,7 +66,7 @@ impl Elect {
 
     /// Campaigns, and leads until a signal comes or the lock is lost.
     async fn lead(&self, client: &Client, name: &[u8], value: &[u8]) -> Result<(), Failure> {
-        let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::with_terminal()?);
+        let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::all_fatal()?);
         let lock = wait_for_lock(&client, name, value, self.ttl, &mut stops).await;
         let Some(lock) = lock.map_err(failure)? else { return Ok(()) };
         let (token, (value, value_hex)) = (lock.token(), json_bytes(value));

@@ -12,7 +12,7 @@ use crate::service::{Denial, KeyRange};
 use crate::types::Span;
 use crate::wire::Blob;
 use clap::{Args, Subcommand};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -23,6 +23,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Time to end the lease of a lock that is not wanted any more.
 const MAX_REVOCATION: Duration = Duration::from_secs(3);
+
+/// Signals whose meaning the command of a lock defines, e.g. to reopen its logs.
+const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// Print each change of keys
 ///
@@ -126,8 +129,11 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
 /// that it has started. It finds its fencing token in the environment variable QUORATE_TOKEN: a later holder
 /// has a higher one.
 ///
-/// Within the command, use 'quorate' with the configuration of another client: this one is in use. If this
-/// process is killed with SIGKILL, the command continues without the lock.
+/// Within the command, use 'quorate' with the configuration of another client: this one is in use.
+///
+/// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with SIGTERM, and the
+/// lock is held until it exits. If this process crashes or is killed with SIGKILL, the command continues without
+/// the lock.
 ///
 /// '-o json' affects only the errors of 'quorate lock', not the output of the command.
 #[derive(Args)]
@@ -305,7 +311,7 @@ impl Lock {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let ended = self.common.run(async |client| {
-            let mut stops = match Stops::with_terminal() {
+            let mut stops = match Stops::all_fatal() {
                 Ok(stops) => stops,
                 Err(failure) => return Ok(Err(failure)),
             };
@@ -354,6 +360,12 @@ impl Lock {
                 status = process.wait() => break status.map_err(Failure::local)?,
                 _ = children.recv() => drop(release_ended(id)),
                 kind = stops.next_kind() => {
+                    if let Some(signal) = FORWARDED.iter().find(|it| it.as_raw() == kind.as_raw_value()) {
+                        let command = id.and_then(|id| Pid::from_raw(id.cast_signed()));
+                        // An error means that the command belongs to another user.
+                        let _ = command.map(|command| kill_process(command, *signal));
+                        continue;
+                    }
                     let of_terminal = [SignalKind::interrupt(), SignalKind::quit()];
                     if of_terminal.contains(&kind) && is_in_foreground() {
                         // The command has received it, too.

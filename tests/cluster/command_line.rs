@@ -239,6 +239,37 @@ fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
     assert_eq!(revoke(start(&["lease", "keep-alive", lease.trim()], &[])), Some(1));
 }
 
+#[test]
+fn no_fatal_signal_leaves_the_command_running_without_its_lock() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    // The loop ends with its parent, so that a failure closes the pipe.
+    let script = "for s in USR1 USR2 ALRM TERM; do trap \"echo $s\" $s; done; \
+                  echo $$; while kill -0 $PPID; do sleep 0.05; done";
+    let mut lock = quorate()
+        .args(["lock", "job", "--ttl", "1h", "--timeout", "5m", "--config"])
+        .arg(&cluster.layout.clients[1])
+        .args(["--", "sh", "-c", script])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
+    let mut lines = BufReader::new(lock.stdout.take().expect("a pipe")).lines();
+    let mut line = || lines.next().expect("'quorate lock' runs").expect("text");
+    let kill = |signal: &str, process: &str| {
+        let status = Command::new("kill").args([&format!("-{signal}"), process]).status();
+        assert!(status.expect("kill starts").success());
+    };
+    let command = line();
+    let forwarded = ["USR1", "USR2", "ALRM"].map(|signal| (signal, signal));
+    let stopping = ["ABRT", "XCPU", "VTALRM", "PWR", "40", "64"].map(|signal| (signal, "TERM"));
+    for (sent, received) in forwarded.into_iter().chain(stopping) {
+        kill(sent, &lock.id().to_string());
+        assert_eq!(line(), received, "after signal {sent}");
+    }
+    kill("KILL", &command);
+    assert_eq!(lock.wait().expect("it ends").code(), Some(128 + 9));
+}
+
 /// `--max-age` is for proved reads only, and `--every` needs a pause.
 #[test]
 fn rejects_options_that_do_not_apply() {
