@@ -135,8 +135,13 @@ impl Gateway {
         if sort.is_some_and(|sort| sort.by == Field::Value) && !request.count_only {
             range.content = Content::Items;
         }
-        // The limit applies after sorting.
-        let fetched = if sort.is_some() { 0 } else { limit };
+        let fetched = match (sort, range.filter) {
+            // The limit applies after sorting.
+            (Some(_), _) => 0,
+            // The next key need not match the filter. Only another item shows that there are more.
+            (None, Some(_)) if limit > 0 => limit.saturating_add(1),
+            (None, _) => limit,
+        };
         let mut parts = Parts::new(&self.0.client, Range { sort: None, limit: fetched, ..range });
         let mut items = Vec::new();
         if !request.count_only {
@@ -145,12 +150,12 @@ impl Gateway {
             }
         }
         let count = parts.count().await?;
-        let mut more = parts.next.is_some() && !request.count_only;
         if let Some(sort) = sort {
             sort_items(&mut items, sort);
-            more = limit > 0 && items.len() > limit as usize;
-            items.truncate(if limit == 0 { usize::MAX } else { limit as usize });
         }
+        let limit = if limit == 0 { usize::MAX } else { limit as usize };
+        let more = items.len() > limit || parts.next.is_some() && !request.count_only;
+        items.truncate(limit);
         if request.keys_only {
             items.iter_mut().for_each(|item| item.value = Blob::default());
         }

@@ -196,13 +196,22 @@ impl<'a> Evaluation<'a> {
         let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         let mut page = Page { items: Vec::new(), bytes: 0, next: None };
         let (mut count, mut sorted, mut sorted_bytes) = (0, Vec::new(), 0);
-        for found in records {
+        // Only the caller's limit may cut a range that is sorted or counted as a whole.
+        let is_whole = range.sort.is_some() || range.counts_all;
+        for (index, found) in records.enumerate() {
+            // A filter may skip any number of keys, so the page can end before it is full.
+            if !is_whole
+                && index > 0
+                && self.read >= MAX_READ
+                && let Ok((key, _)) = found
+            {
+                page.next = Some(key.into());
+                break;
+            }
             self.count_read(1)?;
             let (key, record) = match found {
                 Ok(found) => found,
                 Err(Stop::At(key)) => {
-                    // The caller could not tell that this is only a part.
-                    let is_whole = range.sort.is_some() || range.counts_all;
                     if is_whole || *key == *range.keys.from {
                         return Err(KvRefusal::TooMuch);
                     }
@@ -243,8 +252,6 @@ impl<'a> Evaluation<'a> {
                 }
             }
         }
-        // Only the caller's limit may cut a range that is sorted or counted as a whole.
-        let is_whole = range.sort.is_some() || range.counts_all;
         if is_whole && page.next.is_some() && page.items.len() < limit {
             return Err(KvRefusal::TooMuch);
         }

@@ -134,7 +134,8 @@ pub struct Range {
     pub content: Content,
     /// Whether to count all keys of the range, also those that the limit and the filter leave out.
     pub counts_all: bool,
-    /// Only keys that were last changed, or created, within these revisions.
+    /// Only keys that were last changed, or created, within these revisions. A page may then be empty although
+    /// it names a next key.
     pub filter: Option<Filter>,
     /// Another order than that of the keys. It applies before the limit.
     pub sort: Option<Sort>,

@@ -237,6 +237,26 @@ fn long_range_is_read_in_pages() {
     assert_eq!(pages, 3);
 }
 
+/// The counts use up all but 100 of the keys that an operation may read.
+#[test]
+fn filtered_range_ends_its_page_at_the_read_limit() {
+    let mut store = Solo::new();
+    (0..900).for_each(|key| drop(store.put(&format!("{key:03}"), "")));
+    let all = Range::of(KeyRange::all());
+    let filter = Some(Filter { modified: (901, u64::MAX), created: (0, u64::MAX) });
+    let read = |counts_all| {
+        let mut actions =
+            vec![Action::Range(Range { content: Content::Count, ..all.clone() }); 111];
+        actions.push(Action::Range(Range { filter, counts_all, ..all.clone() }));
+        store.query(&KvOperation::Txn(vec![always(&actions)].into()))
+    };
+    let result = read(false);
+    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
+    let page = Outcome::Range { items: List::default(), count: 0, next: Some("100".into()) };
+    assert_eq!(blocks[0].outcomes.last(), Some(&page));
+    assert_eq!(read(true), refused(KvRefusal::TooMuch), "a total count cannot be paged");
+}
+
 /// Each action skips the keys that an earlier one has deleted.
 #[test]
 fn transaction_cannot_pass_over_its_changes_again_and_again() {
