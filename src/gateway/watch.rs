@@ -347,14 +347,12 @@ impl Watches {
                 }
                 Ok(())
             }
-            Err(Error::Service(KvRefusal::Compacted)) => {
+            Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
+                let (next, latest) = (watcher.next, watcher.feed.through());
                 let first = self.gateway.first_revision().await?;
-                self.cancel(watch, first, errors::compacted().message()).await
-            }
-            // A key has changed too often since. Clients begin again after a compaction, so this looks like one.
-            Err(Error::Service(KvRefusal::TooMuch)) => {
-                let latest = watcher.feed.through();
-                self.cancel(watch, latest, errors::compacted().message()).await
+                // If the history still exists, a key has changed too often since to read it.
+                let readable = if first > next { first } else { latest };
+                self.cancel(watch, readable, errors::compacted().message()).await
             }
             Err(error) => self.cancel(watch, 0, errors::of(&error).message()).await,
         }

@@ -147,7 +147,8 @@ fn earlier<'a>(
             _ => return Ok(None),
         }
     }
-    Err(KvRefusal::TooMuch)
+    // The caller recovers as after a compaction: it reads the latest revision.
+    Err(KvRefusal::Compacted)
 }
 
 /// Whether a key is as it was at a revision, with a value of at most so many bytes. Revision 0 is the latest.

@@ -428,8 +428,11 @@ pub enum KvRefusal {
         /// The lease.
         lease: u64,
     },
-    /// The history of this revision was deleted.
-    #[error("the history of this revision was deleted: read the present keys")]
+    /// The history of this revision was deleted, or a key has changed too often since the revision.
+    #[error(
+        "the history of this revision was deleted, or a key has changed too often since: read the \
+         current keys"
+    )]
     Compacted,
     /// The revision does not exist yet.
     #[error("this revision does not exist yet")]

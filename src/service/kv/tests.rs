@@ -157,6 +157,17 @@ fn key_can_be_read_at_each_revision() {
 }
 
 #[test]
+fn revision_before_too_many_changes_of_a_key_counts_as_compacted() {
+    let mut store = Solo::new();
+    store.context.space.history = 64 << 20;
+    (0..10_002).for_each(|_| drop(store.put("busy", "")));
+    for read in [KvOperation::Do(all_at(2)), watch_after(1)] {
+        assert_eq!(store.query(&read), refused(KvRefusal::Compacted));
+    }
+    assert_eq!(store.query(&get_at("busy", 9)).items().len(), 1);
+}
+
+#[test]
 fn compacted_history_is_removed_and_cannot_be_read() {
     let mut store = Solo::new();
     for round in 0..50 {
