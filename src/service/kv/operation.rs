@@ -608,7 +608,12 @@ impl KvOperation {
                         put.returns_previous || put.value.is_none() || put.lease.is_none();
                     (KeyRange::single(&put.key), true, is_read)
                 }
-                Action::Delete(delete) => (delete.keys.clone(), true, delete.returns_previous),
+                // A range or a transaction can exceed a limit. That refusal has no effect, but shows
+                // whether the keys exist (CM-4).
+                Action::Delete(delete) => {
+                    let is_plain = delete.keys.is_single() && matches!(self, KvOperation::Do(_));
+                    (delete.keys.clone(), true, delete.returns_previous || !is_plain)
+                }
                 Action::Nested(_) => continue,
             };
             touched.extend(is_written.then(|| Touched::written(keys.clone())));

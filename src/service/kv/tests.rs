@@ -403,6 +403,16 @@ fn limits_of_keys_and_values_are_checked() {
     assert!(store.run(&KvOperation::get(&long.as_bytes()[1..])).items().len() == 1);
 }
 
+/// CM-4
+#[test]
+fn deletion_needs_read_access_unless_it_is_one_key_outside_a_transaction() {
+    let reads = |operation: KvOperation| operation.touches().iter().any(|keys| !keys.is_written);
+    let range = Delete { keys: KeyRange::prefix(b"a"), returns_previous: false };
+    assert!(reads(KvOperation::Do(Action::Delete(range))));
+    assert!(reads(KvOperation::Txn(vec![always(&[Action::delete(b"a")])].into())));
+    assert!(!reads(KvOperation::delete(b"a")));
+}
+
 #[test]
 fn query_cannot_write() {
     let store = Solo::new();

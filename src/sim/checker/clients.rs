@@ -157,12 +157,12 @@ fn is_allowed(rights: &Rights, keys: &KeyRange, access: Access) -> bool {
 /// The keys that an operation may use, in both branches of a transaction.
 fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
     match operation {
-        KvOperation::Do(action) => accesses_of_action(action),
+        KvOperation::Do(action) => accesses_of_action(action, false),
         KvOperation::Txn(blocks) => {
             let compares = blocks.iter().flat_map(|block| &block.compares);
             let actions = blocks.iter().flat_map(|block| block.then.iter().chain(&block.otherwise));
             let compared = compares.map(|compare| (compare.keys.clone(), Access::Read));
-            compared.chain(actions.flat_map(accesses_of_action)).collect()
+            compared.chain(actions.flat_map(|action| accesses_of_action(action, true))).collect()
         }
         KvOperation::Watch(watch) => vec![(watch.keys.clone(), Access::Read)],
         KvOperation::Compact(_) => vec![(KeyRange::all(), Access::Write)],
@@ -170,11 +170,14 @@ fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
     }
 }
 
-fn accesses_of_action(action: &Action) -> Vec<(KeyRange, Access)> {
+fn accesses_of_action(action: &Action, is_in_transaction: bool) -> Vec<(KeyRange, Access)> {
     let (keys, is_blind) = match action {
         Action::Nested(_) => return Vec::new(),
         Action::Range(range) => return vec![(range.keys.clone(), Access::Read)],
-        Action::Delete(delete) => (delete.keys.clone(), !delete.returns_previous),
+        Action::Delete(delete) => {
+            let is_one_key = delete.keys == KeyRange::single(&delete.keys.from);
+            (delete.keys.clone(), is_one_key && !is_in_transaction && !delete.returns_previous)
+        }
         Action::Put(put) => {
             let replaces_all = put.value.is_some() && put.lease.is_some();
             (KeyRange::single(&put.key), replaces_all && !put.returns_previous)
