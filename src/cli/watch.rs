@@ -97,7 +97,7 @@ Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another clie
   quorate lease show 5f0c22a1
   quorate lease show 5f0c22a1 -o json | jq .remaining_ms")]
     Show(OneLease),
-    /// List the numbers of all leases
+    /// List the numbers of this client's leases, or of all leases if it has all rights
     #[command(after_help = "Examples:
   quorate lease list
   quorate lease list -o json")]

@@ -114,7 +114,7 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Compacted => compacted(),
         KvRefusal::Future => future_revision(),
         KvRefusal::Full { .. } | KvRefusal::Quota { .. } => no_space(),
-        KvRefusal::OtherLease { .. } => permission_denied(),
+        KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(Denial::RateLimited { .. }) => too_many_requests(),
         KvRefusal::Denied(Denial::QueryTooLarge { .. }) => request_too_large(),
         KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {

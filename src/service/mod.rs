@@ -49,6 +49,8 @@ pub struct Context {
     pub space: Space,
     /// Whether the client may read and write all keys.
     pub may_do_everything: bool,
+    /// Whether the client may write any key.
+    pub may_write: bool,
 }
 
 /// How much data a service may store. It refuses operations that would need more.

@@ -70,6 +70,11 @@ impl Rights {
         self.keys.iter().any(all)
     }
 
+    /// Whether a client may write at least one key.
+    pub fn allow_some_write(&self) -> bool {
+        self.keys.iter().any(|right| right.write && !right.keys.is_empty())
+    }
+
     /// Whether a client may do this. Several ranges may cover the keys together.
     pub fn allow(&self, touched: &Touched) -> bool {
         let KeyRange { from, until } = &touched.keys;

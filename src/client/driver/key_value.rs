@@ -321,7 +321,7 @@ impl KeyValueClient {
         }
     }
 
-    /// The numbers of all leases.
+    /// The numbers of this client's leases, or of all leases if it has all rights.
     pub async fn leases(&self) -> Result<Vec<u64>, Error> {
         match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
             (_, Outcome::Leases(all)) => Ok(all.into_iter().collect()),

@@ -253,7 +253,14 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
     let mut tree = state("value");
     let space = Space { data: 1 << 20, history: 1 << 20, client: None };
     let may_do_everything = true;
-    let context = Context { client: ME, time: TIME, seq: CHECKPOINT, space, may_do_everything };
+    let context = Context {
+        client: ME,
+        time: TIME,
+        seq: CHECKPOINT,
+        space,
+        may_do_everything,
+        may_write: true,
+    };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();
         KeyValue.apply(&context, &put, &mut Data::new(&mut tree, CHECKPOINT));

@@ -377,9 +377,8 @@ impl<'a> Evaluation<'a> {
             return Err(KvRefusal::Full { limit: data });
         }
         let own = bytes.get(&context.client).copied().unwrap_or(0);
-        let total = || records::usage(self.view, context.client).bytes.saturating_add_signed(own);
-        if let Some(limit) = client.filter(|limit| own > 0 && total() > *limit) {
-            return Err(KvRefusal::Quota { limit });
+        if let Some(limit) = client.filter(|_| own > 0) {
+            records::usage(self.view, context.client).require_room(own.unsigned_abs(), limit)?;
         }
         Ok(self.changes)
     }

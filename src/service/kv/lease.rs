@@ -68,10 +68,14 @@ fn store(data: &mut Data<'_>, lease: u64, record: &Lease) {
     data.put(&key_in(LEASES, &[&lease.to_be_bytes()]), wire::encode(record));
 }
 
-/// Requires a lease that the client may see and revoke: its own, or any if it has all rights.
+/// Whether the client may see and revoke a lease: its own, or any if it has all rights.
+fn is_visible(lease: &Lease, context: &Context) -> bool {
+    lease.client == context.client || context.may_do_everything
+}
+
 fn require_visible(view: &View<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
     let found = find(view, lease).ok_or(KvRefusal::NoLease { lease })?;
-    if found.client == context.client || context.may_do_everything {
+    if is_visible(&found, context) {
         return Ok(found);
     }
     Err(KvRefusal::OtherLease { lease })
@@ -177,13 +181,19 @@ pub(super) fn execute(
 ) -> Result<Outcome, KvRefusal> {
     let (id, lease) = match *operation {
         LeaseOperation::Grant(id, ttl) => {
+            if !context.may_write {
+                return Err(KvRefusal::ReadOnly);
+            }
             if id == 0 || find(&data.view(), id).is_some() {
                 return Err(KvRefusal::LeaseExists { lease: id });
             }
-            let own = records::usage(&data.view(), context.client).leases;
+            let usage = records::usage(&data.view(), context.client);
+            if let Some(limit) = context.space.client {
+                usage.require_room(records::LEASE_BYTES, limit)?;
+            }
             // So a few clients cannot use up all leases.
             let free = MAX_LEASES.saturating_sub(summary.leases);
-            if own >= free.min(MAX_LEASES_EACH) {
+            if usage.leases >= free.min(MAX_LEASES_EACH) {
                 return Err(KvRefusal::TooMuch);
             }
             records::add_usage(data, context.client, 0, 1);
@@ -205,7 +215,12 @@ pub(super) fn execute(
         LeaseOperation::List => {
             let view = data.view();
             let all = view.range(&KeyRange::prefix(&[LEASES]));
-            let ids = all.filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes));
+            let visible = all.filter(|(_, entry)| {
+                let lease = wire::decode(&entry.value, wire::MAX_BYTES);
+                lease.is_ok_and(|lease| is_visible(&lease, context))
+            });
+            let ids =
+                visible.filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes));
             return Ok(Outcome::Leases(ids.collect()));
         }
     };

@@ -92,7 +92,7 @@ pub enum LeaseOperation {
     Revoke(u64),
     /// Asks for the remaining time and the keys of a lease.
     Info(u64),
-    /// Asks for the numbers of all leases.
+    /// Asks for the numbers of the leases that the client may see.
     List,
 }
 
@@ -330,7 +330,7 @@ pub enum Outcome {
         /// Its keys, if they were asked for.
         keys: List<Blob>,
     },
-    /// The numbers of all leases.
+    /// The numbers of the leases that the client may see.
     Leases(List<u64>),
     /// Changes of keys.
     Events {
@@ -428,6 +428,9 @@ pub enum KvRefusal {
         /// The lease.
         lease: u64,
     },
+    /// A client without write access asked for a lease.
+    #[error("a read-only client cannot have leases: ask for write access to the keys of the lease")]
+    ReadOnly,
     /// The history of this revision was deleted, or a key has changed too often since the revision.
     #[error(
         "the history of this revision was deleted, or a key has changed too often since: read the \

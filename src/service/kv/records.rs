@@ -133,6 +133,17 @@ pub(super) struct Usage {
     pub(super) leases: u64,
 }
 
+/// Bytes that a lease counts against the limit of its client.
+pub(super) const LEASE_BYTES: u64 = 200;
+
+impl Usage {
+    /// Requires that the client stays within its limit with this many more bytes.
+    pub(super) fn require_room(&self, added: u64, limit: u64) -> Result<(), KvRefusal> {
+        let total = self.bytes.saturating_add(self.leases.saturating_mul(LEASE_BYTES));
+        if total.saturating_add(added) <= limit { Ok(()) } else { Err(KvRefusal::Quota { limit }) }
+    }
+}
+
 /// The usage of a client.
 pub(super) fn usage(view: &View<'_>, client: ClientId) -> Usage {
     let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));

@@ -25,7 +25,8 @@ impl Solo {
     fn new() -> Solo {
         let space = Space { data: 1 << 20, history: 1 << 20, client: None };
         let (time, seq, may_do_everything) = (Timestamp(0), Seq(0), false);
-        let context = Context { client: CLIENT, time, seq, space, may_do_everything };
+        let context =
+            Context { client: CLIENT, time, seq, space, may_do_everything, may_write: true };
         Solo { tree: Tree::new(), seq: 0, context }
     }
 
@@ -610,5 +611,35 @@ fn lease_of_limited_client_is_not_shared() {
         }
         let revoked = solo.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
         assert!(matches!(revoked, KvResult::Done { .. }));
+    }
+}
+
+#[test]
+fn lease_needs_write_access_and_counts_against_the_byte_limit() {
+    let mut store = Solo::new();
+    let grant = |id| KvOperation::Lease(LeaseOperation::Grant(id, MIN_TTL));
+    store.context.may_write = false;
+    assert_eq!(store.run(&grant(1)), refused(KvRefusal::ReadOnly));
+    store.context.may_write = true;
+    store.context.space.client = Some(399);
+    assert!(matches!(store.run(&grant(1)), KvResult::Done { .. }));
+    assert_eq!(store.run(&grant(2)), refused(KvRefusal::Quota { limit: 399 }));
+    assert_eq!(store.put("a", ""), refused(KvRefusal::Quota { limit: 399 }));
+}
+
+#[test]
+fn limited_client_lists_only_its_own_leases() {
+    let mut store = Solo::new();
+    for id in [1, 2] {
+        store.context.client = ClientId(id);
+        store.run(&KvOperation::Lease(LeaseOperation::Grant(id.into(), MIN_TTL)));
+    }
+    for (may_do_everything, expected) in [(false, vec![2]), (true, vec![1, 2])] {
+        store.context.may_do_everything = may_do_everything;
+        let listed = store.run(&KvOperation::Lease(LeaseOperation::List));
+        assert_eq!(
+            listed,
+            KvResult::Done { revision: 1, outcome: Outcome::Leases(expected.into()) }
+        );
     }
 }
