@@ -16,8 +16,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// Maximum bytes of the changes in a feed.
+/// Maximum memory of the changes in a feed.
 const MAX_FEED_BYTES: usize = 32 << 20;
+
+/// Memory of a change besides its keys and values: its slot in the queue, and up to eight allocations.
+const CHANGE_OVERHEAD: usize = 640;
 
 /// Maximum bytes of the changes in one answer to a client. All changes of a revision are in the same answer.
 pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;
@@ -70,6 +73,10 @@ impl Change {
 
     pub(super) fn bytes(&self) -> usize {
         self.event.encoded_len()
+    }
+
+    fn memory(&self) -> usize {
+        CHANGE_OVERHEAD + self.bytes()
     }
 }
 
@@ -142,13 +149,13 @@ impl Feed {
 
     fn add(&self, changes: Vec<Change>, through: u64) {
         let mut recent = self.recent();
-        recent.bytes += changes.iter().map(Change::bytes).sum::<usize>();
+        recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
         while recent.bytes > MAX_FEED_BYTES
             && let Some(first) = recent.changes.pop_front()
         {
-            recent.bytes -= first.bytes();
+            recent.bytes -= first.memory();
             recent.after = first.revision;
         }
     }
@@ -157,7 +164,7 @@ impl Feed {
     fn forget_before(&self, revision: u64) {
         let mut recent = self.recent();
         let kept = recent.changes.partition_point(|change| change.revision < revision);
-        let forgotten: usize = recent.changes.drain(..kept).map(|change| change.bytes()).sum();
+        let forgotten: usize = recent.changes.drain(..kept).map(|change| change.memory()).sum();
         recent.bytes -= forgotten;
         recent.after = recent.after.max(recent.through.min(revision.saturating_sub(1)));
     }
@@ -286,5 +293,22 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
         if feed.recent().is_forbidden {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_changes_count_with_their_memory() {
+        let feed = Feed { keys: KeyRange::all(), recent: Mutex::default() };
+        let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
+        let change = |revision| Change { revision, event: mvccpb::Event::default() };
+        feed.add((1..=last).map(change).collect(), last);
+        assert!(feed.recent().changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
+        assert!(matches!(feed.changes(&KeyRange::all(), 1), Err(Missing::Old)));
+        feed.forget_before(last + 1);
+        assert_eq!(feed.recent().bytes, 0);
     }
 }
