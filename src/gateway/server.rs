@@ -10,7 +10,8 @@ use super::api::health::health_server::{self, HealthServer};
 use super::api::v3electionpb::election_server::{self, ElectionServer};
 use super::api::v3lockpb::lock_server::{self, LockServer};
 use super::{ETCD_VERSION, Gateway, api, json};
-use http::{Method, Request, Response, StatusCode, header};
+use crate::node::is_allowed_host;
+use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -201,15 +202,16 @@ impl Gateway {
     /// Answers a request of HTTP: a method of gRPC, the same with JSON, or a page for operators.
     async fn respond(&self, scheme: &str, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().to_owned();
-        // Browsers tell which page sends a request. No page may use the gateway.
-        if request.headers().contains_key(header::ORIGIN) {
-            let mut response =
-                Response::new(Body::new("requests of web pages are refused\n".to_owned()));
-            *response.status_mut() = StatusCode::FORBIDDEN;
-            return response;
+        if self.may_be_from_web_page(scheme, &request) {
+            let why = "requests of web pages are refused: send no Origin header, and use an IP \
+                       address, localhost, or a host name given with --advertise\n";
+            return refusal(StatusCode::FORBIDDEN, why);
         }
-        if request.method() == Method::GET {
-            return self.page(&path).await;
+        match *request.method() {
+            Method::GET | Method::HEAD => return self.page(&path).await,
+            // The only method that may have an effect: browsers always send its origin.
+            Method::POST => {}
+            _ => return refusal(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use POST\n"),
         }
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let authority = request.uri().authority().map(|authority| authority.as_str()).or(host);
@@ -223,6 +225,19 @@ impl Gateway {
         } else {
             self.dispatch(request).await
         }
+    }
+
+    /// Whether a browser names the page that sends a request, or a page may have pointed its own host name to
+    /// this address (DNS rebinding). That needs plain HTTP/1: browsers use HTTP/2 only with TLS, where the
+    /// certificate must match the name.
+    fn may_be_from_web_page(&self, scheme: &str, request: &Request<Incoming>) -> bool {
+        let has_known_host = || {
+            let urls = self.0.options.advertise.iter().filter_map(|url| url.parse::<Uri>().ok());
+            let hosts: Vec<String> = urls.filter_map(|url| url.host().map(str::to_owned)).collect();
+            is_allowed_host(request.headers(), &hosts)
+        };
+        let can_be_rebound = scheme == "http" && request.version() < Version::HTTP_2;
+        request.headers().contains_key(header::ORIGIN) || can_be_rebound && !has_known_host()
     }
 
     async fn page(&self, path: &str) -> Response<Body> {
@@ -295,6 +310,12 @@ impl Service<Request<Body>> for Gateway {
         let gateway = self.clone();
         Box::pin(async move { Ok(gateway.dispatch(request).await) })
     }
+}
+
+fn refusal(status: StatusCode, why: &str) -> Response<Body> {
+    let mut response = Response::new(Body::new(why.to_owned()));
+    *response.status_mut() = status;
+    response
 }
 
 /// Tells tools such as grpcurl which methods there are.

@@ -56,7 +56,7 @@ pub(super) async fn serve(listener: TcpListener, sources: Sources, allowed_hosts
 
 /// Whether the request's host name is allowed. Browsers always send a host name, so a request
 /// without it is harmless.
-fn is_allowed_host(headers: &HeaderMap, allowed_hosts: &[String]) -> bool {
+pub(crate) fn is_allowed_host(headers: &HeaderMap, allowed_hosts: &[String]) -> bool {
     let Some(host) = headers.get(header::HOST) else { return true };
     let Ok(host) = Uri::try_from(host.as_bytes()) else { return false };
     let Some(host) = host.host() else { return false };

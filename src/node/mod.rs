@@ -55,6 +55,8 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "gateway")]
+pub(crate) use admin::is_allowed_host;
 pub use interceptor::{Interceptor, Unchanged};
 pub use status::Status;
 

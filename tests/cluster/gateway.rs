@@ -208,8 +208,9 @@ async fn received(events: &mut tonic::Streaming<pb::WatchResponse>, count: usize
 async fn answer_to(address: std::net::SocketAddr, path: &str, body: &str, end: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the gateway listens");
     let length = body.len();
-    let request =
-        format!("POST {path} HTTP/1.1\r\nHost: here\r\nContent-Length: {length}\r\n\r\n{body}");
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+    );
     stream.write_all(request.as_bytes()).await.expect("the gateway reads");
     let mut answer = Vec::new();
     while !String::from_utf8_lossy(&answer).trim_end().ends_with(end) {
@@ -272,7 +273,7 @@ async fn abandoned_lock_request_keeps_no_other_client_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn json_has_the_form_that_patroni_reads() {
+async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
     let (cluster, gateway) = start("client-denier").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it has one");
@@ -298,6 +299,22 @@ async fn json_has_the_form_that_patroni_reads() {
     let missing = answer_to(address, "/v3/lease/revoke", r#"{"ID":"10"}"#, "}").await;
     assert!(missing.starts_with("HTTP/1.1 404") && missing.contains(r#""code":5"#), "{missing}");
     assert!(missing.contains(r#""error":"etcdserver: requested lease not found""#), "{missing}");
+
+    // Browsers send no origin with GET and HEAD.
+    for (request, headers, status) in [
+        ("HEAD /v3/lease/grant", "Host: localhost", 404),
+        ("PUT /v3/lease/grant", "Host: localhost", 405),
+        ("POST /v3/lease/grant", "Host: localhost\r\nOrigin: null", 403),
+        ("GET /metrics", "Host: rebound.example", 403),
+        ("HEAD /metrics", "Host: 127.0.0.1:2379", 200),
+    ] {
+        let head = format!("{request} HTTP/1.1\r\n{headers}");
+        let mut stream = TcpStream::connect(address).await.expect("the gateway listens");
+        stream.write_all(format!("{head}\r\n\r\n").as_bytes()).await.expect("the gateway reads");
+        let mut line = [0; 12];
+        within("a response", stream.read_exact(&mut line)).await.expect("a response");
+        assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {status}"), "{head}");
+    }
     cluster.shutdown().await.expect("a regular end");
 }
 
