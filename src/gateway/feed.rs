@@ -14,7 +14,7 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 /// Maximum memory of the changes in a feed.
 const MAX_FEED_BYTES: usize = 32 << 20;
@@ -30,6 +30,9 @@ const MAX_HISTORIES: usize = 64;
 
 /// Maximum folders around the keys of a watch that a gateway with few rights tries to read.
 const MAX_FOLDERS: usize = 8;
+
+/// Minimum lifetime of a feed. Replicas keep its last query for ten seconds, so short watches must share feeds.
+const MIN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Pause after a failure.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
@@ -111,6 +114,8 @@ struct Recent {
 pub(super) struct Feed {
     keys: KeyRange,
     recent: Mutex<Recent>,
+    /// Dropping this stops the task that adds the changes.
+    _stop: oneshot::Sender<()>,
 }
 
 impl Feed {
@@ -218,10 +223,22 @@ impl Feeds {
             return Ok(feed);
         }
         let recent = Recent { after: latest, through: latest, ..Recent::default() };
-        let feed = Arc::new(Feed { keys: range, recent: Mutex::new(recent) });
+        let (stop, stopped) = oneshot::channel();
+        let feed = Arc::new(Feed { keys: range, recent: Mutex::new(recent), _stop: stop });
         let follow = follow(Arc::downgrade(&feed), self.client.clone(), self.news.clone());
         self.feeds().push(Arc::downgrade(&feed));
-        tokio::spawn(follow);
+        let kept = Arc::clone(&feed);
+        let unused = async move {
+            tokio::time::sleep(MIN_LIFETIME).await;
+            drop(kept);
+            stopped.await
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                () = follow => {}
+                _ = unused => {}
+            }
+        });
         Ok(feed)
     }
 
@@ -256,7 +273,7 @@ impl Feeds {
     }
 }
 
-/// Adds the changes to a feed until no watch uses it.
+/// Adds the changes to a feed.
 async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()>) {
     let Some((keys, after)) = feed.upgrade().map(|feed| (feed.keys.clone(), feed.through())) else {
         return;
@@ -302,7 +319,8 @@ mod tests {
 
     #[test]
     fn small_changes_count_with_their_memory() {
-        let feed = Feed { keys: KeyRange::all(), recent: Mutex::default() };
+        let feed =
+            Feed { keys: KeyRange::all(), recent: Mutex::default(), _stop: oneshot::channel().0 };
         let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
         let change = |revision| Change { revision, event: mvccpb::Event::default() };
         feed.add((1..=last).map(change).collect(), last);

@@ -1,6 +1,6 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
-use crate::support::within;
+use crate::support::{until, within};
 use quorate::client::{Client, KeyValueClient};
 use quorate::cluster::Cluster;
 use quorate::gateway::api::etcdserverpb as pb;
@@ -174,6 +174,18 @@ async fn differences_from_etcd_are_as_documented() {
         let error = kv.txn(txn(operations.map(single).concat())).await.expect_err("refused");
         assert!(error.message().contains(expected), "{error}");
     }
+    cluster.shutdown().await.expect("a regular end");
+}
+
+/// Nothing is written, so the replicas never respond to the gateway's watch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closed_watch_ends_at_the_replicas() {
+    let (cluster, gateway) = start("client-denier").await;
+    let watches = || cluster.status(0).expect("it runs").service["watches"];
+    let events = watch(&gateway, 0).await;
+    until("the replica has the watch", async || watches() > 0).await;
+    drop(events);
+    until("the replica has no watch", async || watches() == 0).await;
     cluster.shutdown().await.expect("a regular end");
 }
 
