@@ -28,9 +28,6 @@ pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;
 /// Maximum watches of all clients that read the history at the same time.
 const MAX_HISTORIES: usize = 64;
 
-/// Maximum folders around the keys of a watch that a gateway with few rights tries to read.
-const MAX_FOLDERS: usize = 8;
-
 /// Minimum lifetime of a feed. Replicas keep its last query for ten seconds, so short watches must share feeds.
 const MIN_LIFETIME: Duration = Duration::from_secs(2);
 
@@ -211,8 +208,8 @@ impl Feeds {
 
     /// A feed with the changes of these keys from now on. `latest` is the latest revision.
     ///
-    /// If the gateway may not read all keys, the feed has those with the same beginning up to some slash, if it may
-    /// read these. A feed for each range would soon reach the limit of watches.
+    /// If the gateway may not read all keys, the feed has the shortest prefix that it may read. So there is about
+    /// one feed for each of its rights: each feed sends a query for each revision.
     pub(super) async fn of(&self, keys: &KeyRange, latest: u64) -> Result<Arc<Feed>, Error> {
         if let Some(feed) = self.find(keys) {
             return Ok(feed);
@@ -254,16 +251,22 @@ impl Feeds {
     }
 
     async fn readable_range_around(&self, keys: &KeyRange) -> Result<KeyRange, Error> {
-        let slashes = (0..keys.from.len()).filter(|at| keys.from[*at] == b'/');
-        let folders = slashes.map(|at| KeyRange::prefix(&keys.from[..=at]));
-        let folders = folders.filter(|folder| folder.covers(keys)).take(MAX_FOLDERS);
-        for range in std::iter::once(KeyRange::all()).chain(folders) {
-            match self.require_readable(&range).await {
-                Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {}
-                other => return other.map(|()| range),
+        let prefix = |length: usize| KeyRange::prefix(&keys.from[..length]);
+        let covering = (0..=keys.from.len()).take_while(|length| prefix(*length).covers(keys));
+        // A binary search for the length, which starts with the usual case: all keys.
+        let (mut lengths, mut length, mut widest) = (0..covering.count(), 0, None);
+        while !lengths.is_empty() {
+            match self.require_readable(&prefix(length)).await {
+                Ok(()) => (lengths.end, widest) = (length, Some(prefix(length))),
+                Err(error) if errors::is_final(&error) => lengths.start = length + 1,
+                Err(error) => return Err(error),
             }
+            length = lengths.start.midpoint(lengths.end);
         }
-        self.require_readable(keys).await.map(|()| keys.clone())
+        match widest {
+            Some(range) => Ok(range),
+            None => self.require_readable(keys).await.map(|()| keys.clone()),
+        }
     }
 
     async fn require_readable(&self, keys: &KeyRange) -> Result<(), Error> {
@@ -278,7 +281,8 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
     let Some((keys, after)) = feed.upgrade().map(|feed| (feed.keys.clone(), feed.through())) else {
         return;
     };
-    let mut watch = client.watch_after(keys.clone(), after);
+    let watch_after = |after| client.watch_after(keys.clone(), after).following_revisions();
+    let mut watch = watch_after(after);
     loop {
         let next = watch.next_revisions().await;
         let Some(feed) = feed.upgrade() else { return };
@@ -294,7 +298,7 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
             Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
                 if let Ok(latest) = client.revision().await {
                     feed.restart(latest);
-                    watch = client.watch_after(keys.clone(), latest);
+                    watch = watch_after(latest);
                 }
             }
             Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {

@@ -1,6 +1,6 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
-use crate::support::{until, within};
+use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, until, within};
 use quorate::client::{Client, KeyValueClient};
 use quorate::cluster::Cluster;
 use quorate::gateway::api::etcdserverpb as pb;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Code;
+use tonic::codegen::tokio_stream::wrappers::UnboundedReceiverStream;
 
 async fn start(behaviour: &str) -> (Cluster, Gateway) {
     let cluster = Cluster::builder().clients(2).byzantine(2, behaviour);
@@ -186,6 +187,67 @@ async fn closed_watch_ends_at_the_replicas() {
     until("the replica has the watch", async || watches() > 0).await;
     drop(events);
     until("the replica has no watch", async || watches() == 0).await;
+    cluster.shutdown().await.expect("a regular end");
+}
+
+/// Starts a cluster with a gateway that has all rights, and one that may use only keys that start with `a`.
+async fn start_limited(max_rate: Option<u32>) -> (Cluster, Gateway, Gateway) {
+    let (cluster, gateway) = start("client-denier").await;
+    let layout = cluster.layout();
+    let rate = max_rate.map(|rate| format!("--max-rate {rate}")).unwrap_or_default();
+    let line = format!(
+        "client rights client-1 --allow rw:a {rate} --admin-key keys/admin-0.key --config \
+         config/client-1.toml --timeout 300s"
+    );
+    tokio::task::block_in_place(|| expect_exit(layout, 0, &line));
+    let limited = connect(&cluster, 1).await;
+    (cluster, gateway, limited)
+}
+
+/// Opens a watch stream that stays open for further requests.
+async fn watch_stream(
+    gateway: &Gateway,
+) -> (impl Fn(RequestUnion) + use<>, tonic::Streaming<pb::WatchResponse>) {
+    let (sender, requests) = tokio::sync::mpsc::unbounded_channel();
+    let opened =
+        WatchClient::new(gateway.clone()).watch(UnboundedReceiverStream::new(requests)).await;
+    let send = move |request| {
+        sender.send(pb::WatchRequest { request_union: Some(request) }).expect("an open stream");
+    };
+    (send, opened.expect("a stream").into_inner())
+}
+
+async fn next_response(responses: &mut tonic::Streaming<pb::WatchResponse>) -> pb::WatchResponse {
+    within("a response", responses.message()).await.expect("no error").expect("an open stream")
+}
+
+/// A watch that learned of other keys' revisions only when its query times out, after 8 seconds, would not
+/// finish these rounds in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compaction() {
+    let (cluster, gateway, limited) = start_limited(None).await;
+    let (send, mut responses) = watch_stream(&limited).await;
+    send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        key: "a/1".into(),
+        ..Default::default()
+    }));
+    assert!(!next_response(&mut responses).await.canceled);
+    let (mut kv, mut latest) = (KvClient::new(gateway), 0);
+    within("the watch follows each revision", async {
+        for _ in 0..TEST_TIMEOUT.as_secs() / 8 + 2 {
+            latest = revision(kv.put(put("other", "")).await.expect("written").into_inner().header);
+            until("the watch reports the revision", async || {
+                send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                let report = tokio::time::timeout(POLL_INTERVAL, next_response(&mut responses));
+                report.await.is_ok_and(|report| revision(report.header) == latest)
+            })
+            .await;
+        }
+    })
+    .await;
+    kv.compact(pb::CompactionRequest { revision: latest, physical: false }).await.expect("done");
+    kv.put(put("a/1", "x")).await.expect("written");
+    assert_eq!(received(&mut responses, 1).await, [format!("{} a/1=x", latest + 1)]);
     cluster.shutdown().await.expect("a regular end");
 }
 

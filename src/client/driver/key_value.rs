@@ -3,7 +3,7 @@
 use super::Client;
 use super::error::Error;
 use super::{Items, Lease, Lock, Watch};
-use crate::client::outcome::{Answer, Done, Freshness, ReadSource, ReceiptFailure};
+use crate::client::outcome::{Answer, Answers, Done, Freshness, ReadSource, ReceiptFailure};
 use crate::client::receipt::Receipt;
 use crate::service::KeyRange;
 use crate::service::kv::{
@@ -339,11 +339,25 @@ impl KeyValueClient {
 
     /// The latest revision.
     pub async fn revision(&self) -> Result<u64, Error> {
+        self.revision_by(Answers::latest).await
+    }
+
+    /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered operation while
+    /// others write, so it does not count against the client's rate.
+    pub(super) async fn recent_revision(&self) -> Result<u64, Error> {
+        self.revision_by(Answers::reached).await
+    }
+
+    /// Chooses among the revisions that the replicas report, or else orders the query (RD-10).
+    async fn revision_by(
+        &self,
+        choose: fn(&Answers, Vec<u64>) -> Option<u64>,
+    ) -> Result<u64, Error> {
         if let Ok(answers) = self.client.read_each(KvOperation::Revision.to_bytes().into()).await {
             let revisions = answers.results.iter().filter_map(|result| decode(result).ok());
             let revisions = revisions.map(|(revision, _)| revision).collect();
-            if let Some(latest) = answers.latest(revisions) {
-                return Ok(latest);
+            if let Some(chosen) = choose(&answers, revisions) {
+                return Ok(chosen);
             }
         }
         self.execute(KvOperation::Revision).await.map(|(at, _)| at.revision)

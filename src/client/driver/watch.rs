@@ -51,6 +51,8 @@ pub struct Watch {
     open: Option<Pin<Box<dyn Future<Output = Fetched> + Send>>>,
     /// Whether the stream has returned an error.
     has_failed: bool,
+    /// Whether it waits for the next revision of the store, instead of the next change of its keys.
+    follows_revisions: bool,
 }
 
 impl Watch {
@@ -65,7 +67,14 @@ impl Watch {
             answers: MAX_SINGLE,
             open: None,
             has_failed: false,
+            follows_revisions: false,
         }
+    }
+
+    /// Makes the watch learn of each revision immediately, even if other keys have changed. It then survives a
+    /// compaction at the latest revision, but costs as many queries as a watch of all keys.
+    pub fn following_revisions(self) -> Watch {
+        Watch { follows_revisions: true, ..self }
     }
 
     /// Waits for the next change. If this future is dropped, no change is lost.
@@ -106,7 +115,8 @@ impl Watch {
         let Watch { through: after, until, skip, .. } = *self;
         let open = self.open.get_or_insert_with(|| {
             let question = Question { keys: self.keys.clone(), after, until, skip };
-            Box::pin(ask(self.client.clone(), question, self.answers >= MAX_SINGLE))
+            let must_catch_up = self.answers >= MAX_SINGLE;
+            Box::pin(ask(self.client.clone(), question, must_catch_up, self.follows_revisions))
         });
         let fetched = ready!(open.as_mut().poll(context));
         self.open = None;
@@ -159,15 +169,23 @@ impl Stream for Watch {
 }
 
 /// Asks for changes. If there may be many, learns the latest revision first.
-async fn ask(client: KeyValueClient, question: Question, must_catch_up: bool) -> Fetched {
+async fn ask(
+    client: KeyValueClient,
+    question: Question,
+    must_catch_up: bool,
+    follows_revisions: bool,
+) -> Fetched {
     let mut until = question.until;
     if must_catch_up {
-        until = match client.revision().await {
+        until = match client.recent_revision().await {
             Ok(latest) if latest > question.after => latest,
             // A client that has reached its maximum rate catches up one by one.
             Ok(_) | Err(Error::Service(KvRefusal::Denied(_))) => 0,
             Err(error) => return Err(error),
         };
+    }
+    if until == 0 && follows_revisions {
+        until = question.after.saturating_add(1);
     }
     let question: Blob = KvOperation::Watch(Question { until, ..question }).to_bytes().into();
     let decoded = |result: &[u8]| KvResult::from_bytes(result).map_err(|_| Error::Unreadable);
