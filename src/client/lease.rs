@@ -1,7 +1,9 @@
 //! The client's rules for leases and locks, without clocks or tasks: for the driver and the simulator.
 
 use crate::service::KeyRange;
-use crate::service::kv::{Action, Block, Compare, Field, Item, KvOperation, Put, Range, Sort};
+use crate::service::kv::{
+    Action, Block, Compare, Field, Filter, Item, KvOperation, Put, Range, Sort,
+};
 use crate::types::{Instant, Span};
 use crate::wire::Blob;
 
@@ -105,6 +107,13 @@ pub(crate) fn queue(name: &[u8]) -> Range {
     Range { sort, ..Range::of(KeyRange::prefix(&[name, b"/"].concat())) }
 }
 
+/// The last few keys under a name that were created up to a revision, the newest first.
+pub(crate) fn newest_in_queue(name: &[u8], created: u64) -> Range {
+    let sort = Some(Sort { by: Field::Created, is_descending: true });
+    let filter = Some(Filter { modified: (0, u64::MAX), created: (0, created) });
+    Range { sort, filter, limit: 4, ..queue(name) }
+}
+
 /// Whether an item is an entry in the queue of a lock. Other keys may have the same beginning.
 pub(crate) fn is_in_queue(name: &[u8], item: &Item) -> bool {
     item.lease != 0 && *item.key == *key_in_queue(name, item.lease)
@@ -145,6 +154,22 @@ impl Place {
         }
         Place::Nowhere
     }
+
+    /// Finds a key among the items that [`newest_in_queue`] returned. None if only the whole queue can tell.
+    pub(crate) fn among_newest(
+        name: &[u8],
+        key: &[u8],
+        mut items: Vec<Item>,
+        has_older: bool,
+        revision: u64,
+    ) -> Option<Place> {
+        items.sort_by(|one, other| (one.created, &one.key).cmp(&(other.created, &other.key)));
+        match Place::of(name, key, &items, revision) {
+            Place::First { .. } if has_older => None,
+            Place::Nowhere => None,
+            place => Some(place),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -181,6 +206,23 @@ mod tests {
             assert!(!time.is_held(Instant(300)));
             assert!(!time.begin_renewal(time.next_renewal()));
         }
+    }
+
+    #[test]
+    fn part_of_a_queue_shows_a_predecessor_but_no_leader() {
+        let item = |lease| {
+            let (key, value) = (key_in_queue(b"q", lease).into(), Blob::default());
+            Item { key, value, created: lease, modified: lease, version: 1, lease }
+        };
+        let place = |lease, has_older| {
+            Place::among_newest(b"q", &item(lease).key, vec![item(3), item(2)], has_older, 9)
+        };
+        assert_eq!(
+            place(3, true),
+            Some(Place::Behind { key: item(2).key, created: 2, revision: 9 })
+        );
+        assert_eq!(place(2, false), Some(Place::First { created: 2 }));
+        assert_eq!((place(2, true), place(4, false)), (None, None));
     }
 
     fn granted_at_100() -> LeaseTime {

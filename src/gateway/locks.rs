@@ -35,6 +35,10 @@ const MAX_LEADERS: usize = 4;
 #[derive(Default)]
 pub(super) struct Queues(Mutex<BTreeMap<(Bytes, i64), Weak<Turn>>>);
 
+/// Stands for a lease in [`Queues`], so that the waiters of a lock read its queue one at a time. Each read scans
+/// the whole queue, and the replicas would not keep up with thousands together. No lease has this number.
+const READERS: i64 = 0;
+
 /// The turn of a request.
 type Turn = AsyncMutex<()>;
 
@@ -89,7 +93,9 @@ impl Gateway {
                 turn = queue.lock() => turn,
                 () = sender.closed() => return,
             };
-            let entered = client.enter_queue(&name, lease.cast_unsigned(), &value).await;
+            let entered =
+                errors::patiently(|| client.enter_queue(&name, lease.cast_unsigned(), &value))
+                    .await;
             let entry = match entered {
                 Ok(entry) => entry,
                 Err(error) => {
@@ -99,7 +105,7 @@ impl Gateway {
                 }
             };
             let leads = tokio::select! {
-                leads = gateway.await_turn(&name, &entry.key) => leads,
+                leads = gateway.await_turn(&name, &entry) => leads,
                 () = sender.closed() => Err(errors::timeout()),
             };
             let has_failed = leads.is_err();
@@ -129,7 +135,7 @@ impl Gateway {
         let mut unused = client.txn().when(Compare::modified(&entry.key, entry.revision));
         if !entry.is_new {
             // An earlier request may have got the lock, but not as long as another key is before this one.
-            match client.place_in_queue(name, &entry.key).await? {
+            match client.place_in_queue(name, entry).await? {
                 Place::Behind { key, created, .. } => {
                     unused = unused.when(was_created(&key, created))
                 }
@@ -158,9 +164,12 @@ impl Gateway {
         }
     }
 
-    async fn await_turn(&self, name: &[u8], key: &[u8]) -> Result<u64, Status> {
+    async fn await_turn(&self, name: &Bytes, entry: &Entry) -> Result<u64, Status> {
+        let readers = self.0.queues.of(name, READERS);
         loop {
-            let place = self.0.client.place_in_queue(name, key).await;
+            let turn = readers.lock().await;
+            let place = errors::patiently(|| self.0.client.place_in_queue(name, entry)).await;
+            drop(turn);
             match place.map_err(|error| errors::of(&error))? {
                 Place::First { created } => return Ok(created),
                 Place::Behind { key, revision, .. } => {
@@ -218,7 +227,8 @@ impl Gateway {
     ) -> Result<u64, Status> {
         let leader = leader.ok_or_else(errors::empty_key)?;
         let created = was_created(&leader.key, revision_of(&leader));
-        let done = self.0.client.txn().when(created).then(action).commit().await;
+        let commit = || self.0.client.txn().when(created.clone()).then(action.clone()).commit();
+        let done = errors::patiently(commit).await;
         let done = done.map_err(|error| errors::of(&error))?;
         if done.has_matched { Ok(done.at.revision) } else { Err(not_leader()) }
     }
@@ -242,7 +252,7 @@ impl Lock for Gateway {
         &self,
         request: Request<lock::UnlockRequest>,
     ) -> Result<Response<lock::UnlockResponse>, Status> {
-        let released = self.release(&request.get_ref().key, None).await;
+        let released = errors::patiently(|| self.release(&request.get_ref().key, None)).await;
         let released = released.map_err(|error| errors::of(&error))?;
         let revision = released.unwrap_or_else(|| self.highest_revision());
         Ok(Response::new(lock::UnlockResponse { header: self.header(revision) }))
@@ -281,7 +291,7 @@ impl Election for Gateway {
         &self,
         request: Request<el::LeaderRequest>,
     ) -> Result<Response<el::LeaderResponse>, Status> {
-        let found = self.leader_of(&request.get_ref().name).await;
+        let found = errors::patiently(|| self.leader_of(&request.get_ref().name)).await;
         let (revision, leader) = found.map_err(|error| errors::of(&error))?;
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
         let (header, kv) = (self.header(revision), Some(key_value(leader)));
@@ -309,7 +319,8 @@ impl Election for Gateway {
         request: Request<el::ResignRequest>,
     ) -> Result<Response<el::ResignResponse>, Status> {
         let leader = request.into_inner().leader.ok_or_else(errors::empty_key)?;
-        let released = self.release(&leader.key, Some(revision_of(&leader))).await;
+        let released =
+            errors::patiently(|| self.release(&leader.key, Some(revision_of(&leader)))).await;
         let released = released.map_err(|error| errors::of(&error))?;
         let revision = released.unwrap_or_else(|| self.highest_revision());
         Ok(Response::new(el::ResignResponse { header: self.header(revision) }))
@@ -324,7 +335,7 @@ impl Gateway {
     ) -> Result<(), Status> {
         let mut known = None;
         while !answers.is_closed() {
-            let (revision, leader) = match self.leader_of(name).await {
+            let (revision, leader) = match errors::patiently(|| self.leader_of(name)).await {
                 Err(error @ Error::Service(_)) => return Err(errors::of(&error)),
                 Err(_) => {
                     tokio::time::sleep(PAUSE).await;

@@ -251,6 +251,26 @@ async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compacti
     cluster.shutdown().await.expect("a regular end");
 }
 
+/// The grants use up the burst of the gateway's rate.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_requests_above_the_rate_wait_instead_of_failing() {
+    let (cluster, _, limited) = start_limited(Some(5)).await;
+    let mut leases = LeaseClient::new(limited.clone());
+    for id in 1..=6 {
+        leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 1_000 }).await.expect("granted");
+    }
+    let mut waiters = tokio::task::JoinSet::new();
+    for lease in 1..=6 {
+        let mut locks = LockClient::new(limited.clone());
+        waiters.spawn(async move {
+            let lock = locks.lock(LockRequest { name: "a".into(), lease }).await.expect("a lock");
+            locks.unlock(UnlockRequest { key: lock.into_inner().key }).await.expect("released");
+        });
+    }
+    within("all locks", waiters.join_all()).await;
+    cluster.shutdown().await.expect("a regular end");
+}
+
 /// Watches all keys from a revision on.
 async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::WatchResponse> {
     let (key, range_end) = ("a".into(), vec![0].into());

@@ -1,8 +1,10 @@
 //! Leases that are renewed in the background, and locks.
 
 use super::error::Error;
-use super::{KeyValueClient, Written};
-use crate::client::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
+use super::{KeyValueClient, ReadMode, Written};
+use crate::client::lease::{
+    LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
+};
 use crate::service::KeyRange;
 use crate::service::kv::{
     Action, Content, Item, KvOperation, KvRefusal, LeaseOperation, Outcome, Put, Range,
@@ -188,12 +190,29 @@ impl KeyValueClient {
     }
 
     /// Tells where a key stands among those under its name: the one that was created first leads.
-    pub(crate) async fn place_in_queue(&self, name: &[u8], key: &[u8]) -> Result<Place, Error> {
-        let range = Range { content: Content::Keys, ..queue(name) };
-        let all = KvOperation::Do(Action::Range(range));
-        let (at, outcome) = self.execute_persistently(&all).await?;
-        let Outcome::Range { items, .. } = outcome else { return Err(Error::Unreadable) };
-        Ok(Place::of(name, key, &items, at.revision))
+    pub(crate) async fn place_in_queue(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+        loop {
+            match self.read_place(name, entry).await {
+                Err(Error::Service(KvRefusal::Compacted)) => {}
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
+                place => return place,
+            }
+        }
+    }
+
+    /// Reads at a revision (RD-9), because each ordered read of a long queue would count as many operations (CM-9).
+    async fn read_place(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+        let revision = self.revision().await?;
+        let read = |range| {
+            self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
+        };
+        let newest = read(newest_in_queue(name, entry.revision)).await?.found;
+        match Place::among_newest(name, &entry.key, newest.items, newest.next.is_some(), revision) {
+            Some(place) => Ok(place),
+            None => {
+                Ok(Place::of(name, &entry.key, &read(queue(name)).await?.found.items, revision))
+            }
+        }
     }
 
     /// Waits until a key changes after a revision, or is deleted. May return earlier.
@@ -208,10 +227,10 @@ impl KeyValueClient {
     /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
     /// which it was created.
     async fn lead(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<(Vec<u8>, u64), Error> {
-        let Entry { key, .. } = self.enter_queue(name, lease, value).await?;
+        let entry = self.enter_queue(name, lease, value).await?;
         loop {
-            match self.place_in_queue(name, &key).await? {
-                Place::First { created } => return Ok((key, created)),
+            match self.place_in_queue(name, &entry).await? {
+                Place::First { created } => return Ok((entry.key, created)),
                 Place::Behind { key, revision, .. } => self.await_change(&key, revision).await?,
                 Place::Nowhere => return Err(Error::Service(KvRefusal::NoLease { lease })),
             }
