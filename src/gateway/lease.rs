@@ -5,12 +5,13 @@ use super::api::etcdserverpb::lease_server::Lease;
 use super::convert::signed;
 use super::kv::{AnswerStream, unexpected};
 use super::{Gateway, errors};
-use crate::service::kv::{KvOperation, LeaseOperation, Outcome};
+use crate::client::Error;
+use crate::service::kv::{KvOperation, KvRefusal, LeaseOperation, Outcome};
 use crate::types::Span;
 use crate::wire::Blob;
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum time to live that etcd accepts, in seconds.
 const MAX_TTL: i64 = 9_000_000_000;
@@ -30,29 +31,39 @@ fn seconds(span: Span) -> i64 {
     signed(span.0.div_ceil(1_000_000))
 }
 
+/// The revision, the time to live, the remaining time and the keys of a lease.
+type LeaseState = (u64, Span, Span, Vec<Blob>);
+
 impl Gateway {
-    /// Executes an operation on a lease. Returns the revision, the time to live, the remaining time and the
-    /// keys.
-    async fn lease(
-        &self,
-        operation: LeaseOperation,
-    ) -> Result<(u64, Span, Span, Vec<Blob>), Status> {
-        match self.execute(KvOperation::Lease(operation)).await? {
-            (revision, Outcome::Lease { ttl, remaining, keys }) => {
-                Ok((revision, ttl, remaining, keys.0))
+    /// Executes an operation on a lease.
+    async fn lease(&self, operation: LeaseOperation) -> Result<LeaseState, Error> {
+        let execute = || self.0.client.execute(KvOperation::Lease(operation));
+        match errors::patiently(execute).await? {
+            (at, Outcome::Lease { ttl, remaining, keys }) => {
+                Ok((at.revision, ttl, remaining, keys.0))
             }
-            _ => Err(unexpected()),
+            _ => Err(Error::Unreadable),
         }
     }
 
-    /// Renews a lease. A lease that has ended has no time to live.
+    /// Like [`Gateway::lease`]. None if the lease has expired, even if another client has taken its number.
+    async fn live_lease(&self, operation: LeaseOperation) -> Result<Option<LeaseState>, Status> {
+        match self.lease(operation).await {
+            Ok(state) => Ok(Some(state)),
+            Err(Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })) => {
+                Ok(None)
+            }
+            Err(error) => Err(errors::of(&error)),
+        }
+    }
+
+    /// Renews a lease. An expired lease has no time to live: an error would end the stream for all leases.
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        let (revision, ttl) = match self.lease(LeaseOperation::KeepAlive(id.cast_unsigned())).await
-        {
-            Ok((revision, ttl, ..)) => (revision, seconds(ttl)),
-            Err(status) if status.code() == Code::NotFound => (self.highest_revision(), 0),
-            Err(status) => return Err(status),
-        };
+        let (revision, ttl) =
+            match self.live_lease(LeaseOperation::KeepAlive(id.cast_unsigned())).await? {
+                Some((revision, ttl, ..)) => (revision, seconds(ttl)),
+                None => (self.highest_revision(), 0),
+            };
         Ok(pb::LeaseKeepAliveResponse { header: self.header(revision), id, ttl })
     }
 }
@@ -72,7 +83,7 @@ impl Lease for Gateway {
         let id = if id == 0 { new_lease()? } else { id };
         let ttl = Span::seconds(u64::try_from(ttl).unwrap_or(0));
         let grant = LeaseOperation::Grant(id.cast_unsigned(), ttl);
-        let (revision, ttl, ..) = self.lease(grant).await?;
+        let (revision, ttl, ..) = self.lease(grant).await.map_err(|error| errors::of(&error))?;
         let (header, ttl, error) = (self.header(revision), seconds(ttl), String::new());
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error }))
     }
@@ -82,7 +93,8 @@ impl Lease for Gateway {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let id = request.get_ref().id.cast_unsigned();
-        let (revision, ..) = self.lease(LeaseOperation::Revoke(id)).await?;
+        let (revision, ..) =
+            self.lease(LeaseOperation::Revoke(id)).await.map_err(|error| errors::of(&error))?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(revision) }))
     }
 
@@ -121,16 +133,15 @@ impl Lease for Gateway {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let pb::LeaseTimeToLiveRequest { id, keys: has_keys } = request.into_inner();
         let mut response = pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
-        let revision = match self.lease(LeaseOperation::Info(id.cast_unsigned())).await {
-            Ok((revision, ttl, remaining, keys)) => {
+        let revision = match self.live_lease(LeaseOperation::Info(id.cast_unsigned())).await? {
+            Some((revision, ttl, remaining, keys)) => {
                 (response.ttl, response.granted_ttl) = (seconds(remaining), seconds(ttl));
                 if has_keys {
                     response.keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
                 }
                 revision
             }
-            Err(status) if status.code() == Code::NotFound => self.highest_revision(),
-            Err(status) => return Err(status),
+            None => self.highest_revision(),
         };
         Ok(Response::new(pb::LeaseTimeToLiveResponse { header: self.header(revision), ..response }))
     }

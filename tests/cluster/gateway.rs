@@ -271,6 +271,26 @@ async fn lock_requests_above_the_rate_wait_instead_of_failing() {
     cluster.shutdown().await.expect("a regular end");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_number_of_another_client_does_not_end_the_keep_alive_stream() {
+    let (cluster, gateway, limited) = start_limited(None).await;
+    for (id, owner) in [(1, &limited), (2, &gateway)] {
+        let grant = pb::LeaseGrantRequest { id, ttl: 1_000 };
+        LeaseClient::new(owner.clone()).lease_grant(grant).await.expect("granted");
+    }
+    let requests =
+        tonic::codegen::tokio_stream::iter([1, 2].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let renewed = LeaseClient::new(gateway).lease_keep_alive(requests).await;
+    let mut renewed = renewed.expect("a stream").into_inner();
+    for ttl in [0, 1_000] {
+        assert_eq!(renewed.message().await.expect("no error").expect("a response").ttl, ttl);
+    }
+    let info = pb::LeaseTimeToLiveRequest { id: 2, keys: false };
+    let info = LeaseClient::new(limited).lease_time_to_live(info).await.expect("a response");
+    assert_eq!(info.into_inner().ttl, -1);
+    cluster.shutdown().await.expect("a regular end");
+}
+
 /// Watches all keys from a revision on.
 async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::WatchResponse> {
     let (key, range_end) = ("a".into(), vec![0].into());
