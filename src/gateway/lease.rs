@@ -26,9 +26,9 @@ pub(super) fn new_lease() -> Result<i64, Status> {
     Ok((random >> 1).max(1).cast_signed())
 }
 
-/// Whole seconds, rounded up.
+/// Whole seconds, rounded down: a client must not rely on a lease for too long.
 fn seconds(span: Span) -> i64 {
-    signed(span.0.div_ceil(1_000_000))
+    signed(span.0 / 1_000_000)
 }
 
 /// The revision, the time to live, the remaining time and the keys of a lease.
@@ -154,5 +154,15 @@ impl Lease for Gateway {
         let (revision, Outcome::Leases(all)) = all else { return Err(unexpected()) };
         let leases = all.into_iter().map(|id| pb::LeaseStatus { id: id.cast_signed() }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(revision), leases }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remaining_time_is_rounded_down() {
+        assert_eq!([Span(1_999_999), Span(2_000_000)].map(seconds), [1, 2]);
     }
 }

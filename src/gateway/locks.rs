@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// Maximum attempts to leave a queue. The cluster may refuse some of them because of the client's maximum rate.
 const MAX_ATTEMPTS: u32 = 100;
@@ -114,7 +114,13 @@ impl Gateway {
                 gateway.leave(&name, &entry).await;
             }
         });
-        leads.await.unwrap_or_else(|_| Err(errors::timeout()))
+        // etcd's lock and election services pass this error on without its code.
+        leads.await.unwrap_or_else(|_| Err(errors::timeout())).map_err(|status| {
+            match status.code() {
+                Code::NotFound => Status::unknown(status.message()),
+                _ => status,
+            }
+        })
     }
 
     /// Deletes a key from a queue after its request was given up. If that fails for long, it ends with its lease.

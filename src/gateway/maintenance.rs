@@ -61,8 +61,13 @@ impl Cluster for Gateway {
 impl Maintenance for Gateway {
     async fn alarm(
         &self,
-        _: Request<pb::AlarmRequest>,
+        request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
+        if request.get_ref().action() == pb::alarm_request::AlarmAction::Activate {
+            return Err(Status::unimplemented(
+                "the cluster has no alarms: to stop writes, use 'quorate client rights'",
+            ));
+        }
         let header = self.header(self.highest_revision());
         Ok(Response::new(pb::AlarmResponse { header, alarms: Vec::new() }))
     }

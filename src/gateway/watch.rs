@@ -131,6 +131,14 @@ impl Watches {
                 self.send(revision, answer).await
             }
             Some(RequestUnion::ProgressRequest(_)) => {
+                if self.watchers.is_empty() {
+                    // Without watches, no change is outstanding.
+                    let latest = self.gateway.0.revisions.latest().await;
+                    let latest = latest.map_err(|error| errors::of(&error))?;
+                    self.wanted = None;
+                    let report = pb::WatchResponse { watch_id: NO_WATCH, ..Default::default() };
+                    return self.send(latest, report).await;
+                }
                 // An open request stays as it is. Otherwise, steady writes could put off the report for ever.
                 let open = self.wanted.map(|(revision, _)| revision);
                 let revision = open.unwrap_or_else(|| self.gateway.highest_revision());

@@ -7,6 +7,7 @@ use quorate::gateway::api::etcdserverpb as pb;
 use quorate::gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate::gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate::gateway::api::etcdserverpb::lease_client::LeaseClient;
+use quorate::gateway::api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate::gateway::api::etcdserverpb::request_op::Request as Operation;
 use quorate::gateway::api::etcdserverpb::response_op::Response as Answer;
 use quorate::gateway::api::etcdserverpb::watch_client::WatchClient;
@@ -147,6 +148,27 @@ async fn differences_from_etcd_are_as_documented() {
     let granted = LeaseClient::new(gateway.clone()).lease_grant(grant).await.expect("granted");
     assert_eq!(granted.into_inner().ttl, 86_400);
 
+    let action = pb::alarm_request::AlarmAction::Activate.into();
+    let alarm = pb::AlarmRequest { action, ..Default::default() };
+    let error = MaintenanceClient::new(gateway.clone()).alarm(alarm).await.expect_err("no alarms");
+    assert_eq!(error.code(), Code::Unimplemented);
+    let lock = LockRequest { name: "lock".into(), lease: 9 };
+    let error = LockClient::new(gateway.clone()).lock(lock).await.expect_err("no lease");
+    assert_eq!(
+        (error.code(), error.message()),
+        (Code::Unknown, "etcdserver: requested lease not found")
+    );
+
+    let (send, mut responses) = watch_stream(&gateway).await;
+    send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+    let report = next_response(&mut responses).await;
+    assert_eq!((report.watch_id, revision(report.header)), (-1, 1));
+    let create = pb::WatchCreateRequest { start_revision: -1, ..Default::default() };
+    send(RequestUnion::CreateRequest(create));
+    let refused = next_response(&mut responses).await;
+    assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
+    assert!(refused.cancel_reason.ends_with("compacted"), "{refused:?}");
+
     let mut kv = KvClient::new(gateway);
     for (key, value) in [("a", "2"), ("b", "2"), ("c", "2"), ("d", "1")] {
         kv.put(put(key, value)).await.expect("written");
@@ -156,6 +178,11 @@ async fn differences_from_etcd_are_as_documented() {
     let sorted = pb::RangeRequest { sort_target, limit: 2, keys_only: true, ..get("a", 0) };
     let sorted = kv.range(sorted).await.expect("read").into_inner();
     assert_eq!(sorted.kvs.iter().map(|item| item.key[0]).collect::<Vec<_>>(), b"da");
+    for (max_mod_revision, more) in [(3, false), (4, true)] {
+        let filtered = pb::RangeRequest { max_mod_revision, limit: 2, ..get("a", 0) };
+        let filtered = kv.range(filtered).await.expect("read").into_inner();
+        assert_eq!((filtered.kvs.len(), filtered.more, filtered.count), (2, more, 4));
+    }
 
     let txn = |success| pb::TxnRequest { success, ..Default::default() };
     let delete = |end: &'static str| {
