@@ -7,7 +7,7 @@ use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
 use super::{Exit, Failure};
 use crate::client::{Error, KeyValueClient, Lock as LockGuard};
-use crate::service::kv::{Event, KvRefusal, LeaseOperation};
+use crate::service::kv::{Event, Item, KvRefusal, LeaseOperation};
 use crate::service::{Denial, KeyRange};
 use crate::types::Span;
 use crate::wire::Blob;
@@ -178,7 +178,9 @@ impl Watch {
                 let is_last = next.is_none_or(|next| next.revision > event.revision);
                 let line = match self.common.output() {
                     Output::Table => text(event),
-                    Output::Json => in_json(event, is_last).to_string(),
+                    Output::Json => {
+                        in_json(event, &previous(client, event).await?, is_last).to_string()
+                    }
                 };
                 match print_to_reader(format!("{line}\n").as_bytes()) {
                     Ok(Reader::Open) => {}
@@ -198,12 +200,39 @@ fn text(event: &Event) -> String {
     }
 }
 
+/// The value of a key before a change.
+enum Previous {
+    /// None if the key did not exist.
+    Known(Option<Item>),
+    /// The event leaves the value out, and its revision was compacted.
+    Lost,
+}
+
+/// Reads the previous value if the event leaves it out, because both values are large.
+async fn previous(client: &KeyValueClient, event: &Event) -> Result<Previous, Error> {
+    if event.previous.as_ref().is_none_or(|item| item.version > 0) {
+        return Ok(Previous::Known(event.previous.clone()));
+    }
+    loop {
+        match client.get_at(&event.key, event.revision - 1).await {
+            Err(Error::Service(KvRefusal::Compacted)) => return Ok(Previous::Lost),
+            Err(error) if error.is_outage() => {
+                tokio::time::sleep(Duration::from_micros(RETRY.0)).await
+            }
+            found => return found.map(Previous::Known),
+        }
+    }
+}
+
 /// `is_last`: no other change has this revision.
-fn in_json(event: &Event, is_last: bool) -> Value {
+fn in_json(event: &Event, previous: &Previous, is_last: bool) -> Value {
     let (key, key_hex) = json_bytes(&event.key);
     let value = event.item.as_ref().map(|item| json_bytes(&item.value));
     let (value, value_hex) = value.unzip();
-    let previous = event.previous.as_ref().map(|item| json_bytes(&item.value).1);
+    let previous_hex = match previous {
+        Previous::Known(item) => item.as_ref().map(|item| json_bytes(&item.value).1),
+        Previous::Lost => None,
+    };
     json!({
         "revision": event.revision,
         "is_last": is_last,
@@ -211,7 +240,8 @@ fn in_json(event: &Event, is_last: bool) -> Value {
         "key_hex": key_hex,
         "value": value,
         "value_hex": value_hex,
-        "previous_hex": previous,
+        "previous_hex": previous_hex,
+        "is_previous_lost": matches!(previous, Previous::Lost),
     })
 }
 

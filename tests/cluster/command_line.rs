@@ -110,6 +110,28 @@ fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted(
     assert_eq!(run(&["compact", "9"]).0, Some(1), "it does not exist yet");
 }
 
+/// An event leaves out the previous value if both values are large.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_prints_large_previous_value_or_says_that_it_is_lost() {
+    let cluster = Cluster::create_files_for_clients(2);
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let client = cluster.client(0).await;
+    for byte in [0xaa, 0xbb, 0xcc] {
+        client.put(b"big", &vec![byte; 600_000]).await.expect("written");
+    }
+    client.compact(3).await.expect("compacted");
+    let mut watch = quorate();
+    watch.args(["watch", "--from", "3", "-o", "json", "--config"]).arg(&cluster.layout.clients[1]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the binary starts");
+    let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(2);
+    let parse = |line: String| serde_json::from_str(&line).expect("an object");
+    let changes: Vec<serde_json::Value> = lines.map_while(Result::ok).map(parse).collect();
+    watch.kill().expect("it runs");
+    watch.wait().expect("it has ended");
+    assert!(changes[0]["previous_hex"].is_null() && changes[0]["is_previous_lost"] == true);
+    assert!(changes[1]["previous_hex"] == "bb".repeat(600_000));
+}
+
 #[test]
 fn changes_are_watched_and_locks_and_leases_end() {
     let cluster = Cluster::create_files_for_clients(3);
