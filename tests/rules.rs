@@ -13,7 +13,7 @@ const LAYERS: [&str; 5] = ["types", "wire", "crypto", "message", "replica"];
 const SERVICE_MAY_IMPORT: [&str; 3] = ["types", "wire", "crypto"];
 
 /// Pure modules: their results depend on their inputs alone.
-const PURE_MODULES: [&str; 13] = [
+const PURE_MODULES: [&str; 14] = [
     "replica/",
     "message/",
     "service/",
@@ -26,6 +26,7 @@ const PURE_MODULES: [&str; 13] = [
     "client/requests",
     "client/resume",
     "client/session",
+    "client/statement/",
     "client/views",
 ];
 

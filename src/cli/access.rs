@@ -356,7 +356,20 @@ pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
 
 /// Prints one JSON object.
 pub fn print_json(value: &Value) -> Result<(), Failure> {
-    print(format!("{value}\n").as_bytes())
+    print(format!("{}\n", json_in_ascii(value)).as_bytes())
+}
+
+/// Serializes a value in printable ASCII. JSON allows raw C1 controls and bidirectional overrides in
+/// strings, and a terminal would act on them.
+fn json_in_ascii(value: &Value) -> String {
+    let mut text = String::new();
+    for unit in value.to_string().encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') => text.push(char::from(byte)),
+            _ => text += &format!("\\u{unit:04x}"),
+        }
+    }
+    text
 }
 
 /// Prints raw bytes; on a terminal, adds a missing newline.

@@ -4,17 +4,14 @@
 
 use super::access::{CommonArgs, OUTPUT_HELP, Output, on_runtime, print, print_json};
 use super::{Exit, Failure};
-use crate::client::links::verifier_after;
+use crate::client::statement::{self, ProvedConflict, VerifyError};
 use crate::client::{NoResponse, Responses, Survey, is_refused};
 use crate::config::ClusterFile;
-use crate::crypto::{Ed25519, Signature};
-use crate::message::{
-    Body, Checkpoint, CheckpointCertificate, Commit, Evidence, NewView, PrePrepare, Prepare,
-    SavedEvidence, Signed, Verifier, ViewChange,
-};
+use crate::crypto::Ed25519;
+use crate::message::{Evidence, SavedEvidence, Verifier};
 use crate::node::status::unhex;
 use crate::node::status::{EvidenceRecord, hex};
-use crate::types::{Committee, Digest, ReplicaId, Seq, View};
+use crate::types::{Committee, Digest, ReplicaId};
 use crate::wire;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
@@ -23,9 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Magic bytes and format version at the start of an evidence file.
-const FILE_HEADER: &[u8; 17] = b"quorate evidence2";
 
 /// Default timeout for the answer of a replica.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,6 +104,7 @@ pub struct Verify {
 /// A verified record and the replicas that hold it.
 struct Found {
     record: SavedEvidence,
+    conflict: ProvedConflict,
     holders: BTreeSet<ReplicaId>,
 }
 
@@ -140,9 +135,10 @@ impl Collection {
         for exhibit in exhibits {
             match parse_record(&exhibit.record, verifier) {
                 Err(error) => errors.push(error),
-                Ok(record) => {
-                    let found = self.found.entry(id(&record.evidence));
-                    let found = found.or_insert_with(|| Found { record, holders: BTreeSet::new() });
+                Ok((record, conflict)) => {
+                    let found = self.found.entry(id(&conflict.evidence));
+                    let found =
+                        found.or_insert(Found { record, conflict, holders: BTreeSet::new() });
                     found.holders.insert(from);
                 }
             }
@@ -203,7 +199,7 @@ impl List {
             return Ok(());
         }
         let faulty: BTreeSet<String> =
-            found.values().map(|found| found.record.evidence.accused().to_string()).collect();
+            found.values().map(|found| found.conflict.evidence.accused().to_string()).collect();
         let faulty: Vec<String> = faulty.into_iter().collect();
         let message = format!(
             "evidence against replica {}: it signed conflicting messages, so it is faulty, its key \
@@ -227,13 +223,13 @@ impl Show {
             );
             return Err(Failure::new(Exit::Refused, message));
         };
-        self.common.output().print(&full_text(found), &record_json(found))?;
+        let holders: Vec<ReplicaId> = found.holders.iter().copied().collect();
+        let report = found.conflict.report().with_holders(&holders);
+        self.common.output().print(&report.to_text(), &report.to_json())?;
         match &self.save {
             None => Ok(()),
-            Some(path) => {
-                let bytes = [FILE_HEADER, wire::encode(&found.record).as_slice()].concat();
-                super::files::write_new(path, &bytes).map_err(Failure::beside_answer)
-            }
+            Some(path) => super::files::write_new(path, &found.record.to_bytes())
+                .map_err(Failure::beside_answer),
         }
     }
 }
@@ -243,19 +239,11 @@ impl Verify {
     pub fn run(&self) -> Result<(), Failure> {
         let verifier = verifier(&self.cluster)?;
         let bytes = super::files::read(&self.file)?;
-        let refused = |error: String| {
+        let conflict = statement::verify_evidence(&verifier, &bytes).map_err(|error| {
             Failure::new(Exit::NotVerified, format!("{}: {error}", self.file.display()))
-        };
-        let body = bytes.strip_prefix(FILE_HEADER);
-        let body = body.ok_or_else(|| {
-            refused(
-                "not an evidence file: save one with 'quorate evidence show ID --save FILE'"
-                    .to_owned(),
-            )
         })?;
-        let record = verify_record(body, &verifier).map_err(refused)?;
-        let found = Found { record, holders: BTreeSet::new() };
-        self.output.print(&format!("Valid: {}.\n", describe(&found.record)), &record_json(&found))
+        let report = conflict.report();
+        self.output.print(&report.to_text(), &report.to_json())
     }
 }
 
@@ -268,7 +256,14 @@ pub(super) fn verifier(cluster: &Path) -> Result<Verifier<Ed25519>, Failure> {
 
 /// ID of a record. It does not depend on the order of the two messages.
 fn id(record: &Evidence) -> String {
-    let [first, second] = statements(record).map(|statement| statement.signature.0);
+    let (first, second) = match record {
+        Evidence::PrePrepare(first, second) => (first.signature.0, second.signature.0),
+        Evidence::Prepare(first, second) => (first.signature.0, second.signature.0),
+        Evidence::Commit(first, second) => (first.signature.0, second.signature.0),
+        Evidence::Checkpoint(first, second) => (first.signature.0, second.signature.0),
+        Evidence::ViewChange(first, second) => (first.signature.0, second.signature.0),
+        Evidence::NewView(first, second) => (first.signature.0, second.signature.0),
+    };
     Digest::of_parts(&[&first.min(second), &first.max(second)]).short()
 }
 
@@ -276,7 +271,7 @@ fn table(found: &BTreeMap<String, Found>) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(["ID", "EVIDENCE", "HELD BY"]);
     for (id, found) in found {
-        table.add_row([id.clone(), describe(&found.record), holders(found)]);
+        table.add_row([id.clone(), describe(&found.conflict), holders(found)]);
     }
     table
 }
@@ -287,120 +282,34 @@ fn holders(found: &Found) -> String {
 }
 
 fn record_json(found: &Found) -> Value {
-    let evidence = &found.record.evidence;
+    let evidence = &found.conflict.evidence;
     json!({
         "id": id(evidence),
         "replica": evidence.accused().0,
-        "epoch": found.record.links.len(),
-        "description": describe(&found.record),
+        "epoch": found.conflict.epoch.0,
+        "description": describe(&found.conflict),
         "held_by": found.holders.iter().map(|replica| replica.0).collect::<Vec<_>>(),
         "record": hex(&wire::encode(&found.record)),
     })
-}
-
-fn full_text(found: &Found) -> String {
-    let [first, second] = statements(&found.record.evidence).map(|statement| statement.text());
-    format!(
-        "{}.\nHeld by replicas {}. Both signatures are valid.\n\nFirst message:\n{first}\nSecond \
-         message:\n{second}\nUse -o json or --save to get the record itself.\n",
-        describe(&found.record),
-        holders(found)
-    )
-}
-
-/// One of the two conflicting messages.
-struct Statement {
-    content: String,
-    by: ReplicaId,
-    signature: Signature,
-}
-
-impl Statement {
-    fn of<T: Body>(signed: &Signed<T>, by: ReplicaId, content: String) -> Statement {
-        Statement { content, by, signature: signed.signature }
-    }
-
-    fn text(&self) -> String {
-        format!("  {}\n  signed by replica {}: {}\n", self.content, self.by, hex(&self.signature.0))
-    }
-}
-
-fn statements(evidence: &Evidence) -> [Statement; 2] {
-    let vote = |what: &str, view: View, seq: Seq, digest: Digest| {
-        format!("{what} for sequence number {seq} in view {view}, batch {}", hex(&digest.0))
-    };
-    match evidence {
-        Evidence::PrePrepare(first, second) => [first, second].map(|signed| {
-            let PrePrepare { view, seq, digest, by } = signed.body;
-            Statement::of(signed, by, vote("pre-prepare", view, seq, digest))
-        }),
-        Evidence::Prepare(first, second) => [first, second].map(|signed| {
-            let Prepare { view, seq, digest, by } = signed.body;
-            Statement::of(signed, by, vote("prepare", view, seq, digest))
-        }),
-        Evidence::Commit(first, second) => [first, second].map(|signed| {
-            let Commit { view, seq, digest, by } = signed.body;
-            Statement::of(signed, by, vote("commit", view, seq, digest))
-        }),
-        Evidence::Checkpoint(first, second) => [first, second].map(|signed| {
-            let Checkpoint { seq, digest, by } = signed.body;
-            Statement::of(signed, by, format!("checkpoint {seq}, state digest {}", hex(&digest.0)))
-        }),
-        Evidence::ViewChange(first, second) => [first, second].map(|signed| {
-            let ViewChange { view, by, stable, prepared } = &signed.body;
-            let stable = stable.as_ref().map_or(Seq::GENESIS, CheckpointCertificate::seq);
-            let content = format!(
-                "view-change to view {view}, stable checkpoint {stable}, prepared batches: {}",
-                batch_list(prepared.iter().map(|prepared| (prepared.seq(), prepared.digest())))
-            );
-            Statement::of(signed, *by, content)
-        }),
-        Evidence::NewView(first, second) => [first, second].map(|signed| {
-            let NewView { view, by, view_changes, pre_prepares } = &signed.body;
-            let senders = view_changes.iter().map(|signed| signed.body.by.to_string());
-            let senders: Vec<String> = senders.collect();
-            let content = format!(
-                "new-view for view {view}, view-changes of replicas {}, chosen batches: {}",
-                senders.join(", "),
-                batch_list(pre_prepares.iter().map(|chosen| (chosen.body.seq, chosen.body.digest)))
-            );
-            Statement::of(signed, *by, content)
-        }),
-    }
-}
-
-/// A list of batch digests and their sequence numbers.
-fn batch_list(batches: impl Iterator<Item = (Seq, Digest)>) -> String {
-    let batches: Vec<String> =
-        batches.map(|(seq, digest)| format!("{} at {seq}", digest.short())).collect();
-    if batches.is_empty() { "none".to_owned() } else { batches.join(", ") }
 }
 
 /// Decodes and verifies a record in hexadecimal.
 pub(super) fn parse_record(
     hex: &str,
     verifier: &Verifier<Ed25519>,
-) -> Result<SavedEvidence, String> {
-    verify_record(&unhex(hex).ok_or("the record is not hexadecimal")?, verifier)
-}
-
-/// Decodes a record, and verifies its links and its signatures. The verifier knows only the genesis.
-fn verify_record(bytes: &[u8], verifier: &Verifier<Ed25519>) -> Result<SavedEvidence, String> {
-    let record = wire::decode::<SavedEvidence>(bytes, wire::MAX_BYTES);
-    let record = record
-        .map_err(|error| format!("the record is truncated or modified ({error}): save it again"))?;
-    let verified = verifier_after(verifier, &record.links)
-        .and_then(|verifier| verifier.evidence(record.evidence.clone()));
-    verified.map(|_| record).map_err(|reject| {
-        format!("the record is invalid ({reject:?}): it belongs to another cluster or was modified")
-    })
+) -> Result<(SavedEvidence, ProvedConflict), String> {
+    let bytes = unhex(hex).ok_or("the record is not hexadecimal")?;
+    let verify = || -> Result<_, VerifyError> {
+        let record = wire::decode(&bytes, wire::MAX_BYTES)?;
+        statement::verify_evidence_record(verifier, &record).map(|conflict| (record, conflict))
+    };
+    verify().map_err(|error| error.to_string())
 }
 
 /// Describes the conflicting messages in one line.
-pub(super) fn describe(record: &SavedEvidence) -> String {
-    let SavedEvidence { links, evidence } = record;
-    let (replica, epoch) = (evidence.accused(), links.len());
-    let what = match evidence {
+pub(super) fn describe(conflict: &ProvedConflict) -> String {
+    let (replica, epoch) = (conflict.evidence.accused(), conflict.epoch.0);
+    let what = match &*conflict.evidence {
         Evidence::PrePrepare(first, second) => {
             let (seq, view) = (first.body.seq, first.body.view);
             let digests = both(first.body.digest, second.body.digest);
@@ -438,9 +347,13 @@ mod tests {
     use super::*;
     use crate::crypto::SecretKey;
     use crate::message::epoch::CONFIGURATION;
-    use crate::message::{ActiveEpoch, Configuration, Genesis, Link, Parameters, Verified};
+    use crate::message::{
+        ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
+        Prepare, Signed, Verified,
+    };
     use crate::service::state::system_key;
     use crate::service::{KeyRange, Tree};
+    use crate::types::{Seq, View};
 
     /// EP-9: the verifier knows only the genesis.
     #[test]
@@ -459,10 +372,10 @@ mod tests {
         let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
         let verify = |links: Vec<Link>| {
             let record = SavedEvidence { links: links.into(), evidence: evidence.clone() };
-            verify_record(&wire::encode(&record), &verifier)
+            parse_record(&hex(&wire::encode(&record)), &verifier)
         };
-        let record = verify(vec![link(first, &next)]).expect("a valid record");
-        assert!(describe(&record).ends_with(" in epoch 1"));
+        let (_, conflict) = verify(vec![link(first, &next)]).expect("a valid record");
+        assert!(describe(&conflict).ends_with(" in epoch 1"));
         assert!(verify(Vec::new()).is_err_and(|error| error.contains("BadSignature")));
     }
 

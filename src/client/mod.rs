@@ -50,7 +50,7 @@
 //! it has `Q` signatures for each operation. Replicas can sign only results that they still
 //! store, so the session does not acknowledge the bundle before that. It gives the receipts up
 //! if the caller abandons the bundle, at the deadline, or if the bundle's own results leave no
-//! room for the rest of it. The operations stay executed.
+//! room for the rest of it. The operations stay executed. [`statement`] verifies saved files.
 //!
 //! # Epochs
 //!
@@ -81,6 +81,7 @@ pub mod resume;
 mod retry;
 mod session;
 mod settings;
+pub mod statement;
 mod tally;
 mod views;
 

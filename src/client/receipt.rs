@@ -2,17 +2,16 @@
 //!
 //! A receipt has the client's signed request, the result, and the signatures of `Q` replicas. The
 //! genesis is enough to verify it, offline and years later: at most `f` of the `Q` are faulty.
-//! The replicas signed in one epoch. The links from epoch 0 prove their keys (EP-9). They executed the
-//! request only because the client had the key that signed it (CM-2).
+//! The replicas signed in one epoch. The links from epoch 0 prove their keys (EP-9).
 //!
-//! It proves that the client requested the operation, and that it was executed under its number,
-//! at this place in the order, with this result. It does not prove the time, nor that nothing
-//! changed later. The result may say that the service refused the operation.
+//! It proves that the operation was executed as this client, under its number, at this place in the
+//! order, with this result. It does not prove the time, nor that nothing changed later. The result
+//! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
 
 use super::links::verifier_after;
-use crate::crypto::Scheme;
+use crate::crypto::{ClusterId, PublicKey, Scheme};
 use crate::message::{Link, ReceiptCertificate, Reject, Request, Signed, Verifier};
-use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq};
+use crate::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq};
 use crate::wire::{self, Blob, List, Malformed};
 use bincode::{Decode, Encode};
 
@@ -34,7 +33,7 @@ const VERSION: u8 = b'2';
 /// # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
 /// let receipt = Receipt::from_bytes(&std::fs::read("invoice-7.receipt")?)?;
 /// let proved = verify(verifier, &receipt)?;
-/// println!("client {} requested it; executed at {}", proved.client, proved.seq);
+/// println!("executed as client {} at {}", proved.client, proved.seq);
 /// # Ok(())
 /// # }
 /// ```
@@ -100,11 +99,33 @@ pub enum ReceiptFormatError {
     Malformed(Malformed),
 }
 
+/// The key that signed the request in a receipt, and how it relates to the genesis.
+///
+/// The replicas' signatures do not cover the key. Managers and administrators can replace a client's
+/// keys (CM-3), and anybody can sign a copy of a request. So the key only shows that its holder signed
+/// the operation, and only a [`SigningKey::Listed`] one identifies the client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SigningKey {
+    /// The genesis lists this key for the client.
+    Listed(PublicKey),
+    /// The genesis lists another key for the client.
+    Different(PublicKey),
+    /// The genesis does not list the client.
+    Unlisted(PublicKey),
+}
+
 /// The facts that a receipt proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ProvedOperation {
-    /// The client that requested the operation.
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The epoch in which the replicas signed.
+    pub epoch: Epoch,
+    /// The client as which the operation was executed.
     pub client: ClientId,
+    /// The key that signed the request.
+    pub key: SigningKey,
     /// The client's number for the operation.
     pub number: RequestNumber,
     /// The sequence number of the batch that executed it.
@@ -120,7 +141,7 @@ pub struct ProvedOperation {
 /// Why a receipt proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidReceipt {
-    /// No listed client signed the request.
+    /// The key that the request names did not sign it.
     #[error(
         "the client's signature is invalid ({0:?}): the receipt belongs to another cluster, or was \
          changed"
@@ -184,8 +205,20 @@ pub fn verify<S: Scheme>(
     if Digest::of(result) != certificate.result() {
         return Err(InvalidReceipt::OtherResult);
     }
+    // Anybody can sign for a weak key, and no client has one.
+    let key =
+        request.body.key.listed().map_err(|_| InvalidReceipt::Request(Reject::BadSignature))?;
+    let epoch = verifier.epoch();
+    let key = match epoch.genesis().clients.get(certified_for.0 as usize) {
+        Some(listed) if *listed == key => SigningKey::Listed(key),
+        Some(_) => SigningKey::Different(key),
+        None => SigningKey::Unlisted(key),
+    };
     Ok(ProvedOperation {
-        client: requested_by,
+        cluster: epoch.cluster(),
+        epoch: epoch.number(),
+        client: certified_for,
+        key,
         number,
         seq: certificate.seq(),
         operation: operation.clone(),

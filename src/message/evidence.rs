@@ -6,7 +6,7 @@ use super::bodies::{Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, Vi
 use super::epoch::Link;
 use super::verified::Verified;
 use crate::types::ReplicaId;
-use crate::wire::List;
+use crate::wire::{self, List, Malformed};
 use bincode::{Decode, Encode};
 
 /// Two conflicting signed bodies of one replica.
@@ -33,6 +33,21 @@ pub struct SavedEvidence {
     pub links: List<Link>,
     /// The evidence.
     pub evidence: Evidence,
+}
+
+/// Magic bytes and format version at the start of an evidence file.
+const FILE_HEADER: &[u8; 17] = b"quorate evidence2";
+
+impl SavedEvidence {
+    /// Encodes the record for a file.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        [FILE_HEADER, wire::encode(self).as_slice()].concat()
+    }
+
+    /// Decodes a file without verifying it; `None` if it does not start like an evidence file.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedEvidence, Malformed>> {
+        Some(wire::decode(bytes.strip_prefix(FILE_HEADER)?, wire::MAX_BYTES))
+    }
 }
 
 impl Evidence {

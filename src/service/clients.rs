@@ -193,6 +193,11 @@ pub fn question(from: ClientId) -> Blob {
     [&QUESTION[..], &from.0.to_be_bytes()].concat().into()
 }
 
+/// The first client that a [`question`] asks for. None if the operation is not one.
+pub fn decode_question(operation: &[u8]) -> Option<ClientId> {
+    Some(ClientId(u32::from_be_bytes(operation.strip_prefix(QUESTION)?.try_into().ok()?)))
+}
+
 /// Decodes the answer to [`question`]. It may list only the next clients. After the last one, it is empty.
 pub fn decode_answer(answer: &[u8]) -> Option<List<(ClientId, ClientRecord)>> {
     wire::decode(answer, MAX_BYTES).ok()
@@ -200,9 +205,7 @@ pub fn decode_answer(answer: &[u8]) -> Option<List<(ClientId, ClientRecord)>> {
 
 /// Answers a question for clients. None if the operation is not one.
 pub(super) fn answer(tree: &Tree, operation: &[u8]) -> Option<Vec<u8>> {
-    let from = operation.strip_prefix(QUESTION)?.try_into().ok()?;
-    let range =
-        KeyRange { from: client_key(ClientId(u32::from_be_bytes(from))).into(), ..all_clients() };
+    let range = KeyRange { from: client_key(decode_question(operation)?).into(), ..all_clients() };
     let mut bytes = 0;
     let found = tree.range(&range).take_while(|(_, entry)| {
         let is_listed = bytes < ENOUGH_BYTES;

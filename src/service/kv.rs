@@ -77,10 +77,7 @@ impl Service for KeyValue {
     }
 
     fn proved_range(&self, operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
-        let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
-        let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
-        let keys = evaluate::proved_keys(&range, outcome.ok()?);
-        range.is_provable().then(|| history::present_range(&keys))
+        proved_keys(operation, data).map(|keys| history::present_range(&keys))
     }
 
     fn touches(&self, operation: &[u8]) -> Vec<Touched> {
@@ -124,6 +121,23 @@ impl Service for KeyValue {
     fn refusal(&self, denial: Denial) -> Vec<u8> {
         KvResult::Refused(KvRefusal::Denied(denial)).to_bytes()
     }
+}
+
+/// The keys for which the proof of a query is complete. None if the query cannot be proved.
+fn proved_keys(operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
+    let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
+    let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
+    let keys = evaluate::proved_keys(&range, outcome.ok()?);
+    range.is_provable().then_some(keys)
+}
+
+/// The keys for which the proof of a query is complete, and all their items, whatever the query returns
+/// of them.
+pub fn proved_items(operation: &[u8], data: &View<'_>) -> Option<(KeyRange, Vec<Item>)> {
+    let keys = proved_keys(operation, data)?;
+    let items = history::latest_in(data, &keys).map(|(key, record)| record.item(key, true));
+    let items = items.collect();
+    Some((keys, items))
 }
 
 fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {

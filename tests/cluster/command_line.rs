@@ -496,8 +496,8 @@ fn limited_client_is_refused_beyond_its_rights() {
     billing(1, "put other 1 --receipt refusal");
     let verify = "receipt verify refusal --cluster config/cluster.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
-    assert!(offline.contains("has no right to write"), "{offline}");
-    assert!(offline.contains("Name:       not in the cluster file"), "{offline}");
+    assert!(offline.contains("reason: permission denied"), "{offline}");
+    assert!(offline.contains("The cluster file does not list this client"), "{offline}");
     let online = until_found("an answer within the default timeout", || {
         let mut command = quorate();
         command.current_dir(&cluster.layout.directory).args(verify.split(' '));
@@ -505,7 +505,8 @@ fn limited_client_is_refused_beyond_its_rights() {
         Some(output.expect("the binary starts")).filter(|output| output.status.code() != Some(3))
     });
     let text = String::from_utf8_lossy(&online.stdout);
-    assert!(text.contains("billing (reported by the cluster"), "{online:?}");
+    let (_, not_proven) = text.split_once("NOT proven:").expect("two parts");
+    assert!(not_proven.contains("name reported by cluster: \"billing\""), "{online:?}");
 }
 
 /// The client is restarted with its new files. Until then, it uses the former ones.

@@ -11,6 +11,9 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
 
+/// Characters that JSON need not escape, and that a terminal acts on.
+const HOSTILE: &str = "\u{9b}2J\u{202e}\u{1f512}";
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
 #[test]
@@ -86,7 +89,7 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
     let id = listed["records"][0]["id"].as_str().expect("an id");
     let shown = run_client(&folder, &["evidence", "show", id, "--save", "lie"]);
     assert_eq!(shown.status.code(), Some(0));
-    assert_eq!(text(&shown).matches("signed by replica 1: ").count(), 2);
+    assert_eq!(text(&shown).matches("signature: ").count(), 2);
     let verify = ["evidence", "verify", "lie", "--cluster", "cluster/config/cluster.toml"];
     assert_eq!(quorate(&folder, &verify).status.code(), Some(0));
 
@@ -129,6 +132,7 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         assert_eq!(code(&["put", &format!("key {number}"), "value"]), Some(0));
     }
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(0));
+    assert_eq!(code(&["put", "hostile", HOSTILE, "--receipt", "hostile"]), Some(0));
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(7));
     let unsaved = run_client(&folder, &["put", "invoice", "late", "--receipt", "nowhere/put"]);
     let stderr = String::from_utf8_lossy(&unsaved.stderr);
@@ -150,15 +154,19 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         let cluster = "cluster/config/cluster.toml";
         quorate(&folder, &["receipt", "verify", file, "--cluster", cluster, "-o", "json"])
     };
-    for (file, result) in [("put", "written"), ("get", "value \"paid\""), ("proof", "value")] {
-        let output = verify(file);
-        assert_eq!(output.status.code(), Some(0), "{file}");
-        let verdict: Value = serde_json::from_str(&text(&output)).expect("one object");
-        assert!(verdict["result"].as_str().is_some_and(|text| text.contains(result)), "{verdict}");
+    let facts = [
+        ("put", "/client_name", "client-0"),
+        ("put", "/result/type", "written"),
+        ("hostile", "/operation/value", HOSTILE),
+        ("get", "/result/items/0/value", "paid"),
+        ("proof", "/all_items_in_range/0/value", "value"),
+    ];
+    for (file, path, expected) in facts {
+        let (verdict, code) = object(&verify(file));
+        assert_eq!(code, Some(0), "{file}");
+        assert_eq!(verdict["proven"].pointer(path), Some(&expected.into()), "{verdict}");
     }
-    let (verdict, _) = object(&verify("put"));
-    assert_eq!(verdict["client_name"], "client-0");
-    assert_eq!(verdict["is_client_name_proved"], true);
+    assert!(verify("hostile").stdout.is_ascii());
     for file in ["put", "proof"] {
         let path = folder.path().join(file);
         let mut bytes = std::fs::read(&path).expect("the file exists");

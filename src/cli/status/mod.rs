@@ -147,7 +147,7 @@ async fn proven_faulty(
     let exhibits = survey.evidence().await;
     let exhibits = exhibits.values().flatten().flatten();
     let records = exhibits.filter_map(|exhibit| parse_record(&exhibit.record, verifier).ok());
-    records.map(|record| record.evidence.accused()).collect()
+    records.map(|(_, conflict)| conflict.evidence.accused()).collect()
 }
 
 fn health_text(health: &Health, cluster: &str) -> String {

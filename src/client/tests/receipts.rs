@@ -1,6 +1,8 @@
 //! Tests of receipts: how they are collected, and what they prove.
 
-use super::super::receipt::{InvalidReceipt, ProvedOperation, ReceiptFormatError, verify};
+use super::super::receipt::{
+    InvalidReceipt, ProvedOperation, ReceiptFormatError, SigningKey, verify,
+};
 use super::*;
 use crate::message::{self, ReceiptCertificate, Signed, Verifier};
 use crate::types::{Committee, Epoch};
@@ -124,7 +126,10 @@ fn receipts_prove_executed_operations() {
         assert_eq!(decoded, receipt);
         assert_eq!(decoded.operation(), Some(&operation.into()));
         let proved = ProvedOperation {
+            cluster: genesis(4).cluster(),
+            epoch: crate::types::Epoch::FIRST,
             client: ME,
+            key: SigningKey::Listed(client_key().public()),
             number: RequestNumber(number),
             seq: Seq(9),
             operation: operation.into(),

@@ -134,8 +134,9 @@ impl Scenario {
         for other in &correct {
             for exhibit in admin::evidence(cluster.admin(*other)).unwrap_or_default() {
                 let record = evidence::parse_record(&exhibit.record, &self.verifier);
-                let record = record.map_err(|error| Failure::new(Exit::NotVerified, error))?;
-                records.entry(evidence::describe(&record)).or_default().push(*other);
+                let (_, conflict) =
+                    record.map_err(|error| Failure::new(Exit::NotVerified, error))?;
+                records.entry(evidence::describe(&conflict)).or_default().push(*other);
             }
         }
         if records.is_empty() {

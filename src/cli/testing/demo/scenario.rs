@@ -193,7 +193,7 @@ impl Scenario {
             "receipt verify (offline)",
             start.elapsed(),
             &format!(
-                "requested by client {}, signed by replicas {}, executed at sequence number {}",
+                "executed as client {}, signed by replicas {}, sequence number {}",
                 proven.client,
                 signers.join(", "),
                 proven.seq

@@ -1,0 +1,140 @@
+//! A cluster that signs files, and the changes of their bytes.
+
+use quorate::client::statement::Report;
+use quorate::crypto::PublicKey;
+use quorate::message::epoch::CONFIGURATION;
+use quorate::message::{
+    ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
+    Signed, Verified, Verifier,
+};
+use quorate::service::state::system_key;
+use quorate::service::{KeyRange, Tree};
+use quorate::sim::model::{Model, ModelSigner, public_keys};
+use quorate::types::{Digest, ReplicaId, Seq};
+use quorate::wire::{self, List};
+use std::sync::Arc;
+
+/// The replicas that sign certificates.
+pub const SIGNERS: [ReplicaId; 3] = [ReplicaId(0), ReplicaId(1), ReplicaId(3)];
+
+/// The highest tag of the enums in files: that of the last refusal of the store.
+const MAX_TAG: u8 = 18;
+
+/// The end of each signature of the simulator. These zeros are no tags.
+const SIGNATURE_PADDING: [u8; 48] = [0; 48];
+
+pub fn key(index: usize) -> PublicKey {
+    public_keys(index + 1)[index]
+}
+
+/// The key that the genesis lists for client 0.
+pub fn client_key() -> PublicKey {
+    key(10)
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Four replicas in one epoch.
+pub struct Cluster {
+    /// All that a third party has.
+    pub verifier: Verifier<Model>,
+    pub epoch: Arc<ActiveEpoch>,
+    pub links: List<Link>,
+}
+
+impl Cluster {
+    pub fn new() -> Cluster {
+        let genesis = Genesis {
+            name: b"test".to_vec().into(),
+            replicas: public_keys(4).into(),
+            identities: public_keys(4).into(),
+            clients: vec![client_key()].into(),
+            client_identities: vec![client_key()].into(),
+            admins: Default::default(),
+            parameters: Parameters::default(),
+        };
+        let verifier = Verifier::new(genesis.checked().expect("a valid genesis"), Model);
+        Cluster { epoch: Arc::clone(verifier.epoch()), verifier, links: List::default() }
+    }
+
+    /// The cluster after replica 1 got a new voting key. Its files need an epoch proof.
+    pub fn in_second_epoch() -> Cluster {
+        let first = Cluster::new();
+        let mut next = Configuration::clone(&first.epoch);
+        (next.epoch, next.previous, next.start) = (next.epoch.next(), first.epoch.id(), Seq(128));
+        next.members.0[1].key = key(9);
+        let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+        state.put(&entry, wire::encode(&next).into(), next.start);
+        let link = Link {
+            certificate: first.certify(next.start, state.digest()),
+            configuration: state.prove(&KeyRange::single(&entry)),
+        };
+        let epoch = first.epoch.followed_by(next).expect("the next epoch");
+        Cluster { verifier: first.verifier, epoch, links: vec![link].into() }
+    }
+
+    pub fn id(&self) -> String {
+        hex(&self.epoch.cluster().0.0)
+    }
+
+    pub fn sign<T: Body>(&self, by: ReplicaId, body: T) -> Verified<Signed<T>> {
+        let key = self.epoch.voting_key(by).expect("a member");
+        Verified::sign(body, &self.epoch.id(), &ModelSigner(key))
+    }
+
+    pub fn certify(&self, seq: Seq, digest: Digest) -> CheckpointCertificate {
+        let votes = SIGNERS.map(|by| self.sign(by, Checkpoint { seq, digest, by }));
+        let certificate = CheckpointCertificate::new(self.epoch.committee(), seq, digest, &votes);
+        certificate.expect("a quorum").into_inner()
+    }
+}
+
+/// Verifies the file and its copies with one changed byte, and lets `judge` see every accepted one.
+/// Returns the number of accepted copies.
+///
+/// Each byte gets two flipped bits and the extremes. A byte that could be a tag, a flag or a length gets
+/// every tag and both neighbours as well.
+pub fn judge_all_changes(
+    file: &[u8],
+    verify: impl Fn(&[u8]) -> Option<Report>,
+    judge: impl Fn(&Report),
+) -> usize {
+    judge(&verify(file).expect("the genuine file is valid"));
+    let (mut copy, mut accepted) = (file.to_vec(), 0);
+    let mut padding_end = 0;
+    for (at, &byte) in file.iter().enumerate() {
+        if at >= padding_end && file[at..].starts_with(&SIGNATURE_PADDING) {
+            padding_end = at + SIGNATURE_PADDING.len();
+        }
+        let mut values = vec![byte ^ 1, byte ^ 0x80, 0, 0xff];
+        if byte <= MAX_TAG && at >= padding_end {
+            values.extend(1..=MAX_TAG + 1);
+        }
+        values.sort_unstable();
+        values.dedup();
+        for value in values.into_iter().filter(|value| *value != byte) {
+            copy[at] = value;
+            if let Some(report) = verify(&copy) {
+                judge(&report);
+                accepted += 1;
+            }
+        }
+        copy[at] = byte;
+    }
+    accepted
+}
+
+/// The proven part of the text on one line. Also checks that the text is safe for a terminal.
+pub fn proven_text(report: &Report) -> String {
+    let text = report.to_text();
+    assert!(text.bytes().all(|byte| matches!(byte, b'\n' | b' '..=b'~')), "{text:?}");
+    let proven = text.lines().skip_while(|line| *line != "Proven:").skip(1);
+    proven.take_while(|line| !line.is_empty()).map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+/// Joins the lines of an expected text.
+pub fn one_line(text: &str) -> String {
+    text.lines().map(str::trim).collect::<Vec<_>>().join(" ")
+}
