@@ -209,6 +209,8 @@ impl Replica {
         self.reads.raise_barrier(self.views.last_entered(), barrier);
         self.update_empty_batch_timer();
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
+        // The log keeps the batches of earlier views until their numbers are stable.
+        self.delete_unused_batches();
         self.check_restored_state();
         // A crash may have separated the new-view in the log from its pre-prepares.
         if let Some(entered) = self.views.entered().cloned() {

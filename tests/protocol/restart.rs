@@ -43,6 +43,21 @@ fn restarted_replica_does_not_contradict_its_prepare() {
     assert_eq!(solo.prepare_from(2, 0, 1, batch.digest()).commits().len(), 1);
 }
 
+/// LI-1: the log has a batch for each view in which a number was prepared.
+#[test]
+fn restart_does_not_keep_batches_of_earlier_views() {
+    let mut solo = Solo::new(3);
+    for view in 0..3 {
+        if view > 0 {
+            solo.enter(view, Vec::new());
+        }
+        let batch = solo.batch(view + 1);
+        assert_eq!(solo.prepare_batch(view, 1, &batch).commits().len(), 1);
+    }
+    solo.restart();
+    assert_eq!(solo.replica().memory_usage().batches, 1);
+}
+
 /// The vote was lost before it was synced, so it was never sent.
 #[test]
 fn vote_that_was_never_on_disk_may_be_replaced() {
