@@ -123,6 +123,8 @@ pub struct Ledger {
     sent: BTreeMap<VotePosition, Digest>,
     /// Highest view that each replica asked for in a sent view-change.
     requested_views: BTreeMap<(ReplicaId, Epoch), u64>,
+    /// The same, including the view-changes that the current process signed and has not sent yet.
+    signed_views: BTreeMap<(ReplicaId, Epoch), u64>,
     /// Highest view in which each replica sent a commit for a number.
     committed: BTreeMap<(ReplicaId, Epoch), BTreeMap<u64, u64>>,
 }
@@ -133,6 +135,32 @@ impl Ledger {
         self.signed.entry(vote.content()).or_default().insert(vote.by);
         if vote.kind == VoteKind::ViewChange {
             self.view_changes.entry((vote.epoch, vote.view)).or_default().insert(vote.by);
+        }
+    }
+
+    /// Checks that a correct replica signs no new vote in a view that it has asked to leave (VC-4).
+    ///
+    /// It may still send votes that it signed earlier, even for the first time: a crash may have
+    /// come between writing and sending them. Call this before [`Ledger::record_signed`].
+    pub fn check_signing(&mut self, vote: &Vote) -> Result<(), String> {
+        let is_new = !self.has_signed(vote.by, &vote.content());
+        let asked = self.signed_views.entry((vote.by, vote.epoch)).or_default();
+        match vote.kind {
+            VoteKind::Propose | VoteKind::Prepare | VoteKind::Commit => {
+                if is_new && vote.view < *asked {
+                    return Err(format!("{vote:?} was signed after a view-change for v{asked}"));
+                }
+            }
+            VoteKind::ViewChange => *asked = vote.view.max(*asked),
+            VoteKind::Checkpoint | VoteKind::NewView => {}
+        }
+        Ok(())
+    }
+
+    /// Forgets the view-changes that a replica never sent: a crash may have lost them.
+    pub fn record_restart(&mut self, id: ReplicaId) {
+        for (key, view) in self.signed_views.iter_mut().filter(|((by, _), _)| *by == id) {
+            *view = self.requested_views.get(key).copied().unwrap_or_default();
         }
     }
 
@@ -200,8 +228,7 @@ impl Ledger {
 
     /// Records a vote that a correct replica sends. Returns whether it is new.
     ///
-    /// Returns an error if it conflicts with a sent vote, or belongs to a view that the replica has
-    /// asked to leave (VC-4).
+    /// Returns an error if it conflicts with a sent vote.
     pub fn record_sent(&mut self, vote: &Vote) -> Result<bool, String> {
         let position = (vote.by, vote.epoch, vote.kind, vote.view, vote.seq);
         match self.sent.insert(position, vote.digest) {
@@ -211,15 +238,9 @@ impl Ledger {
             }
             None => {}
         }
-        let asked = self.requested_views.entry((vote.by, vote.epoch)).or_default();
-        match vote.kind {
-            VoteKind::Propose | VoteKind::Prepare | VoteKind::Commit => {
-                if vote.view < *asked {
-                    return Err(format!("{vote:?} was sent after a view-change for v{asked}"));
-                }
-            }
-            VoteKind::ViewChange => *asked = vote.view.max(*asked),
-            VoteKind::Checkpoint | VoteKind::NewView => {}
+        if vote.kind == VoteKind::ViewChange {
+            let asked = self.requested_views.entry((vote.by, vote.epoch)).or_default();
+            *asked = vote.view.max(*asked);
         }
         if vote.kind == VoteKind::Commit {
             let of = self.committed.entry((vote.by, vote.epoch)).or_default();

@@ -356,6 +356,7 @@ impl Checker {
     pub fn record_restart(&mut self, id: ReplicaId, executed: Seq, epoch: &ActiveEpoch) {
         self.observations.remove(&id);
         self.start_answers.remove(&id);
+        self.ledger.record_restart(id);
         self.measurements.forget(id);
         self.primaries.forget(id);
         self.executed.insert(id, executed);
@@ -472,6 +473,10 @@ impl Checker {
             let present = self.epoch_of(id);
             for vote in votes_in(*epoch, message) {
                 if vote.by == id {
+                    if self.is_accountable(id, *epoch) {
+                        let outcome = self.ledger.check_signing(&vote);
+                        self.require(Invariant::Honesty, outcome);
+                    }
                     self.ledger.record_signed(&vote);
                     self.highest_voted = self.highest_voted.max(vote.seq);
                     if self.honest.contains(&id) {

@@ -117,6 +117,12 @@ fn record_signed(checker: &mut Checker, message: &PeerMessage) {
     votes_in(Epoch::FIRST, message).iter().for_each(|vote| checker.ledger.record_signed(vote));
 }
 
+/// Shows the checker a message among the effects of a replica's step.
+fn sign_as_step(checker: &mut Checker, id: u16, message: PeerMessage) {
+    let outgoing = Outgoing::Peer(To::Everyone, Epoch::FIRST, Box::new(message));
+    checker.record_votes(r(id), [&outgoing].into_iter());
+}
+
 /// Records a message as signed and sent.
 fn record_sent(checker: &mut Checker, message: &PeerMessage) {
     record_signed(checker, message);
@@ -378,11 +384,15 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         send(checker, 1, &second, &records);
     }),
     ("a new vote after a view-change", Invariant::Honesty, |checker| {
-        checker.checked.insert(A);
-        let (left, vote) = (view_change(1, 1), prepare(1, 0, 1, A));
-        let records = [Record::ViewChange(left.clone()), prepare_record(&vote)];
-        send(checker, 1, &PeerMessage::ViewChange(left), &records);
-        send(checker, 1, &vote, &records);
+        sign_as_step(checker, 1, PeerMessage::ViewChange(view_change(1, 1)));
+        sign_as_step(checker, 1, prepare(1, 0, 1, A));
+    }),
+    ("a new vote after a sent view-change and a restart", Invariant::Honesty, |checker| {
+        let left = PeerMessage::ViewChange(view_change(1, 1));
+        sign_as_step(checker, 1, left.clone());
+        record_sent(checker, &left);
+        restart(checker, 1, 0);
+        sign_as_step(checker, 1, prepare(1, 0, 1, A));
     }),
     ("a view-change without the certificate of a commit", Invariant::Honesty, |checker| {
         votes_in(Epoch::FIRST, &commit(1, 0, 1, A)).iter().for_each(|vote| {
@@ -741,6 +751,30 @@ fn reports_nothing_for_correct_behaviour() {
     checker.record_question(r(0), question.0, &CheckedClient::Session(question.1));
     record_sent(&mut checker, &commit(1, 0, 2, A));
     checker.check_read_position(r(0), 1, Question::Session(question.0, question.1));
+    assert_eq!(checker.violation, None);
+}
+
+/// VC-4 forbids signing, not sending. The sync of the new-view fails, but its record survives.
+#[test]
+fn accepts_new_view_that_is_first_sent_after_a_later_view_change() {
+    let mut checker = checker();
+    let (entered, left) = (sign(new_view(Vec::new(), vec![NULL])), view_change(1, 2));
+    let records = [Record::NewView(entered.clone()), Record::ViewChange(left.clone())];
+    sign_as_step(&mut checker, 1, PeerMessage::NewView(entered.clone()));
+    restart(&mut checker, 1, 0);
+    for message in [PeerMessage::ViewChange(left), PeerMessage::NewView(entered)] {
+        sign_as_step(&mut checker, 1, message.clone());
+        send(&mut checker, 1, &message, &records);
+    }
+    assert_eq!(checker.violation, None);
+}
+
+#[test]
+fn accepts_vote_after_view_change_that_a_crash_lost() {
+    let mut checker = checker();
+    sign_as_step(&mut checker, 1, PeerMessage::ViewChange(view_change(1, 1)));
+    restart(&mut checker, 1, 0);
+    sign_as_step(&mut checker, 1, prepare(1, 0, 1, A));
     assert_eq!(checker.violation, None);
 }
 
