@@ -36,6 +36,7 @@
 //! ```
 
 mod behaviours;
+pub(crate) mod signatures;
 
 pub use behaviours::{AlternatingBehaviour, behaviours};
 

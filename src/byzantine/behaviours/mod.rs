@@ -8,6 +8,7 @@ mod forgery;
 mod mutation;
 mod network;
 mod primary;
+mod signature_forger;
 mod views;
 mod votes;
 
@@ -267,6 +268,11 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "mutator",
             "changes one field of some messages slightly, and signs them again",
             mutation::Mutator::default()
+        ),
+        role!(
+            "signature-forger",
+            "sends valid messages in which one signature is wrong, or its signer not entitled",
+            signature_forger::SignatureForger
         ),
     ]
 }
