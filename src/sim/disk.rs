@@ -306,11 +306,13 @@ impl Disk {
         (saved, is_left)
     }
 
-    /// Syncs and writes everything, for a shutdown in good order.
-    pub fn flush(&mut self) {
-        if self.open.is_some() && self.sync().is_ok() {
+    /// Syncs and writes everything, for a shutdown in good order. Returns whether the log was synced.
+    pub fn flush(&mut self) -> bool {
+        let is_synced = self.open.is_some() && self.sync().is_ok();
+        if is_synced {
             self.write_states();
         }
+        is_synced
     }
 
     /// Ends the process, possibly within a disk operation. The power may fail too, and the next

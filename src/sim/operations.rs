@@ -25,12 +25,15 @@ pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
     }
 }
 
-/// Draws an operation for which a client needs only rights to keys.
-pub fn draw_without_leases(random: &mut Random, prefix: &str) -> KvOperation {
-    let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0] };
-    match draw.random.below(8) {
+/// Draws an operation of any kind, for a client that tests its rights.
+pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
+    let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0, 5, 6] };
+    match draw.random.below(16) {
         0 => KvOperation::Watch(draw.watch()),
-        1..=4 => KvOperation::Do(draw.action()),
+        1 => KvOperation::Compact(draw.revision()),
+        2 => [KvOperation::Revision, KvOperation::Size][draw.index(2)].clone(),
+        3..=7 => KvOperation::Lease(draw.lease()),
+        8..=12 => KvOperation::Do(draw.action()),
         _ => KvOperation::Txn(draw.blocks()),
     }
 }

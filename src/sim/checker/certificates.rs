@@ -29,7 +29,7 @@ impl Checker {
         self.require(Invariant::Certificates, outcome);
     }
 
-    fn validate_claim(&self, claim: &Claim, needed: usize) -> Result<(), String> {
+    pub(super) fn validate_claim(&self, claim: &Claim, needed: usize) -> Result<(), String> {
         let distinct: BTreeSet<ReplicaId> = claim.members.iter().copied().collect();
         if distinct.len() != claim.members.len() || distinct.len() < needed {
             return Err(format!("{} distinct members of {needed}", distinct.len()));

@@ -1,8 +1,8 @@
 //! Model of the clients: who may send requests, and which keys they may use (CM).
 //!
-//! In simulations, only hostile clients are changed. They use no leases.
+//! In simulations, only hostile clients are changed.
 
-use super::store::is_within;
+use super::store::{Caller, is_within};
 use crate::crypto::PublicKey;
 use crate::message::{Genesis, Request};
 use crate::service::kv::{Action, KvOperation};
@@ -50,6 +50,14 @@ impl Clients {
             Some(record) => forbidden(record, operation),
             None => Some(Denial::Unlisted),
         }
+    }
+
+    /// Returns a client with the rights that matter for leases.
+    pub fn caller(&self, id: ClientId) -> Caller {
+        let rights = &self.records[id.0 as usize].rights;
+        let covers_all = |access| is_allowed(rights, &KeyRange::all(), access);
+        let has_all_rights = covers_all(Access::Read) && covers_all(Access::Write);
+        Caller { id, has_all_rights, may_write: rights.keys.iter().any(|right| right.write) }
     }
 
     /// Whether a client was revoked.

@@ -59,6 +59,16 @@ impl OnDisk<'_> {
         knows || vote.seq > 0 && self.stable() >= vote.seq
     }
 
+    /// Whether a later epoch, a stable checkpoint or a later view has made a vote irrelevant.
+    pub(super) fn has_settled(&self, vote: &Vote) -> bool {
+        self.epoch() > vote.epoch
+            || if vote.seq > 0 {
+                self.stable() >= vote.seq
+            } else {
+                self.has_new_view(vote.view + 1)
+            }
+    }
+
     /// Checks that the log was truncated after a stable checkpoint, except for a few records.
     pub(super) fn check_truncated(&self, interval: u64, most: u64) -> Result<(), String> {
         let settled = self.stable().saturating_sub(interval);

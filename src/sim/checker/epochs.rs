@@ -93,6 +93,7 @@ impl Checker {
         self.shown_evidence.remove(&id);
         self.recorded_views.remove(&id);
         self.reserved.remove(&id);
+        self.promises.entry(id).or_default().inherited = None;
         self.primaries.forget(id);
         self.enter_epoch(id, epoch);
     }

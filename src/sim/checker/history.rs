@@ -1,12 +1,13 @@
 //! Checks that answers to clients match the agreed history.
 
 use super::ledger::VoteContent;
-use super::members::max_faulty;
 use super::replay::{self, StateSummary};
 use super::{Checker, Invariant, ledger};
 use crate::client::receipt::Receipt as Receipted;
-use crate::client::{Answer, Answers, Done, OperationOutcome, Outcome, ReadSource, Ticket};
-use crate::message::{CheckedClient, Receipt, ReplyOutcome, ToClient};
+use crate::client::{
+    Answer, Answers, Done, OperationOutcome, Outcome, ReadFailure, ReadSource, Ticket,
+};
+use crate::message::{CheckedClient, Receipt, ReplyOutcome, Signed, ToClient};
 use crate::replica::{Participation, Replica};
 use crate::service::kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
 use crate::service::{KeyRange, Refusal, Service, View};
@@ -53,9 +54,6 @@ pub(super) struct Submission {
     pub(super) is_second: bool,
 }
 
-/// A replica's answer to a read: its epoch, the last change, the result and the replica.
-pub(super) type ReadAnswer = (Epoch, Seq, Blob, ReplicaId);
-
 /// Sessions of a client, as its signed requests show them.
 #[derive(Default)]
 pub(super) struct Sessions {
@@ -65,8 +63,6 @@ pub(super) struct Sessions {
     taken: BTreeMap<(Blob, Seq, Blob), usize>,
     /// Whether a request of this session had a result.
     pub(super) has_result: bool,
-    /// The members of each epoch whose confirmation reached the client since its start (EP-14).
-    pub(super) confirmed: BTreeMap<Epoch, BTreeSet<ReplicaId>>,
     /// Former sessions, of which no operation may be executed after these numbers (CL-9).
     settled: BTreeMap<SessionId, Seq>,
 }
@@ -215,8 +211,10 @@ impl Checker {
                 let session = summary.and_then(|summary| summary.sessions.get(index));
                 session.is_none_or(|session| *session == (acknowledged.0, highest.0))
             }
-            ToClient::Proved { .. }
-            | ToClient::NotReady(_)
+            ToClient::Proved { .. } => {
+                self.replay.executed() < executed || self.replay.may_read_all(client, executed)
+            }
+            ToClient::NotReady(_)
             | ToClient::Refused(..)
             | ToClient::Links(_)
             | ToClient::Confirmed(..) => true,
@@ -295,54 +293,6 @@ impl Checker {
         self.read_positions.entry((id, question)).or_default().push(required);
     }
 
-    /// Records an answer that reached a client.
-    pub fn record_read_answer(&mut self, client: ClientId, from: ReplicaId, message: &ToClient) {
-        if let ToClient::ReadAnswer { number, epoch, result, changed, .. } = message {
-            let given = (*epoch, *changed, result.clone(), from);
-            self.read_answers.entry((client, *number)).or_default().insert(given);
-        }
-        if let ToClient::Confirmed(epoch, _) = message {
-            let sessions = self.sessions.entry(client).or_default();
-            sessions.confirmed.entry(*epoch).or_default().insert(from);
-        }
-    }
-
-    /// Checks that a quorum has confirmed an epoch to a client that accepts a result (EP-14).
-    fn check_confirmation(&mut self, client: ClientId) {
-        let mut confirmed = self.sessions.get(&client).into_iter().flat_map(|all| &all.confirmed);
-        let is_confirmed = confirmed.any(|(epoch, by)| by.len() >= self.quorum(*epoch));
-        if !is_confirmed && !self.configuration(Epoch::FIRST).admins.keys.is_empty() {
-            let problem = format!("{client:?} accepted a result without a confirmation");
-            self.fail(Invariant::Clients, problem);
-        }
-    }
-
-    /// Checks that a quorum gave the accepted answer to a read (RD-2). For the past, `W` are enough (RD-8, RD-9).
-    fn check_read_quorum(
-        &mut self,
-        client: ClientId,
-        number: RequestNumber,
-        operation: &Blob,
-        answer: &Answer,
-    ) {
-        let given = self.read_answers.remove(&(client, number)).unwrap_or_default();
-        let ReadSource::Quorum { changed } = &answer.how else { return };
-        let is_accepted =
-            |(_, at, result, _): &ReadAnswer| at == changed && *result == answer.result;
-        let mut votes: BTreeMap<Epoch, usize> = BTreeMap::new();
-        given.iter().filter(|given| is_accepted(given)).for_each(|(epoch, ..)| {
-            *votes.entry(*epoch).or_default() += 1;
-        });
-        let needed = |epoch| {
-            let weak_quorum = max_faulty(self.configuration(epoch).members.len()) + 1;
-            if is_about_latest(operation) { self.quorum(epoch) } else { weak_quorum }
-        };
-        if !votes.iter().any(|(epoch, count)| *count >= needed(*epoch)) {
-            let problem = format!("{client:?} accepted a read without a quorum: {answer:?}");
-            self.fail(Invariant::Clients, problem);
-        }
-    }
-
     /// Checks that an answer is recent enough.
     ///
     /// A question that was delivered twice may be answered twice, in any order. So the lowest
@@ -392,17 +342,27 @@ impl Checker {
                         OperationOutcome::Superseded { number, executed, done } => {
                             self.check_superseded(client, number.0, *executed, done);
                         }
-                        OperationOutcome::Refused(_) => {}
+                        OperationOutcome::Refused(refusal) => self.check_refusals(client, *refusal),
                     }
                 }
             }
-            (Ticket::Read(_), Outcome::Each(answers)) => {
-                self.check_revision(client, known, answers)
+            (_, Outcome::Unknown { declined: Some(refusal) })
+            | (_, Outcome::Refused { reason: refusal, .. })
+            | (_, Outcome::ReadFailure(ReadFailure::Declined(refusal))) => {
+                self.check_refusals(client, *refusal);
+            }
+            (Ticket::Read(number), Outcome::Each(answers)) => {
+                self.check_revision(client, number, known, answers)
             }
             (Ticket::Read(_) | Ticket::Proof(_), Outcome::Read(answer)) => {
                 if let Some(operation) = operations.first() {
                     if let Ticket::Read(number) = ticket {
-                        self.check_read_quorum(client, number, operation, answer);
+                        self.check_confirmation(client);
+                        if let ReadSource::Quorum { changed } = answer.how {
+                            let (answer, is_latest) =
+                                ((&answer.result, changed), is_about_latest(operation));
+                            self.check_read_quorum(client, number, answer, is_latest);
+                        }
                     }
                     self.check_read(client, operation, known, answer);
                 }
@@ -413,13 +373,20 @@ impl Checker {
 
     /// Checks the latest revision as a client derives it from the answers of several replicas (RD-10). It must
     /// include everything that was known before, and exist.
-    fn check_revision(&mut self, client: ClientId, known: u64, answers: &Answers) {
+    fn check_revision(
+        &mut self,
+        client: ClientId,
+        number: RequestNumber,
+        known: u64,
+        answers: &Answers,
+    ) {
         let revision = |result: &[u8]| match KvResult::from_bytes(result) {
             Ok(KvResult::Done { revision, .. }) => Some(revision),
             _ => None,
         };
-        let told = answers.results.iter().filter_map(|result| revision(result)).collect();
-        let Some(latest) = answers.latest(told) else { return };
+        let told: Vec<u64> = answers.results.iter().filter_map(|result| revision(result)).collect();
+        let Some(latest) = answers.latest(told.clone()) else { return };
+        self.check_latest_revision(client, number, &answers.results, told, latest);
         let question = KvOperation::Revision.to_bytes();
         let at = |seq| revision(&self.replay.query(&question, seq)).unwrap_or_default();
         if !(at(known)..=at(self.replay.executed())).contains(&latest) {
@@ -484,7 +451,11 @@ impl Checker {
             |id: &ReplicaId| self.receipts.contains(&(*id, client, number, seq, operation, result));
         let are_enough = members.len() >= self.quorum(epoch)
             && members.iter().all(|id| self.is_member(epoch, *id) && (may_lie(id) || said(id)));
-        if !says_so || !are_enough {
+        let are_signed = certificate.receipts().iter().all(|member| {
+            let body = certificate.receipt_of(member);
+            self.audit(epoch, &Signed { body, signature: member.signature }).is_ok()
+        });
+        if !says_so || !are_enough || !are_signed {
             let problem =
                 format!("{client:?} accepted an invalid receipt for {numbers:?}: {receipt:?}");
             self.fail(Invariant::Clients, problem);
@@ -517,11 +488,13 @@ impl Checker {
                 format!("{client:?} accepted {done:?} for an operation submitted after s{known}");
             self.fail(Invariant::Clients, problem);
         }
+        name.into_iter().for_each(|name| self.check_replies(client, name, done));
         numbers
     }
 
     /// Checks that an operation of another session was executed under this number (CL-3).
     fn check_superseded(&mut self, client: ClientId, number: u64, operation: Digest, done: &Done) {
+        self.check_replies(client, operation, done);
         let session = self.sessions.get(&client).and_then(|sessions| sessions.present);
         let is_own = |request: &Blob| {
             session.is_some_and(|session| replay::name(session, request) == operation)

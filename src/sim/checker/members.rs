@@ -323,25 +323,43 @@ impl Members {
         }
     }
 
-    /// Executes a command of administrators (EP-10).
-    pub fn execute(&mut self, signed: &SignedCommand, time: u64) -> CommandResult {
+    /// Checks that enough administrators have signed a command (EP-18).
+    fn require_admins(&self, signed: &SignedCommand) -> Result<(), CommandRefusal> {
+        let signers: BTreeSet<PublicKey> = signed.signatures.iter().map(|(key, _)| *key).collect();
+        let count = |lists: &[&Admins]| {
+            let is_listed = |key: &&PublicKey| lists.iter().all(|list| list.keys.contains(key));
+            let found = u16::try_from(signers.iter().filter(is_listed).count());
+            (lists.iter().map(|list| list.needed).max().unwrap_or(0), found.unwrap_or(u16::MAX))
+        };
+        let (needed, found) = count(&[&self.present().admins, &self.draft.admins]);
+        if needed == 0 || found < needed {
+            return Err(CommandRefusal::Signatures { needed, found });
+        }
+        for change in &*signed.command.changes {
+            let Change::SetAdmins(new) = change else { continue };
+            let (needed, found) = count(&[new]);
+            if found < needed {
+                return Err(CommandRefusal::NewAdmins { needed, found });
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a command of administrators (EP-10), or of a manager (CM-6).
+    pub fn execute(&mut self, signed: &SignedCommand, from: ClientId, time: u64) -> CommandResult {
         let present = &self.epochs[self.epochs.len() - 1];
         let (command, mut changed) = (&signed.command, Vec::new());
         if !command.changes.is_empty() {
-            let rules = [&present.admins, &self.draft.admins];
-            let counts = |key: &PublicKey| rules.iter().all(|admins| admins.keys.contains(key));
-            let signers: BTreeSet<PublicKey> =
-                signed.signatures.iter().map(|(key, _)| *key).collect();
-            let found = signers.into_iter().filter(counts).count();
-            let found = u16::try_from(found).unwrap_or(u16::MAX);
-            let needed = rules.iter().map(|admins| admins.needed).max().unwrap_or(0);
-            if needed == 0 || found < needed {
-                return Err(CommandRefusal::Signatures { needed, found });
+            let is_by_manager = self.clients.records()[from.0 as usize].rights.is_manager
+                && signed.signatures.is_empty()
+                && command.changes.iter().all(|change| matches!(change, Change::Client(_)));
+            if !is_by_manager {
+                self.require_admins(signed)?;
+                if command.after != self.last_command {
+                    return Err(CommandRefusal::Outdated);
+                }
+                self.last_command = command.digest();
             }
-            if command.after != self.last_command {
-                return Err(CommandRefusal::Outdated);
-            }
-            self.last_command = command.digest();
             let (mut draft, mut clients) = (self.draft.clone(), self.clients.clone());
             for change in &*command.changes {
                 match change {

@@ -8,18 +8,22 @@
 //! | `mod` | batches, states, evidence and limits; which replicas are held to the rules |
 //! | `ledger` | records all signed votes, and finds conflicting ones |
 //! | `certificates` | certificates and new-views have enough valid votes |
+//! | `signatures` | verifies all signatures in accepted messages again |
 //! | `decisions` | one batch is decided for each number, and no other one can be |
 //! | `epochs` | epochs begin and end by the rules; a rolled-back disk is noticed |
 //! | `members` | computes the members and parameters of each epoch |
 //! | `disk` | data is on disk before a vote that depends on it is sent |
+//! | `promises` | no later record or compaction takes that data back |
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | backups leave a failed primary and keep a working one |
 //! | `replay` | executes the agreed history again, with a simple model |
 //! | `store`, `retention`, `clients` | model the store, the size of its history, and the clients |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
+//! | `acceptance` | clients accept only what enough members have told them |
 //! | `risks` | recognises steps towards a fork, for the search |
 
+mod acceptance;
 mod certificates;
 mod clients;
 mod decisions;
@@ -29,9 +33,11 @@ mod history;
 mod ledger;
 mod members;
 mod primaries;
+mod promises;
 mod replay;
 mod retention;
 mod risks;
+mod signatures;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
@@ -52,13 +58,11 @@ use crate::message::{
 };
 use crate::replica::effects::{Record, ViewChangeReason};
 use crate::replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
-use crate::types::{
-    ClientId, Digest, Epoch, Instant, ReplicaId, RequestNumber, Seq, Span, Timestamp,
-};
+use crate::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp};
 use crate::wire::{self, Blob};
 use decisions::Deciders;
 use epochs::{EpochFacts, Epochs};
-use history::{MAX_ANSWERED, Question, ReadAnswer, Sessions, Submission};
+use history::{MAX_ANSWERED, Question, Sessions, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
 use replay::{Replay, StateSummary};
@@ -187,8 +191,8 @@ pub struct Checker {
     highest_executed: BTreeMap<ReplicaId, u64>,
     /// Numbers that a replica must execute before it answers a read (RD-3).
     read_positions: BTreeMap<(ReplicaId, Question), Vec<u64>>,
-    /// Answers that reached clients, for reads without an outcome.
-    read_answers: BTreeMap<(ClientId, RequestNumber), BTreeSet<ReadAnswer>>,
+    inboxes: BTreeMap<ClientId, acceptance::Inbox>,
+    promises: BTreeMap<ReplicaId, promises::Promises>,
     /// Replicas that answered each starting replica since its latest start.
     start_answers: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
     /// Evidence that each replica sent. It was on disk by then.
@@ -254,7 +258,8 @@ impl Checker {
             executed: BTreeMap::new(),
             highest_executed: BTreeMap::new(),
             read_positions: BTreeMap::new(),
-            read_answers: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
+            promises: BTreeMap::new(),
             start_answers: BTreeMap::new(),
             shown_evidence: BTreeMap::new(),
             observations: BTreeMap::new(),
@@ -317,6 +322,7 @@ impl Checker {
     /// Stops checking a replica's votes, because its disk lost data.
     pub fn exempt(&mut self, id: ReplicaId) {
         self.exempted.insert(id, None);
+        self.promises.remove(&id);
         self.shown_evidence.remove(&id);
     }
 
@@ -387,9 +393,8 @@ impl Checker {
 
     /// Records that a client was restarted.
     pub fn record_client_restart(&mut self, client: ClientId) {
-        let sessions = self.sessions.entry(client).or_default();
-        sessions.end();
-        sessions.confirmed.clear();
+        self.sessions.entry(client).or_default().end();
+        self.inboxes.remove(&client);
     }
 
     /// Records the operation of a read whose outcome no client reports.
@@ -553,6 +558,9 @@ impl Checker {
             let outcome = self.ledger.record_sent(vote);
             let is_new = *outcome.as_ref().unwrap_or(&true);
             self.require(Invariant::Honesty, outcome.map(drop));
+            if is_new {
+                self.promises.entry(from).or_default().votes.push(*vote);
+            }
             self.require(Invariant::Durability, on_disk.check_durable(vote, is_new));
             let Parameters { checkpoint_interval, window, .. } =
                 self.configuration(epoch).parameters;
@@ -688,14 +696,11 @@ impl Checker {
                 Item::Request(request) => self.validate_request(request)?,
                 Item::NextKey(next) => {
                     let digest = Digest::of(&wire::encode(&next.body));
-                    let key = Some(next.body.identity);
                     // Byzantine replicas may invent keys. Their announcements have no effect.
                     let signer = self.identities.get(&next.body.identity);
                     let is_known = signer.is_none_or(|signer| self.faulty.contains(signer))
                         || self.next_keys.contains(&digest);
-                    let signed_for = self.epochs.known.get(&epoch).map(|facts| facts.id);
-                    let is_signed = signed_for.is_some_and(|id| self.is_signed(key, id, next));
-                    if !is_known || !is_signed {
+                    if !is_known {
                         return Err(format!("{:?} was not signed by the replica", item.key()));
                     }
                 }
@@ -710,7 +715,7 @@ impl Checker {
                 }
             }
         }
-        Ok(())
+        self.audit(epoch, batch)
     }
 
     fn validate_request(&self, request: &Signed<Request>) -> Result<(), String> {
@@ -721,7 +726,7 @@ impl Checker {
         // Other keys sign requests without effect.
         let is_known =
             key != Some(request.body.key) || self.signed_requests.contains(&(client, digest));
-        if is_known && self.is_signed(Some(request.body.key), self.cluster.id, request) {
+        if is_known {
             return Ok(());
         }
         let first = request.body.first;

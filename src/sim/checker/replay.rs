@@ -171,6 +171,12 @@ impl Replay {
         }
     }
 
+    /// Whether a client may read all keys after a number, as a proof requires (CM-5).
+    pub fn may_read_all(&self, client: ClientId, at: u64) -> bool {
+        let all = KvOperation::list_prefix(b"", 0).to_bytes();
+        self.clients_at(at).refusal_of_read(client, &all).is_none()
+    }
+
     /// Returns the last number of an epoch, if it is known.
     pub fn end_of(&self, epoch: Epoch) -> Option<u64> {
         if epoch == self.members.present().epoch {
@@ -235,8 +241,11 @@ impl Replay {
             self.refused.insert((client, number, self.executed));
             return;
         }
+        self.store.caller = self.members.clients().caller(client);
         let result: Blob = match SignedCommand::from_operation(operation) {
-            Some(Ok(command)) => wire::encode(&self.members.execute(&command, time.0)).into(),
+            Some(Ok(command)) => {
+                wire::encode(&self.members.execute(&command, client, time.0)).into()
+            }
             Some(Err(_)) | None => match self.members.refuse(client, operation, time.0) {
                 Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
                 None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),

@@ -29,6 +29,12 @@ fn record_bytes(key: &Blob, item: Option<&Item>) -> u64 {
     ENTRY_BYTES + RECORD_BYTES + (key.len() + item.map_or(0, |item| item.value.len())) as u64
 }
 
+/// Returns the bytes of a key that exists. Its lease has another entry for it.
+pub(super) fn present_bytes(item: &Item) -> u64 {
+    let of_lease = if item.lease == 0 { 0 } else { ENTRY_BYTES + item.key.len() as u64 };
+    ENTRY_BYTES + (item.key.len() + item.value.len()) as u64 + of_lease
+}
+
 impl Retention {
     pub(super) fn new(max_bytes: u64) -> Retention {
         Retention { max_bytes, first: 0, changes: VecDeque::new(), deleted: BTreeMap::new() }

@@ -2,14 +2,14 @@
 //!
 //! It shares types and the checks of malformed operations with the store, but no other code.
 
-use super::retention::Retention;
+use super::retention::{Retention, present_bytes};
 use crate::message::TimerReport;
 use crate::service::KeyRange;
 use crate::service::kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
     KvRefusal, KvResult, LeaseOperation, MAX_SKIPPED, Outcome, Put, Range, Relation, Target, Watch,
 };
-use crate::types::{Epoch, ReplicaId, Span};
+use crate::types::{ClientId, Epoch, ReplicaId, Span};
 use crate::wire::{Blob, List};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -29,11 +29,26 @@ pub struct Store {
     /// Sequence numbers that changed keys, with the number of revisions afterwards and the changed keys.
     changes: BTreeMap<u64, (usize, BTreeSet<Blob>)>,
     leases: BTreeMap<u64, Lease>,
+    /// The client of the next operation.
+    pub caller: Caller,
+}
+
+/// A client, with the rights that matter for leases.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// The client.
+    pub id: ClientId,
+    /// Whether it may read and write all keys.
+    pub has_all_rights: bool,
+    /// Whether it may write any key.
+    pub may_write: bool,
 }
 
 /// A lease with its timer.
 #[derive(Clone, Debug)]
 struct Lease {
+    /// The client that was granted the lease, with its rights at that time.
+    owner: Caller,
     /// Microseconds.
     ttl: u64,
     /// The agreed time of the last renewal, and its sequence number.
@@ -76,6 +91,7 @@ impl Store {
             retained: BTreeMap::new(),
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
+            caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true },
         }
     }
 
@@ -99,7 +115,13 @@ impl Store {
         let mut after = self.draft(&before, seq);
         let outcome = match checked(operation) {
             Err(refusal) => return KvResult::Refused(refusal),
-            Ok(KvOperation::Revision | KvOperation::Size) => Ok(Outcome::Revision),
+            Ok(KvOperation::Revision) => Ok(Outcome::Revision),
+            Ok(KvOperation::Size) => Ok(Outcome::Size {
+                first: after.first,
+                data_bytes: before.values().map(present_bytes).sum(),
+                history_bytes: self.retention.bytes(),
+                leases: self.leases.len() as u64,
+            }),
             Ok(KvOperation::Lease(operation)) => {
                 self.execute_lease(operation, &before, &mut after, time, seq)
             }
@@ -136,7 +158,17 @@ impl Store {
         self.retained.insert(seq, (self.retention.first, self.retention.bytes()));
     }
 
-    /// Executes an operation on leases. All clients with leases may write everything.
+    /// Requires a lease of the caller. A caller with all rights may also see and revoke all others,
+    /// but renew and use only those that it shares with clients like itself.
+    fn require_lease(&self, lease: u64, is_used: bool) -> Result<&Lease, KvRefusal> {
+        let found = self.leases.get(&lease).ok_or(KvRefusal::NoLease { lease })?;
+        let (caller, owner) = (self.caller, found.owner);
+        let is_allowed =
+            caller.id == owner.id || caller.has_all_rights && (owner.has_all_rights || !is_used);
+        if is_allowed { Ok(found) } else { Err(KvRefusal::OtherLease { lease }) }
+    }
+
+    /// Executes an operation on leases.
     fn execute_lease(
         &mut self,
         operation: LeaseOperation,
@@ -159,30 +191,36 @@ impl Store {
                 .collect()
         };
         match operation {
+            LeaseOperation::Grant(..) if !self.caller.may_write => Err(KvRefusal::ReadOnly),
             LeaseOperation::Grant(lease, ttl) => {
                 if lease == 0 || self.leases.contains_key(&lease) {
                     return Err(KvRefusal::LeaseExists { lease });
                 }
                 let (ttl, epoch, reports) = (ttl.0.max(2_000_000), Epoch::FIRST, BTreeSet::new());
-                let new = Lease { ttl, renewed: time, started: seq, epoch, reports };
+                let new =
+                    Lease { owner: self.caller, ttl, renewed: time, started: seq, epoch, reports };
                 self.leases.insert(lease, new);
                 Ok(outcome(ttl, ttl, List::default()))
             }
             LeaseOperation::KeepAlive(lease) => {
+                self.require_lease(lease, true)?;
                 let found = self.leases.get_mut(&lease).ok_or(missing(lease))?;
                 (found.renewed, found.started) = (time, seq);
                 found.reports.clear();
                 Ok(outcome(found.ttl, found.ttl, List::default()))
             }
             LeaseOperation::Info(lease) | LeaseOperation::Revoke(lease) => {
-                let Lease { ttl, renewed, .. } = *self.leases.get(&lease).ok_or(missing(lease))?;
+                let Lease { ttl, renewed, .. } = *self.require_lease(lease, false)?;
                 if let LeaseOperation::Revoke(_) = operation {
                     self.leases.remove(&lease);
                     after.delete(|item| item.lease == lease);
                 }
                 Ok(outcome(ttl, ttl.saturating_sub(time - renewed), keys_of(lease)))
             }
-            LeaseOperation::List => Ok(Outcome::Leases(self.leases.keys().copied().collect())),
+            LeaseOperation::List => {
+                let is_visible = |lease: &u64| self.require_lease(*lease, false).is_ok();
+                Ok(Outcome::Leases(self.leases.keys().copied().filter(is_visible).collect()))
+            }
         }
     }
 
@@ -352,10 +390,8 @@ impl Store {
                 Some(then) => Ok(read(range, then)),
             },
             Action::Put(Put { key, value, lease, returns_previous }) => {
-                if let Some(lease) = lease.filter(|lease| *lease > 0)
-                    && !self.leases.contains_key(&lease)
-                {
-                    return Err(KvRefusal::NoLease { lease });
+                if let Some(lease) = lease.filter(|lease| *lease > 0) {
+                    self.require_lease(lease, true)?;
                 }
                 let previous = now.keys.get(key).cloned();
                 let missing = KvRefusal::Missing { key: key.clone() };

@@ -189,8 +189,18 @@ fn nothing() -> KvResult {
 
 /// Client 0 submits the put of [`execute_put`] and accepts its result.
 fn accept_put_result(checker: &mut Checker) {
-    let sessions = checker.sessions.entry(ClientId(0)).or_default();
-    sessions.confirmed.insert(Epoch::FIRST, (0..3).map(ReplicaId).collect());
+    accept_put_result_of(checker, &[0, 1]);
+}
+
+/// The same, after replies of these replicas.
+fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
+    let inbox = checker.inboxes.entry(ClientId(0)).or_default();
+    inbox.confirmed_until.insert(Epoch::FIRST, Instant(1));
+    let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
+    correct.outcome = ReplyOutcome::Executed(put_result().to_bytes().into());
+    for from in senders {
+        checker.record_delivery(ClientId(0), r(*from), &ToClient::Reply(correct.clone()));
+    }
     let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
     checker.record_submission(ClientId(0), ticket, put(1).body.operations.to_vec());
     let result = put_result().to_bytes().into();
@@ -596,6 +606,27 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.highest_learned = 0;
         accept_put_result(checker);
     }),
+    ("a correct result from one member and an outsider", Invariant::Clients, |checker| {
+        execute_put(checker);
+        accept_put_result_of(checker, &[0, 9]);
+    }),
+    ("a verified prepare of the primary", Invariant::Certificates, |checker| {
+        checker.check_verified(r(2), Epoch::FIRST, &prepare(1, 0, 1, A));
+        assert_eq!(checker.violation, None);
+        checker.check_verified(r(2), Epoch::FIRST, &prepare(0, 0, 1, A));
+    }),
+    ("a compaction that loses a sent vote", Invariant::Durability, |checker| {
+        checker.checked.insert(A);
+        let (vote, states) = (prepare(1, 0, 1, A), BTreeMap::new());
+        send(checker, 1, &vote, &[prepare_record(&vote)]);
+        checker.record_compaction(r(1));
+        assert_eq!(checker.violation, None);
+        checker.check_promises(r(1), || OnDisk {
+            records: vec![],
+            states: &states,
+            lost_state: false,
+        });
+    }),
     ("a wrong read", Invariant::Clients, |checker| {
         execute_put(checker);
         let get = Blob::from(KvOperation::get(b"key").to_bytes());
@@ -808,7 +839,8 @@ fn parameters_change_with_next_epoch() {
 fn command_without_administrator_has_no_effect() {
     let mut members = members::Members::new(&genesis());
     let command = Command { after: Digest::default(), changes: vec![set_window()].into() };
-    let result = members.execute(&SignedCommand { command, signatures: List::default() }, 1);
+    let result =
+        members.execute(&SignedCommand { command, signatures: List::default() }, ClientId(0), 1);
     assert_eq!(result, Err(CommandRefusal::Signatures { needed: 1, found: 0 }));
     (1..20).for_each(|seq| members.end_batch(seq, 1 << 40));
     assert_eq!(members.present().epoch, Epoch::FIRST);

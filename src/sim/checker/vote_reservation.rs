@@ -63,6 +63,7 @@ impl Checker {
                 format!("{id:?} in v{now} reserved v{view} up to s{up_to}; its limit is s{end}");
             self.fail(Invariant::Bounds, problem);
         }
+        self.check_reservation_kept(id, range);
         self.reserved.insert(id, range);
     }
 
@@ -81,6 +82,7 @@ impl Checker {
             Record::Reserved(view, up_to) => Some((view.0, up_to.0)),
             _ => None,
         });
+        self.promises.entry(id).or_default().inherited = reserved;
         let Some((view, up_to)) = reserved else { return };
         let proposed = records.iter().filter_map(|record| match record {
             Record::PrePrepare(signed, _) if signed.body.view.0 == view => Some(signed.body.seq.0),

@@ -14,6 +14,13 @@ pub enum MemberChange {
         /// Sequence numbers above the stable checkpoint that may be in progress.
         window: u64,
     },
+    /// Makes three of four people the administrators.
+    SetAdmins {
+        /// The index of the fourth.
+        without: u8,
+        /// How many of them must sign.
+        needed: u8,
+    },
     /// Removes a member.
     Remove(ReplicaId),
     /// Admits a new replica. It replaces this member, if any.
@@ -31,7 +38,7 @@ pub enum ClientEdit {
     Revoke,
     /// Replaces its keys. It then signs with the new ones or the former ones, which expire.
     ReplaceKeys,
-    /// Allows it to read some keys and to write others.
+    /// Allows it to read some keys and to write others. It may become a manager.
     Restrict,
     /// Limits the rate of its operations.
     Slow,
@@ -42,6 +49,7 @@ impl MemberChange {
     pub fn name(self) -> &'static str {
         match self {
             MemberChange::SetWindow { .. } => "SetWindow",
+            MemberChange::SetAdmins { .. } => "SetAdmins",
             MemberChange::Remove(_) => "Remove",
             MemberChange::Admit(None) => "Admit",
             MemberChange::Admit(Some(_)) => "Replace",
@@ -57,6 +65,7 @@ impl MemberChange {
     pub fn leaving(self) -> Option<ReplicaId> {
         match self {
             MemberChange::SetWindow { .. }
+            | MemberChange::SetAdmins { .. }
             | MemberChange::Admit(None)
             | MemberChange::Client(..) => None,
             MemberChange::Remove(id) | MemberChange::Admit(Some(id)) => Some(id),
@@ -106,7 +115,11 @@ fn draw_member_changes(seed: u64, plan: &Plan, before: Instant) -> Vec<(Instant,
     let mut draw = |at| {
         let candidates: Vec<ReplicaId> = staying.iter().copied().collect();
         let member = random.pick(&candidates).copied()?;
-        let change = match random.below(8) {
+        let change = match random.below(11) {
+            8.. => MemberChange::SetAdmins {
+                without: random.pick(&[0, 1, 2, 3]).copied()?,
+                needed: random.pick(&[2, 2, 3]).copied()?,
+            },
             0..=2 => {
                 let checkpoint_interval = random.pick(&[2, 3, 4, 8, 16]).copied()?;
                 let window = checkpoint_interval * random.between(2, 4);
@@ -148,5 +161,10 @@ fn draw_client_changes(seed: u64, plan: &Plan, before: Instant) -> Vec<(Instant,
         let edit = random.pick(&edits).copied()?;
         Some((Instant(random.below(before.0)), MemberChange::Client(edit, hostile)))
     };
-    (0..4).filter_map(&mut draw).collect()
+    let mut changes: Vec<_> = (0..4).filter_map(&mut draw).collect();
+    if limit == ClientEdit::Restrict {
+        // Most probes should meet few rights.
+        changes.push((Instant(random.below(before.0 / 8)), MemberChange::Client(limit, hostile)));
+    }
+    changes
 }

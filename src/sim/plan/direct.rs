@@ -4,6 +4,7 @@
 //! name the same two replicas. Most attacks need one replica that knows more than the others, and
 //! one that is behind.
 
+use super::draw::{INTERRUPTED, add_interrupted_recovery};
 use super::{
     CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS,
     MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule, Trigger, Views,
@@ -76,6 +77,10 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     plan.isolates_recovering = random.in_thousand(500);
     if random.in_thousand(RECOVERING) {
         prepend_recovery(random, plan);
+    }
+    if random.in_thousand(INTERRUPTED) {
+        let replica = focused_replica(random, plan);
+        add_interrupted_recovery(random, plan, replica, Span::milliseconds(300));
     }
 }
 

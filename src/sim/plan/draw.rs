@@ -3,7 +3,7 @@
 use super::change::draw_changes;
 use super::{
     CLIENT_ATTACKS, CRASH_POINTS, ClientAttack, Control, Fault, GOOD_NETWORK, NetworkConditions,
-    Plan,
+    Plan, Stage,
 };
 use crate::byzantine::behaviours;
 use crate::message::Parameters;
@@ -116,6 +116,10 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
             if needs_transfer || random.in_thousand(COMBINED) {
                 add_combined_faults(random, &mut plan, &others, needs_transfer);
             }
+            if random.in_thousand(INTERRUPTED) {
+                let (replica, within) = (one_of(random, &others), plan.heals_at.0 / 2);
+                add_interrupted_recovery(random, &mut plan, replica, Span(within));
+            }
             if options.behaviour.is_none() && random.in_thousand(MOVING) {
                 add_moving_fault(random, &mut plan, &others);
             }
@@ -218,9 +222,13 @@ fn network_conditions(random: &mut Random) -> NetworkConditions {
     }
 }
 
+/// Runs with a further hostile client that tests its rights, per thousand.
+const PROBING: u64 = 120;
+
 fn hostile(random: &mut Random) -> Vec<ClientAttack> {
     let count = random.below(4).saturating_sub(1);
-    (0..count).filter_map(|_| random.pick(&CLIENT_ATTACKS).copied()).collect()
+    let probes = random.in_thousand(PROBING).then_some(ClientAttack::ProbesRights);
+    (0..count).filter_map(|_| random.pick(&CLIENT_ATTACKS).copied()).chain(probes).collect()
 }
 
 /// Runs in which all byzantine behaviours have one theme, per thousand.
@@ -253,8 +261,8 @@ const VIEW_CHANGES: [&str; 7] = [
     "partial-new-view",
 ];
 /// Behaviours of the primary of a new view.
-const NEW_PRIMARIES: [&str; 4] =
-    ["bogus-new-view", "stale-new-view", "two-new-views", "partial-new-view"];
+const NEW_PRIMARIES: [&str; 5] =
+    ["bogus-new-view", "stale-new-view", "two-new-views", "partial-new-view", FORGER];
 const EPOCHS: [&str; 3] = ["epoch-ender", "double-voter", "vote-replayer"];
 const PROPOSALS: [&str; 8] = [
     "equivocating",
@@ -266,6 +274,12 @@ const PROPOSALS: [&str; 8] = [
     "withholder",
     "double-voter",
 ];
+
+/// The behaviour that attacks every kind of message, and so belongs to every theme.
+const FORGER: &str = "signature-forger";
+
+/// Byzantine replicas that have this behaviour besides the drawn ones, per thousand.
+const FORGING: u64 = 150;
 
 /// Draws the byzantine replicas, and returns the others.
 fn draw_byzantine(
@@ -281,8 +295,10 @@ fn draw_byzantine(
     let theme =
         if random.in_thousand(THEMED) { random.pick(&themes).copied().unwrap_or(&[]) } else { &[] };
     let names: Vec<&str> = roles.iter().map(|role| role.name).collect();
-    let names: Vec<&str> =
-        names.into_iter().filter(|name| theme.is_empty() || theme.contains(name)).collect();
+    let names: Vec<&str> = names
+        .into_iter()
+        .filter(|name| theme.is_empty() || theme.contains(name) || *name == FORGER)
+        .collect();
     let mut candidates: Vec<ReplicaId> = (0..plan.replicas).map(ReplicaId).collect();
     for _ in 0..count {
         // Early primaries are chosen more often: their attacks do the most harm.
@@ -292,6 +308,9 @@ fn draw_byzantine(
         if let Some(chosen) = chosen {
             plan.byzantine_behaviours.push((replica, chosen));
             continue;
+        }
+        if random.in_thousand(FORGING) {
+            plan.byzantine_behaviours.push((replica, FORGER));
         }
         for _ in 0..one_of(random, &BEHAVIOUR_COUNTS) {
             let entry = (replica, random.pick(&names).copied().unwrap_or("silent"));
@@ -413,6 +432,55 @@ fn add_combined_faults(
     };
     plan.operations *= 2;
     plan.faults.extend(sequence.into_iter().map(|(delay, fault)| (begin.plus(delay), fault)));
+}
+
+/// Runs in which a recovery is interrupted, per thousand.
+pub(super) const INTERRUPTED: u64 = 300;
+
+/// Adds a fault within this time, and stops or crashes of the replica while it recovers from it.
+pub(super) fn add_interrupted_recovery(
+    random: &mut Random,
+    plan: &mut Plan,
+    replica: ReplicaId,
+    within: Span,
+) {
+    let (begin, short) = (Instant(random.below(within.0)), Span(random.between(1, 50_000)));
+    let (stage, sequence) = match random.below(6) {
+        0 => (Stage::Started, vec![(NOW, Fault::CrashAll)]),
+        1 | 2 => {
+            let point = random.pick(&CRASH_POINTS).copied().unwrap_or(CRASH_POINTS[0]);
+            (Stage::Started, vec![(NOW, Fault::CrashAt(replica, point, short))])
+        }
+        3 => (Stage::Fetching, vec![(NOW, Fault::LoseDisk(replica))]),
+        4 => {
+            (Stage::Fetching, vec![(NOW, Fault::Crash(replica)), (within, Fault::Restart(replica))])
+        }
+        _ => {
+            // An epoch may end meanwhile. The replica then begins the next one without its state.
+            let other = ReplicaId((replica.0 + 1) % plan.replicas);
+            (
+                Stage::Fetching,
+                vec![
+                    (NOW, Fault::Recover(other)),
+                    (short, Fault::Partition(vec![replica])),
+                    (within, Fault::HealNetwork),
+                ],
+            )
+        }
+    };
+    let stages = [stage, stage, Stage::Started, Stage::Voting];
+    for turn in 0..random.between(1, 3) {
+        let stage = if turn == 0 { stage } else { random.pick(&stages).copied().unwrap_or(stage) };
+        let most = one_of(random, &[1, 3_000, 30_000]);
+        let (delay, down) = (random.below(most), random.between(1, 50_000));
+        let end =
+            if random.in_thousand(500) { Fault::Stop(replica) } else { Fault::Crash(replica) };
+        let faults = vec![(Span(delay), end), (Span(delay + down), Fault::Restart(replica))];
+        plan.faults.push((begin, Fault::When(replica, stage, faults)));
+    }
+    plan.faults.extend(
+        sequence.into_iter().map(|(delay, fault)| (begin.plus(delay).plus(Span(1)), fault)),
+    );
 }
 
 /// Faults with their delays; often a fault and its end.

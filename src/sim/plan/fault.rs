@@ -23,6 +23,8 @@ pub enum Fault {
     Pause(ReplicaId, Span),
     /// Pauses the primary for a time.
     PausePrimary(Span),
+    /// Injects these faults, each after its delay, when a replica next reaches a stage of a recovery.
+    When(ReplicaId, Stage, Vec<(Span, Fault)>),
 
     /// Makes a replica byzantine, with these behaviours.
     TurnByzantine(ReplicaId, Vec<&'static str>),
@@ -106,6 +108,7 @@ impl Fault {
             | Fault::CrashAt(id, ..)
             | Fault::Restart(id)
             | Fault::Pause(id, _)
+            | Fault::When(id, ..)
             | Fault::TurnByzantine(id, _)
             | Fault::Repair(id)
             | Fault::MoveTo(id, _)
@@ -142,6 +145,17 @@ impl Fault {
             | Fault::ClientGivesUp(_) => vec![],
         }
     }
+}
+
+/// A stage of a replica's recovery.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    /// It has just started.
+    Started,
+    /// It has begun to fetch a state.
+    Fetching,
+    /// It has begun to vote, after a start or in a new epoch.
+    Voting,
 }
 
 /// A point in a replica's work at which it can crash.

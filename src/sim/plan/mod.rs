@@ -9,7 +9,7 @@ mod fault;
 mod phase;
 
 pub use change::{ClientEdit, MemberChange};
-pub use fault::{CRASH_POINTS, CrashPoint, Fault};
+pub use fault::{CRASH_POINTS, CrashPoint, Fault, Stage};
 pub use phase::{
     ActiveRule, EVENTS, Event, Fate, MESSAGE_KINDS, MessageInfo, MessageKinds, Numbers, Phase,
     ReplicaSet, Rule, Trigger, Views,
@@ -61,7 +61,7 @@ pub enum ClientAttack {
     Unlisted,
     /// Tries to revoke another client, without the right to do so.
     Revokes,
-    /// Sends random transactions, ranges and watches, within and beyond its rights.
+    /// Sends operations, reads and commands of all kinds, within and beyond its rights.
     ProbesRights,
 }
 
@@ -214,7 +214,7 @@ impl Plan {
     pub fn max_window(&self) -> u64 {
         let windows = self.changes.iter().map(|(_, change)| match change {
             MemberChange::SetWindow { window, .. } => *window,
-            MemberChange::Remove(_) | MemberChange::Admit(_) | MemberChange::Client(..) => 0,
+            _ => 0,
         });
         windows.max().unwrap_or(0).max(self.parameters.window)
     }

@@ -174,10 +174,18 @@ impl World {
     }
 
     pub(super) fn deliver_to_client(&mut self, from: ReplicaId, index: usize, message: ToClient) {
-        let now = self.now;
-        self.checker.record_read_answer(self.client_id(index), from, &message);
+        let (now, id) = (self.now, self.client_id(index));
+        let session = &mut self.clients[index].session;
+        let (known, was_ready) = (session.epoch().number(), session.is_ready());
+        self.checker.record_delivery(id, from, &message);
         // Rejected messages have no effect on the session.
-        let _ = self.clients[index].session.on_message(now, from, message);
+        if session.on_message(now, from, message.clone()).is_ok() {
+            self.checker.check_accepted(id, known, &message);
+        }
+        if !was_ready && session.is_ready() {
+            self.checker.record_client_step(id, now, session.epoch());
+            self.checker.check_resumed(id, session.acknowledged());
+        }
         self.process_client_output(index);
     }
 
@@ -337,14 +345,13 @@ impl World {
     }
 
     fn process_client_output(&mut self, index: usize) {
+        let id = self.client_id(index);
+        self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
         }
-        let id = self.client_id(index);
         for (to, message) in self.clients[index].session.take_outgoing() {
-            if let ClientMessage::Request(request) = &message {
-                self.checker.record_request(&request.body);
-            }
+            self.checker.record_client_message(id, &message);
             let primary = self.clients[index].session.primary();
             let is_request = matches!(message, ClientMessage::Request(_));
             if is_request && matches!(to, Recipient::One(replica) if replica != primary) {

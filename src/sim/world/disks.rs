@@ -1,5 +1,6 @@
 //! Simulates the timing of disks: syncs, and writes of states.
 
+use super::replicas::DiskStatus;
 use super::{Host, Task, World};
 use crate::replica::Input;
 use crate::sim::plan::CrashPoint;
@@ -43,6 +44,7 @@ impl World {
         if node.disk.has_voting_secret() {
             node.first_secret = None;
         }
+        self.check_synced_log(host);
         if self.crash_if_armed(host, CrashPoint::Synced) {
             return;
         }
@@ -55,6 +57,14 @@ impl World {
                 return;
             }
             self.send(host, outgoing);
+        }
+    }
+
+    /// Shows the checker a log that was just synced, unless the disk has lost data.
+    pub(super) fn check_synced_log(&mut self, host: Host) {
+        let node = &self.nodes[host];
+        if node.disk_status == DiskStatus::Intact {
+            self.checker.check_promises(node.id, || node.disk.durable_data());
         }
     }
 

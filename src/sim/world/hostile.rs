@@ -19,6 +19,9 @@ use std::rc::Rc;
 /// Number of times that a hostile client attacks.
 const MAX_ATTACKS: u64 = 12;
 
+/// The same for one that tests its rights. It pauses less.
+const MAX_PROBES: u64 = 40;
+
 /// Requests of one flood.
 const FLOOD: u64 = 40;
 
@@ -45,6 +48,7 @@ impl World {
         let left = match attack {
             ClientAttack::Vanishes => 1,
             ClientAttack::RepeatsForever => u64::MAX,
+            ClientAttack::ProbesRights => MAX_PROBES,
             _ => MAX_ATTACKS,
         };
         let keys = vec![(id, self.plan.signatures.signer(key))];
@@ -77,7 +81,8 @@ impl World {
         }
         hostile.left -= 1;
         let number = hostile.number;
-        let pause = Span::milliseconds(hostile.random.between(10, 400));
+        let max_pause = if hostile.attack == ClientAttack::ProbesRights { 120 } else { 400 };
+        let pause = Span::milliseconds(hostile.random.between(10, max_pause));
         let all: Vec<ReplicaId> = self.replicas().collect();
         match self.hostile[nth].attack {
             ClientAttack::Repeats => {
@@ -147,13 +152,19 @@ impl World {
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
     }
 
-    /// Sends a quorum read, within or beyond the client's rights.
+    /// Sends a quorum read or a proved read, within or beyond the client's rights.
     fn send_hostile_read(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
         let Hostile { id, ref mut random, .. } = self.hostile[nth];
         let prefix = random.pick(&["h/", "h/a", "h/b", "h/c"]).expect("several prefixes");
-        let operation = Blob::from(KvOperation::list_prefix(prefix.as_bytes(), 0).to_bytes());
+        let list = KvOperation::list_prefix(prefix.as_bytes(), 0);
+        // The model knows the size only at the latest number.
+        let drawn = Some(operations::draw_probe(random, "h/"))
+            .filter(|drawn| *drawn != KvOperation::Size && random.in_thousand(500));
+        let (number, operation) =
+            (RequestNumber(number), Blob::from(drawn.unwrap_or(list).to_bytes()));
         self.checker.record_query(&operation);
-        let message = Rc::new(ClientMessage::Read(RequestNumber(number), operation));
+        let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
+        let message = Rc::new(read(number, operation));
         to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
     }
 
@@ -176,9 +187,19 @@ impl World {
         to: &[ReplicaId],
     ) {
         let hostile = &mut self.hostile[nth];
+        let is_command = hostile.random.in_thousand(200);
         let operation = match hostile.attack {
+            ClientAttack::ProbesRights if is_command => {
+                let (id, is_forged) = (hostile.id, hostile.random.in_thousand(500));
+                let mut signed = self.draw_probe(Some(id));
+                let forged = self.hostile[nth].random.below(signed.signatures.len() as u64 + 1);
+                if let Some((_, signature)) = signed.signatures.0.get_mut(forged as usize) {
+                    signature.0[0] ^= u8::from(is_forged);
+                }
+                signed.to_operation()
+            }
             ClientAttack::ProbesRights => {
-                operations::draw_without_leases(&mut hostile.random, "h/").to_bytes().into()
+                operations::draw_probe(&mut hostile.random, "h/").to_bytes().into()
             }
             ClientAttack::Revokes => self.draw_revocation(nth),
             _ => KvOperation::put(format!("hostile{nth}").as_bytes(), value.as_bytes())

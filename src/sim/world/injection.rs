@@ -2,7 +2,7 @@
 
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
-use crate::sim::plan::{Fault, GOOD_NETWORK};
+use crate::sim::plan::{Fault, GOOD_NETWORK, Stage};
 use crate::types::{Epoch, Instant, ReplicaId, Span};
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ impl World {
             }
             return self.coverage.count("fault skipped, too many faulty replicas");
         }
-        if !matches!(fault, Fault::CrashAt(..) | Fault::FailSync(_)) {
+        if !matches!(fault, Fault::CrashAt(..) | Fault::FailSync(_) | Fault::When(..)) {
             self.coverage.count(&format!("fault {}", fault.name()));
         }
         self.log(|| format!("** {fault:?}"));
@@ -29,6 +29,9 @@ impl World {
             Fault::Crash(_) => self.kill(host, "crash"),
             Fault::Stop(_) => self.shut_down(host),
             Fault::CrashAt(_, point, span) => self.nodes[host].armed = Some((*point, *span)),
+            Fault::When(_, stage, faults) => {
+                self.nodes[host].waiting.push((*stage, faults.clone()))
+            }
             Fault::CrashPrimary(span) => {
                 self.kill(host, "crash");
                 self.restart_after(host, *span);
@@ -87,6 +90,17 @@ impl World {
             Fault::ClientLosesNumbers(client) => self.restart_client(*client, false),
             Fault::ClientGivesUp(client) => self.abandon_requests(*client),
         }
+    }
+
+    /// Schedules the first faults that wait for this stage of a replica's recovery.
+    pub(super) fn reach_stage(&mut self, host: Host, stage: Stage) {
+        let waiting = &mut self.nodes[host].waiting;
+        let index = waiting.iter().position(|(awaited, _)| *awaited == stage);
+        let Some(index) = index.filter(|_| self.healed.is_none()) else { return };
+        for (delay, fault) in waiting.remove(index).1 {
+            self.schedule_after(delay, Task::InjectFault { fault: Box::new(fault) });
+        }
+        self.coverage.count(&format!("fault when {stage:?}"));
     }
 
     fn inject_disk_fault(&mut self, host: Host, fault: &Fault) {

@@ -10,13 +10,17 @@ use crate::message::{
 };
 use crate::service::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights};
 use crate::sim::model::public_keys;
-use crate::sim::plan::{ClientEdit, MemberChange, Plan};
+use crate::sim::plan::{ClientAttack, ClientEdit, MemberChange, Plan};
+use crate::sim::random::Random;
 use crate::types::{ClientId, Digest, Epoch, ReplicaId, Span};
 use crate::wire::{self, Blob, List};
 use std::collections::BTreeSet;
 
-/// Indexes of the administrators' keys. Both must sign each command.
-pub(super) const ADMIN_KEYS: [usize; 2] = [62, 63];
+/// Indexes of the keys of possible administrators. Three are listed, and at least two must sign.
+pub(super) const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
+
+/// Commands without effect that test the administrators' authority after each executed one.
+const PROBES: usize = 2;
 
 /// Index of the first permanent key of an admitted replica. Lower ones belong to the genesis.
 const FIRST_NEW_KEY: usize = 32;
@@ -59,8 +63,30 @@ pub(super) fn admins(plan: &Plan) -> Admins {
     if plan.changes.is_empty() {
         return Admins::default();
     }
-    let keys = BTreeSet::from(ADMIN_KEYS.map(|key| public_keys(key + 1)[key]));
-    Admins { keys: keys.into_iter().collect(), needed: 2 }
+    admins_without(3, 2)
+}
+
+fn admins_without(without: u8, needed: u8) -> Admins {
+    let listed = ADMIN_KEYS.into_iter().filter(|key| *key != ADMIN_KEYS[usize::from(without % 4)]);
+    Admins { keys: listed.map(|key| public_keys(key + 1)[key]).collect(), needed: needed.into() }
+}
+
+/// Draws rights to a few keys.
+pub(super) fn draw_rights(random: &mut Random, may_manage: bool) -> Rights {
+    let may_write = random.in_thousand(800);
+    let right = |prefix, read, write| Right {
+        keys: KeyRange::prefix(prefix),
+        read,
+        write: write && may_write,
+    };
+    let mut keys = vec![
+        right(b"h/a", true, random.in_thousand(500)),
+        right(b"h/b", true, true),
+        right(b"h/c", false, true),
+    ];
+    keys.extend(random.in_thousand(150).then(|| right(b"", true, false)));
+    let is_manager = may_manage && random.in_thousand(400);
+    Rights { keys: keys.into(), is_manager, ..Rights::default() }
 }
 
 impl World {
@@ -72,6 +98,24 @@ impl World {
             .collect();
         signatures.sort_by_key(|(key, _)| *key);
         SignedCommand { command, signatures: signatures.into() }
+    }
+
+    /// Draws a command that any of the possible administrators have signed, listed or not.
+    ///
+    /// It names a wrong previous command. So its refusal tells whether the signatures were enough, and
+    /// only a manager's change of this client's rights has an effect.
+    pub(super) fn draw_probe(&mut self, client: Option<ClientId>) -> SignedCommand {
+        let random = &mut self.links.random;
+        let signs = if client.is_some() && random.in_thousand(600) { 0 } else { 650 };
+        let keys: Vec<usize> =
+            ADMIN_KEYS.into_iter().filter(|_| random.in_thousand(signs)).collect();
+        let own = client.map(|id| ClientChange::SetRights(id, draw_rights(random, true)));
+        let mut changes = Vec::from_iter(own.map(Change::Client));
+        if changes.is_empty() || random.in_thousand(400) {
+            let [without, .., needed] = random.any().to_le_bytes();
+            changes.push(Change::SetAdmins(admins_without(without, 2 + needed % 2)));
+        }
+        self.sign_command(Command { after: Digest([1; 32]), changes: changes.into() }, &keys)
     }
 
     /// Returns the index of a replica's permanent key.
@@ -125,6 +169,9 @@ impl World {
                 let parameters = self.plan.parameters;
                 Change::SetParameters(Parameters { checkpoint_interval, window, ..parameters })
             }
+            MemberChange::SetAdmins { without, needed } => {
+                Change::SetAdmins(admins_without(without, needed))
+            }
             MemberChange::Remove(id) => Change::Remove(id),
             MemberChange::Client(edit, hostile) => {
                 Change::Client(self.describe_edit(index, edit, hostile))
@@ -141,7 +188,7 @@ impl World {
         }
     }
 
-    fn describe_edit(&self, index: usize, edit: ClientEdit, hostile: usize) -> ClientChange {
+    fn describe_edit(&mut self, index: usize, edit: ClientEdit, hostile: usize) -> ClientChange {
         let id = ClientId(u32::try_from(self.index_of_hostile(hostile)).unwrap_or(0));
         let keys = FIRST_CLIENT_KEY + 2 * index;
         let [signing, tls] = [keys, keys + 1].map(|key| public_keys(key + 1)[key]);
@@ -156,15 +203,9 @@ impl World {
                 ClientChange::ReplaceKeys(id, signing, tls, Span::milliseconds(300))
             }
             ClientEdit::Restrict => {
-                let right =
-                    |prefix, read, write| Right { keys: KeyRange::prefix(prefix), read, write };
-                let keys = vec![
-                    right(b"h/a", true, index.is_multiple_of(2)),
-                    right(b"h/b", true, true),
-                    right(b"h/c", false, true),
-                ]
-                .into();
-                ClientChange::SetRights(id, Rights { keys, ..Rights::default() })
+                // Other hostile managers would revoke correct clients.
+                let may_manage = self.plan.hostile[hostile] == ClientAttack::ProbesRights;
+                ClientChange::SetRights(id, draw_rights(&mut self.links.random, may_manage))
             }
             ClientEdit::Slow => {
                 let max_rate = Some(2);
@@ -202,6 +243,8 @@ impl World {
             Ok(Ok(overview)) => Some(overview),
             Ok(Err(
                 CommandRefusal::Outdated
+                // Until the epoch ends, too few may be administrators of both epochs.
+                | CommandRefusal::Signatures { .. }
                 | CommandRefusal::Joining(_)
                 | CommandRefusal::TooManyChanges(_),
             )) => {
@@ -221,6 +264,10 @@ impl World {
             }
         };
         self.coverage.count(&format!("command {}", change.name()));
+        for _ in 0..PROBES {
+            let probe = self.draw_probe(None).to_operation();
+            self.submit_extra(index % self.clients.len(), Purpose::Check, vec![probe]);
+        }
         let is_immediate = matches!(change, MemberChange::Client(..));
         if let MemberChange::Client(edit, hostile) = change {
             self.coverage.count_once("run a changed client");

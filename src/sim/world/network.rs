@@ -22,13 +22,15 @@ pub(super) struct Packet {
     epoch: Epoch,
     pub(super) message: PeerMessage,
     info: MessageInfo,
+    /// Whether the message has passed through a byzantine behaviour.
+    is_altered: bool,
     verdict: OnceCell<Result<CheckedPeer, Reject>>,
 }
 
 impl Packet {
-    pub(super) fn new(epoch: Epoch, message: PeerMessage) -> Rc<Packet> {
+    pub(super) fn new(epoch: Epoch, message: PeerMessage, is_altered: bool) -> Rc<Packet> {
         let info = MessageInfo::from_peer(&message);
-        Rc::new(Packet { epoch, message, info, verdict: OnceCell::new() })
+        Rc::new(Packet { epoch, message, info, is_altered, verdict: OnceCell::new() })
     }
 
     fn verify(&self, verifier: &Verifier<Signatures>) -> Result<CheckedPeer, Reject> {
@@ -203,7 +205,7 @@ impl World {
             return;
         }
         self.checker.record_batch(&message);
-        let packet = Packet::new(epoch, message);
+        let packet = Packet::new(epoch, message, false);
         if self.turns_byzantine_later {
             push_bounded(&mut self.nodes[from].sent, MAX_SENT_REMEMBERED, &packet);
         }
@@ -223,7 +225,7 @@ impl World {
 
     fn transmit_altered(&mut self, from: Host, to: ReplicaId, epoch: Epoch, message: PeerMessage) {
         self.checker.record_invented(&message);
-        self.transmit(from, to, &Packet::new(epoch, message));
+        self.transmit(from, to, &Packet::new(epoch, message, true));
     }
 
     /// Schedules the next delayed message of a byzantine replica.
@@ -317,7 +319,7 @@ impl World {
             let from = ReplicaId((to.0 + 1) % self.plan.replicas);
             for message in &announced {
                 let at = self.links.arrival_time(self.now);
-                self.deliver_at(at, from, to, &Packet::new(epoch, message.clone()));
+                self.deliver_at(at, from, to, &Packet::new(epoch, message.clone(), false));
             }
         }
     }
@@ -360,6 +362,9 @@ impl World {
         }
         match packet.verify(&verifier) {
             Ok(mut message) => {
+                if packet.is_altered && !matches!(message, CheckedPeer::OtherEpoch) {
+                    self.checker.check_verified(self.nodes[to].id, packet.epoch, &packet.message);
+                }
                 if let Some((byzantine, _)) = &mut self.nodes[to].byzantine {
                     byzantine.hear(&mut message);
                 }

@@ -12,7 +12,7 @@ use crate::service::kv::KeyValue;
 use crate::sim::clock::Clock;
 use crate::sim::disk::{Disk, Found};
 use crate::sim::model::{Signatures, seed};
-use crate::sim::plan::CrashPoint;
+use crate::sim::plan::{CrashPoint, Fault, Stage};
 use crate::sim::random::Random;
 use crate::storage::{Identity, StorageError};
 use crate::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
@@ -88,6 +88,8 @@ pub(super) struct Node {
     pub(super) wakes_at: Instant,
     /// Crash point at which the replica will crash, and the time until its restart.
     pub(super) armed: Option<(CrashPoint, Span)>,
+    /// Faults that wait for a stage of a recovery, with their delays.
+    pub(super) waiting: Vec<(Stage, Vec<(Span, Fault)>)>,
     pub(super) random: Random,
 }
 
@@ -122,6 +124,7 @@ impl Node {
             checks_until: Instant(0),
             wakes_at: NEVER,
             armed: None,
+            waiting: Vec::new(),
             random,
         }
     }
@@ -231,6 +234,7 @@ impl World {
                 self.checker.record_restart(id, executed, replica.epoch());
                 node.replica = Some(replica);
                 self.log(|| format!("{id:?} starts{}", if recover { " without data" } else { "" }));
+                self.reach_stage(host, Stage::Started);
                 self.observe_effects(host, &effects);
                 self.apply_effects(host, effects);
                 self.inspect(host);
@@ -294,7 +298,9 @@ impl World {
         if let Some(merged) = self.nodes[host].merged.take() {
             self.apply_effects(host, merged);
         }
-        self.nodes[host].disk.flush();
+        if self.nodes[host].disk.flush() {
+            self.check_synced_log(host);
+        }
         self.kill(host, "shutdown");
     }
 
@@ -393,6 +399,7 @@ impl World {
         let node = &mut self.nodes[host];
         if let Some(compaction) = &parts.compaction {
             self.checker.check_erased_secrets(node.id, &compaction.head);
+            self.checker.record_compaction(node.id);
         }
         node.disk.add_links(parts.links);
         if let Err(error) = node.disk.append(parts.compaction, parts.records) {
@@ -512,7 +519,11 @@ impl World {
             }
             other => self.log(|| format!("{id:?} {other:?}")),
         }
+        if let Notice::TransferBegan(_) = notice {
+            self.reach_stage(host, Stage::Fetching);
+        }
         if *notice == Notice::MayVote {
+            self.reach_stage(host, Stage::Voting);
             let node = &self.nodes[host];
             let stable = node.replica.as_ref().map(|replica| replica.stable()).unwrap_or_default();
             self.checker.check_stable_state(id, stable, &node.disk.durable_data());

@@ -39,6 +39,9 @@ const FAULTS: &[&str] = &[
     "SlowDisk",
     "Stop",
     "WallRate",
+    "when Fetching",
+    "when Started",
+    "when Voting",
     "LoseDisk",
     "LoseDiskUnnoticed",
     "crash within the commit of a state",
@@ -78,6 +81,7 @@ const EVENTS: &[&str] = &[
 
 const READS: &[&str] = &[
     "bundle of several operations",
+    "command SetAdmins",
     "inputs gathered",
     "no receipts",
     "read by quorum",

@@ -1,0 +1,248 @@
+//! Recomputes the rules by which a client accepts answers, from the messages that reached it.
+//!
+//! A client with a wrong threshold mostly accepts correct results, so its outcomes alone rarely show
+//! the bug. Only messages of members count here, and only for the epoch that the client knew when
+//! they arrived (EP-19).
+
+use super::Checker;
+use super::members::max_faulty;
+use crate::client::Done;
+use crate::message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
+use crate::service::Refusal;
+use crate::types::{ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span};
+use crate::wire::Blob;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a confirmation is valid, counted from its query (EP-14).
+const CONFIRMATION: Span = Span::seconds(60);
+
+/// The content of an answer, as far as matching answers share it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Content {
+    /// An operation was executed at this number, with the result that has this digest.
+    Executed(Digest, Seq, Digest),
+    /// An operation was ordered and refused.
+    Refused(Refusal),
+    /// A request was not queued.
+    Dropped(Refusal),
+    /// A read has this result, and this last change; none stands for any.
+    Read(RequestNumber, Digest, Option<Seq>),
+    Confirmed(Nonce),
+}
+
+/// What a client has sent and received since its start.
+#[derive(Default)]
+pub(super) struct Inbox {
+    now: Instant,
+    /// The latest epoch that the client knows.
+    epoch: Epoch,
+    senders: BTreeMap<(Content, Epoch), BTreeSet<ReplicaId>>,
+    /// When the client first sent each nonce for a confirmation.
+    nonces: BTreeMap<u64, Instant>,
+    pub(super) confirmed_until: BTreeMap<Epoch, Instant>,
+    /// The nonce of the latest query for lost numbers.
+    resume_nonce: Option<Nonce>,
+    /// The answers to that query: highest executed number, and highest acknowledged one.
+    reports: BTreeSet<(Epoch, ReplicaId, u64, u64)>,
+}
+
+impl Checker {
+    /// Records the time and the latest epoch of a client, after each of its steps.
+    pub fn record_client_step(&mut self, client: ClientId, now: Instant, epoch: &ActiveEpoch) {
+        // A correct replica that begins this epoch later compares it with the agreed history.
+        self.learn_epoch(epoch);
+        if self.epochs.known[&epoch.number()].id != epoch.id() {
+            self.fail_client(format!("{client:?} follows a false epoch: {epoch:?}"));
+        }
+        let inbox = self.inboxes.entry(client).or_default();
+        (inbox.now, inbox.epoch) = (now, epoch.number());
+    }
+
+    /// Records a message that a correct client sends.
+    pub fn record_client_message(&mut self, client: ClientId, message: &ClientMessage) {
+        let inbox = self.inboxes.entry(client).or_default();
+        match message {
+            ClientMessage::Request(request) => self.record_request(&request.body),
+            ClientMessage::Confirm(nonce) => {
+                inbox.nonces.entry(nonce.0).or_insert(inbox.now);
+            }
+            ClientMessage::Session(nonce) if inbox.resume_nonce != Some(*nonce) => {
+                inbox.resume_nonce = Some(*nonce);
+                inbox.reports.clear();
+            }
+            _ => {}
+        }
+    }
+
+    /// Records a message that reaches a client, if it may count.
+    pub fn record_delivery(&mut self, client: ClientId, from: ReplicaId, message: &ToClient) {
+        let known = self.inboxes.entry(client).or_default().epoch;
+        if !self.is_member(known, from) || self.audit(known, message).is_err() {
+            return;
+        }
+        let quorum = self.quorum(known);
+        let inbox = self.inboxes.entry(client).or_default();
+        let mut count = |content| {
+            let senders = inbox.senders.entry((content, known)).or_default();
+            senders.insert(from);
+            senders.len()
+        };
+        match message {
+            ToClient::Reply(reply) if reply.client == client => {
+                count(match &reply.outcome {
+                    ReplyOutcome::Executed(result) => {
+                        Content::Executed(reply.operation, reply.seq, Digest::of(result))
+                    }
+                    ReplyOutcome::Refused(refusal) => Content::Refused(*refusal),
+                });
+            }
+            ToClient::Refused(epoch, _, refusal) if *epoch == known => {
+                count(Content::Dropped(*refusal));
+            }
+            ToClient::ReadAnswer { number, epoch, result, changed, .. } if *epoch == known => {
+                let result = Digest::of(result);
+                count(Content::Read(*number, result, Some(*changed)));
+                count(Content::Read(*number, result, None));
+            }
+            ToClient::Session { nonce, epoch, acknowledged, highest, .. }
+                if *epoch == known && inbox.resume_nonce == Some(*nonce) =>
+            {
+                inbox.reports.insert((known, from, highest.0, acknowledged.0));
+            }
+            ToClient::Confirmed(epoch, signed)
+                if (*epoch, signed.body.client, signed.body.by) == (known, client, from) =>
+            {
+                if let Some(asked) = inbox.nonces.get(&signed.body.nonce.0)
+                    && count(Content::Confirmed(signed.body.nonce)) >= quorum
+                {
+                    let until = inbox.confirmed_until.entry(known).or_default();
+                    *until = asked.plus(CONFIRMATION).max(*until);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn weak_quorum(&self, epoch: Epoch) -> usize {
+        max_faulty(self.configuration(epoch).members.len()) + 1
+    }
+
+    /// Until when an epoch is confirmed to a client. Without administrators, members never change.
+    fn confirmed_until(&self, client: ClientId, epoch: Epoch) -> Option<Instant> {
+        if self.configuration(Epoch::FIRST).admins.keys.is_empty() {
+            return Some(Instant(u64::MAX));
+        }
+        self.inboxes.get(&client)?.confirmed_until.get(&epoch).copied()
+    }
+
+    /// Whether `needed` members of one confirmed epoch have sent this.
+    fn was_told(&self, client: ClientId, content: Content, needed: Threshold) -> bool {
+        let Some(inbox) = self.inboxes.get(&client) else { return false };
+        let mut epochs = inbox.senders.range((content, Epoch::FIRST)..=(content, inbox.epoch));
+        epochs.any(|((_, epoch), senders)| {
+            senders.len() >= needed(self, *epoch) && self.confirmed_until(client, *epoch).is_some()
+        })
+    }
+
+    /// Returns the members that have sent this in the client's latest epoch, and that epoch.
+    fn senders(&mut self, client: ClientId, content: Content) -> (BTreeSet<ReplicaId>, Epoch) {
+        let inbox = self.inboxes.entry(client).or_default();
+        (inbox.senders.get(&(content, inbox.epoch)).cloned().unwrap_or_default(), inbox.epoch)
+    }
+
+    /// Checks that a client's latest epoch is confirmed now (EP-14).
+    pub(super) fn check_confirmation(&mut self, client: ClientId) {
+        let Inbox { now, epoch, .. } = *self.inboxes.entry(client).or_default();
+        if self.confirmed_until(client, epoch).is_none_or(|until| until <= now) {
+            self.fail_client(format!("{client:?} counted answers without a confirmation"));
+        }
+    }
+
+    /// Checks that `W` members have sent a result (RP-1, CL-3).
+    pub(super) fn check_replies(&mut self, client: ClientId, operation: Digest, done: &Done) {
+        let content = Content::Executed(operation, done.seq, Digest::of(&done.result));
+        if !self.was_told(client, content, Checker::weak_quorum) {
+            self.fail_client(format!("{client:?} accepted {done:?} with too few replies"));
+        }
+    }
+
+    /// Checks that `W` members have ordered and refused an operation, or `Q` dropped its request
+    /// (CL-10, CL-13).
+    pub(super) fn check_refusals(&mut self, client: ClientId, refusal: Refusal) {
+        // A client that gave up too many requests finds this one by itself.
+        let is_justified = matches!(refusal, Refusal::BeyondWindow { .. })
+            || self.was_told(client, Content::Refused(refusal), Checker::weak_quorum)
+            || self.was_told(client, Content::Dropped(refusal), Checker::quorum);
+        if !is_justified {
+            self.fail_client(format!("{client:?} gave up after too few refusals: {refusal:?}"));
+        }
+    }
+
+    /// Checks that `Q` members have sent the answer to a read (RD-2), or `W` for the past (RD-8, RD-9).
+    pub(super) fn check_read_quorum(
+        &mut self,
+        client: ClientId,
+        number: RequestNumber,
+        (result, changed): (&Blob, Seq),
+        is_about_latest: bool,
+    ) {
+        let content = Content::Read(number, Digest::of(result), Some(changed));
+        let (senders, epoch) = self.senders(client, content);
+        let needed = if is_about_latest { self.quorum(epoch) } else { self.weak_quorum(epoch) };
+        if senders.len() < needed {
+            self.fail_client(format!("{client:?} accepted {result:?} from only {senders:?}"));
+        }
+    }
+
+    /// Checks that different members sent these results, and that the latest revision follows from
+    /// the revisions in them (RD-10).
+    pub(super) fn check_latest_revision(
+        &mut self,
+        client: ClientId,
+        number: RequestNumber,
+        results: &[Blob],
+        mut revisions: Vec<u64>,
+        latest: u64,
+    ) {
+        let (mut all, mut are_sent) = (BTreeSet::new(), true);
+        for result in results {
+            let (senders, _) =
+                self.senders(client, Content::Read(number, Digest::of(result), None));
+            are_sent &= senders.len() >= results.iter().filter(|other| *other == result).count();
+            all.extend(senders);
+        }
+        let epoch = self.inboxes.entry(client).or_default().epoch;
+        let members = self.configuration(epoch).members.len();
+        revisions.sort_by(|one, other| other.cmp(one));
+        let highest = |rank: usize| revisions.get(rank.checked_sub(1)?).copied();
+        let rank =
+            (self.quorum(epoch) + revisions.len()).saturating_sub(max_faulty(members) + members);
+        let follows = [rank, self.weak_quorum(epoch)].map(highest) == [Some(latest); 2];
+        let is_confirmed = self.confirmed_until(client, epoch).is_some();
+        if !are_sent || all.len() < results.len() || !follows || !is_confirmed {
+            self.fail_client(format!("{client:?} took {latest} from {revisions:?} of {all:?}"));
+        }
+    }
+
+    /// Checks the number that a client acknowledges after it has learned its lost numbers (CL-9).
+    pub fn check_resumed(&mut self, client: ClientId, acknowledged: RequestNumber) {
+        self.check_confirmation(client);
+        let Inbox { epoch, reports, .. } = &self.inboxes[&client];
+        let window = self.configuration(*epoch).parameters.client_window;
+        let reached = acknowledged.0.saturating_sub(window);
+        let count = |is_counted: &dyn Fn(u64, u64) -> bool| {
+            let counted = reports.iter().filter(|r| r.0 == *epoch && is_counted(r.2, r.3));
+            counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
+        };
+        let follows = count(&|executed, _| executed >= reached) >= self.weak_quorum(*epoch)
+            && count(&|executed, _| executed <= reached) >= self.quorum(*epoch)
+            && count(&|executed, floor| executed.max(floor) <= acknowledged.0)
+                >= self.quorum(*epoch);
+        if !follows {
+            self.fail_client(format!("{client:?} resumed above {reached} after {reports:?}"));
+        }
+    }
+}
+
+/// Computes how many members of an epoch are enough.
+type Threshold = fn(&Checker, Epoch) -> usize;

@@ -1,0 +1,101 @@
+//! Verifies all signatures again in the messages that replicas and clients have accepted.
+
+use super::{Checker, Invariant, ledger};
+use crate::byzantine::signatures::{Role, Statement, Visit, Visitor};
+use crate::crypto::{Check, PublicKey, Signature};
+use crate::message::{Author, Command, Link, PeerMessage, Signed, ToClient};
+use crate::types::{ClientId, Epoch, ReplicaId};
+
+/// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
+struct Audit<'a> {
+    checker: &'a Checker,
+    epoch: Epoch,
+    verdict: Result<(), String>,
+}
+
+impl Visitor for Audit<'_> {
+    fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, _: bool) -> bool {
+        let (checker, epoch, author) = (self.checker, self.epoch, signed.body.author());
+        let (listed, signed_for) = match author {
+            Author::Replica(by) => (checker.voting_key(epoch, by), checker.epochs.known[&epoch].id),
+            Author::Client(_) => (None, checker.cluster.id),
+        };
+        let has_role = match signed.body.role() {
+            Role::Any => true,
+            Role::Primary(view) => author == Author::Replica(checker.primary(epoch, view.0)),
+            Role::Backup(view) => author != Author::Replica(checker.primary(epoch, view.0)),
+        };
+        if !has_role || !checker.is_signed(signed.body.named_key().or(listed), signed_for, signed) {
+            let kind = T::TAG.escape_ascii().to_string();
+            self.verdict = Err(format!("{author:?} did not or may not sign the '{kind}'"));
+        }
+        false
+    }
+
+    fn admin(&mut self, command: &Command, (key, signature): &mut (PublicKey, Signature)) -> bool {
+        let cluster = self.checker.cluster.id;
+        let statement = [&b"quorate1 admin__"[..], &cluster.0.0, &command.digest().0].concat();
+        if !self.checker.scheme.verify(&Check { key: *key, statement, signature: *signature }) {
+            self.verdict = Err(format!("{key:?} did not sign the command"));
+        }
+        false
+    }
+}
+
+impl Checker {
+    /// Verifies all signatures in a message. Passes those of epochs that only faulty replicas have begun.
+    pub(super) fn audit(&self, epoch: Epoch, message: &(impl Visit + Clone)) -> Result<(), String> {
+        let mut audit = Audit { checker: self, epoch, verdict: Ok(()) };
+        if self.epochs.known.contains_key(&epoch) {
+            message.clone().visit(&mut audit);
+        }
+        audit.verdict
+    }
+
+    /// Verifies the links that follow an epoch, in order (EP-8).
+    fn audit_links(&self, after: Epoch, links: &[Link]) -> Result<(), String> {
+        let new = links.iter().skip_while(|link| link.certificate.seq().0 <= self.start_of(after));
+        let epochs = (after.0..).map(Epoch).take_while(|e| self.epochs.known.contains_key(e));
+        epochs.zip(new).try_for_each(|(epoch, link)| {
+            let claim = ledger::checkpoint_claim(epoch, &link.certificate);
+            self.validate_claim(&claim, self.quorum(epoch))?;
+            self.audit(epoch, link)
+        })
+    }
+
+    /// Checks a message that passed a replica's verifier. Its batch is checked once it is accepted.
+    pub fn check_verified(&mut self, id: ReplicaId, epoch: Epoch, message: &PeerMessage) {
+        let verdict = match message {
+            PeerMessage::Propose(proposal, _) => self.audit(epoch, proposal),
+            PeerMessage::Decided(certificate, _) => self.audit(epoch, certificate),
+            PeerMessage::Batch(_) => Ok(()),
+            PeerMessage::Links(links) => self.audit_links(epoch, links),
+            // Only the outer signatures count: the bodies of a faulty replica may break any rule.
+            PeerMessage::Evidence(evidence) => {
+                let is_valid =
+                    !self.epochs.known.contains_key(&epoch) || self.proves_fault(epoch, evidence);
+                if is_valid { Ok(()) } else { Err("it proves no fault".to_string()) }
+            }
+            message => self.audit(epoch, message),
+        };
+        let verdict = verdict.map_err(|why| format!("{id:?} verified {message:?}, but {why}"));
+        self.require(Invariant::Certificates, verdict);
+    }
+
+    /// Checks a message that a client did not reject. `known` was its latest epoch before.
+    pub fn check_accepted(&mut self, client: ClientId, known: Epoch, message: &ToClient) {
+        let verdict = match message {
+            ToClient::Links(links) => self.audit_links(known, links),
+            ToClient::Proved { epoch, .. }
+            | ToClient::Receipt(epoch, _)
+            | ToClient::Confirmed(epoch, _) => self.audit(*epoch, message),
+            ToClient::Reply(_)
+            | ToClient::ReadAnswer { .. }
+            | ToClient::NotReady(_)
+            | ToClient::Refused(..)
+            | ToClient::Session { .. } => Ok(()),
+        };
+        let verdict = verdict.map_err(|why| format!("{client:?} accepted {message:?}, but {why}"));
+        self.require(Invariant::Clients, verdict);
+    }
+}
