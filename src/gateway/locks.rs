@@ -30,23 +30,30 @@ const MAX_ATTEMPTS: u32 = 100;
 /// Leaders that wait for the client.
 const MAX_LEADERS: usize = 4;
 
-/// Requests for a lock with the same lease share a key, so they take turns. Otherwise one that is given up could
-/// delete the key of the next.
-#[derive(Default)]
-pub(super) struct Queues(Mutex<BTreeMap<(Bytes, i64), Weak<Turn>>>);
+/// The requests for a lock that take turns.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group {
+    /// Those with this lease share a key. One that is given up could otherwise delete the key of the next.
+    Lease(i64),
+    /// Those that read the queue for the first time. Each read scans the whole queue, and the replicas would
+    /// not keep up with thousands together.
+    Arriving,
+    /// Those that read it again. One of them may hold the lock now, so it must not wait for all arrivals.
+    Woken,
+}
 
-/// Stands for a lease in [`Queues`], so that the waiters of a lock read its queue one at a time. Each read scans
-/// the whole queue, and the replicas would not keep up with thousands together. No lease has this number.
-const READERS: i64 = 0;
+/// The turns in use, by the name of the lock.
+#[derive(Default)]
+pub(super) struct Queues(Mutex<BTreeMap<(Bytes, Group), Weak<Turn>>>);
 
 /// The turn of a request.
 type Turn = AsyncMutex<()>;
 
 impl Queues {
-    fn of(&self, name: &Bytes, lease: i64) -> Arc<Turn> {
+    fn of(&self, name: &Bytes, group: Group) -> Arc<Turn> {
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|_, queue| queue.strong_count() > 0);
-        let place = queues.entry((name.clone(), lease)).or_default();
+        let place = queues.entry((name.clone(), group)).or_default();
         place.upgrade().unwrap_or_else(|| {
             let queue = Arc::default();
             *place = Arc::downgrade(&queue);
@@ -88,7 +95,7 @@ impl Gateway {
         tokio::spawn(async move {
             let mut sender = sender;
             let client = &gateway.0.client;
-            let queue = gateway.0.queues.of(&name, lease);
+            let queue = gateway.0.queues.of(&name, Group::Lease(lease));
             let _turn = tokio::select! {
                 turn = queue.lock() => turn,
                 () = sender.closed() => return,
@@ -171,8 +178,9 @@ impl Gateway {
     }
 
     async fn await_turn(&self, name: &Bytes, entry: &Entry) -> Result<u64, Status> {
-        let readers = self.0.queues.of(name, READERS);
+        let mut group = Group::Arriving;
         loop {
+            let readers = self.0.queues.of(name, std::mem::replace(&mut group, Group::Woken));
             let turn = readers.lock().await;
             let place = errors::patiently(|| self.0.client.place_in_queue(name, entry)).await;
             drop(turn);
