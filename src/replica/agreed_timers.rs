@@ -1,7 +1,8 @@
 //! Measures the agreed timers, and reports their ends (TM-2).
 //!
 //! Each replica measures with its own monotonic clock, from the moment at which it executed the batch that
-//! started the timer. After a restart or a state transfer, it measures the whole time again.
+//! started the timer. After a restart, it measures the whole time again. A state transfer does not restart
+//! the measurement, because a faulty primary can cause transfers at will.
 
 use super::catch_up::IDLE_FACTOR;
 use super::{Replica, To};
@@ -71,6 +72,9 @@ impl AgreedTimers {
         let is_new = |started| self.followed.is_none_or(|followed| started > followed);
         let started = state.timers_since(self.followed).filter(|(_, timer)| is_new(timer.started));
         for (id, timer) in started {
+            if self.running.get(&id).is_some_and(|(started, _)| *started == timer.started) {
+                continue;
+            }
             // Clocks may run 1 % fast.
             let end = measured.plus(timer.span).plus(Span(timer.span.0 / 100));
             if let Some((_, former)) = self.running.insert(id, (timer.started, end)) {
@@ -82,6 +86,13 @@ impl AgreedTimers {
         if self.running.len() > self.cleaned_at {
             self.forget_stopped(state);
         }
+    }
+
+    /// Learns the timers of a fetched state. Measurements in progress continue.
+    pub(super) fn resume(&mut self, state: &State, now: Instant) {
+        // This includes timers that ended earlier: their reports may have been dropped during the transfer.
+        self.followed = None;
+        self.follow(state, now);
     }
 
     /// Forgets the timers that were stopped.

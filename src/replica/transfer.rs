@@ -296,11 +296,13 @@ impl Replica {
             // This replica may have answered reads with later numbers, and must reach them first
             // (RD-5).
             self.reads.raise_barrier(self.views.last_entered(), previous.executed());
+            // The timers of the diverged state may have had other durations.
+            self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
         }
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
-        self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
+        self.agreed_timers.resume(self.executor.state(), self.now.instant);
         self.progress.note_fetched(seq.since(previous.executed()));
         let waiting = self.pool.oldest();
         self.remove_settled_requests();

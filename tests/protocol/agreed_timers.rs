@@ -3,7 +3,7 @@
 use crate::support::{Solo, get};
 use crate::world::World;
 use quorate::message::{Batch, Item, PeerMessage};
-use quorate::replica::ViewChangeReason;
+use quorate::replica::{Notice, ViewChangeReason};
 use quorate::service::kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome, Put};
 use quorate::types::{ClientId, ReplicaId, Seq, Span};
 
@@ -79,6 +79,32 @@ fn lease_survives_restart_of_cluster_and_ends_later() {
     world.pass(Span::seconds(4));
     assert_eq!(holders(&world), 4);
     world.pass(Span::seconds(10));
+    assert_eq!(holders(&world), 0);
+}
+
+/// A faulty primary can make each backup fall behind more often than the time to live.
+#[test]
+fn lease_expires_although_the_backups_fetch_the_state_in_turn() {
+    let mut world = World::new(4);
+    world.behaviours.push((
+        ReplicaId(0),
+        Box::new(|flight| !matches!(flight.message, PeerMessage::TimerReport(_))),
+    ));
+    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut number = 2;
+    for backup in (1..=3).map(ReplicaId).cycle().take(9) {
+        let transfers = |world: &World| {
+            world.notices_of(backup).filter(|it| matches!(it, Notice::TransferDone(_))).count()
+        };
+        let before = transfers(&world);
+        world.isolate(backup);
+        world.order(number + 1..=number + 17);
+        number += 17;
+        world.heal();
+        let next_round = world.now.plus(Span::milliseconds(1_200));
+        world.wait("a state transfer", |world| transfers(world) > before);
+        world.pass(next_round.since(world.now));
+    }
     assert_eq!(holders(&world), 0);
 }
 
