@@ -4,6 +4,7 @@
 //! network and the execution share one copy.
 
 use super::bodies::{NextKey, Request, Signed, TimerReport};
+use crate::crypto::PublicKey;
 use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, Timestamp};
 use crate::wire::{self, Blob, List};
 use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
@@ -28,39 +29,39 @@ pub enum Item {
     TimerReport(Signed<TimerReport>),
 }
 
-/// Identifies an item by its author and number, not by its content.
+/// Identifies an item. Requests with different operations or acknowledgements can have the same key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ItemKey {
-    /// A client's request, by its first number, and the first bytes of the key that signed it. Anybody
-    /// may sign a request in the name of a client.
-    Request(ClientId, RequestNumber, u64),
-    /// A replica's announcement of a key, by [`NextKey::number`].
-    NextKey(ReplicaId, u64),
-    /// A replica's report of ended timers, by [`TimerReport::number`].
-    TimerReport(ReplicaId, u64),
+    /// A client's request, by its first number and the key that signed it. Any key can sign a request
+    /// in the name of a client.
+    Request(ClientId, RequestNumber, PublicKey),
+    /// A replica's announcement of a key, by the digest of its body.
+    NextKey(ReplicaId, Digest),
+    /// A replica's report of ended timers, by the digest of its body.
+    TimerReport(ReplicaId, Digest),
 }
 
 impl Item {
     /// The key of this item.
     pub fn key(&self) -> ItemKey {
         match self {
-            Item::Request(request) => {
-                let Request { client, key, first, .. } = &request.body;
-                ItemKey::Request(*client, *first, key.prefix())
+            Item::Request(Signed { body, .. }) => {
+                ItemKey::Request(body.client, body.first, body.key)
             }
-            Item::NextKey(next) => ItemKey::NextKey(next.body.replica, next.body.number()),
-            Item::TimerReport(report) => {
-                ItemKey::TimerReport(report.body.replica, report.body.number())
+            Item::NextKey(Signed { body, .. }) => {
+                ItemKey::NextKey(body.replica, Digest::of(&wire::encode(body)))
+            }
+            Item::TimerReport(Signed { body, .. }) => {
+                ItemKey::TimerReport(body.replica, Digest::of(&wire::encode(body)))
             }
         }
     }
 
-    /// The last number that the item uses: the last operation's, or that of the announcement or report.
+    /// The number of a request's last operation; 0 for other items.
     pub fn last(&self) -> u64 {
         match self {
             Item::Request(request) => request.body.last().map_or(u64::MAX, |number| number.0),
-            Item::NextKey(next) => next.body.number(),
-            Item::TimerReport(report) => report.body.number(),
+            Item::NextKey(_) | Item::TimerReport(_) => 0,
         }
     }
 }

@@ -6,7 +6,7 @@
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use crate::crypto::{self, ClusterId, PublicKey, Signature, Signer, Tag};
 use crate::types::{ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View};
-use crate::wire::{self, Blob, List, Wire};
+use crate::wire::{Blob, List, Wire};
 use bincode::{Decode, Encode};
 
 /// The author of a signed body.
@@ -98,20 +98,6 @@ pub struct NextKey {
     pub disk_was_lost: bool,
 }
 
-impl NextKey {
-    /// Identifies the announcement among those of its replica.
-    pub fn number(&self) -> u64 {
-        number_of(self)
-    }
-}
-
-/// A number that only an item with the same content has. So a faulty primary cannot displace the item of a
-/// replica by one that it signed itself.
-fn number_of(body: &impl Wire) -> u64 {
-    let digest = Digest::of(&wire::encode(body));
-    u64::from_le_bytes(*digest.0.first_chunk().expect("a digest has 32 bytes"))
-}
-
 /// Maximum timers in a report.
 pub const MAX_REPORTED_TIMERS: usize = 256;
 
@@ -124,13 +110,6 @@ pub struct TimerReport {
     pub identity: PublicKey,
     /// The timers, each with the batch that started it.
     pub ended: List<(u64, Seq)>,
-}
-
-impl TimerReport {
-    /// Identifies the report among those of its replica.
-    pub fn number(&self) -> u64 {
-        number_of(self)
-    }
 }
 
 /// The primary proposes a batch for a sequence number.

@@ -11,7 +11,7 @@
 
 use crate::message::batch::ItemKey;
 use crate::message::{Item, Request};
-use crate::types::{ClientId, Instant, ReplicaId, RequestNumber, Seq, Span};
+use crate::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, Span};
 use crate::wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -48,8 +48,8 @@ pub enum Requester {
     Client(ClientId),
 }
 
-/// Names an item of one requester: the first number of a request, or that of an
-/// announcement.
+/// The place of an item in its requester's queue: the first number of a request, or the start of a
+/// digest. A place does not identify an item; its [`ItemKey`] does.
 type Number = u64;
 
 /// Counts the items that arrived at this replica. Each requester is served in this order, so
@@ -58,10 +58,11 @@ type Arrival = u64;
 
 /// Returns the requester of an item, and the item's number.
 pub(super) fn requester_of(key: ItemKey) -> (Requester, Number) {
+    let place = |digest: Digest| u64::from_le_bytes(std::array::from_fn(|at| digest.0[at]));
     match key {
         ItemKey::Request(client, RequestNumber(number), _) => (Requester::Client(client), number),
-        ItemKey::NextKey(replica, number) => (Requester::NextKey(replica), number),
-        ItemKey::TimerReport(replica, number) => (Requester::TimerReport(replica), number),
+        ItemKey::NextKey(replica, digest) => (Requester::NextKey(replica), place(digest)),
+        ItemKey::TimerReport(replica, digest) => (Requester::TimerReport(replica), place(digest)),
     }
 }
 
@@ -347,7 +348,9 @@ impl Pool {
     /// Removes an item that was executed or refused. Returns whether it was in the pool.
     pub(super) fn remove_executed(&mut self, key: ItemKey) -> bool {
         let (requester, number) = requester_of(key);
-        self.remove(requester, number)
+        // A request uses up its number, whichever of the client's keys signed it (CL-6).
+        let is_same = matches!(key, ItemKey::Request(..)) || self.find(key).is_some();
+        is_same && self.remove(requester, number)
     }
 
     /// Removes a request that was refused, and acknowledged this number. If it acknowledges more now, it waits
@@ -647,7 +650,7 @@ mod tests {
     use crate::crypto::{ClusterId, PublicKey, SecretKey};
     use crate::message::NextKey;
     use crate::message::Signed;
-    use crate::types::{Digest, SessionId};
+    use crate::types::SessionId;
     use crate::wire::Blob;
 
     const ANNA: ClientId = ClientId(0);
@@ -799,6 +802,21 @@ mod tests {
         assert_eq!(pool.pick(9, usize::MAX), [signed(3)]);
         pool.remove_refused(key, RequestNumber(3));
         assert_eq!((pool.held(), pool.backlog()), (0, (0, 0)));
+    }
+
+    /// A faulty primary could find an invalid item whose key or digest begins like that of its victim.
+    #[test]
+    fn item_is_not_removed_by_another_whose_key_has_the_same_prefix() {
+        let mut pool = Pool::new(usize::MAX);
+        add(&mut pool, request(ANNA, 1, &[b"x"]), 1);
+        add(&mut pool, next_key(1), 1);
+        let Item::Request(mut forged) = request(ANNA, 1, &[b"x"]) else { unreachable!() };
+        forged.body.key.0[31] ^= 1;
+        pool.remove_same(Item::Request(forged).key());
+        let ItemKey::NextKey(replica, mut digest) = next_key(1).key() else { unreachable!() };
+        digest.0[31] ^= 1;
+        pool.remove_executed(ItemKey::NextKey(replica, digest));
+        assert_eq!(pool.held(), 2);
     }
 
     #[test]
