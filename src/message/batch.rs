@@ -57,6 +57,14 @@ impl Item {
         }
     }
 
+    /// Whether ordering this item also serves a waiting one. It does not serve a request that
+    /// acknowledges more: this one may be refused where the waiting one is not.
+    pub fn serves(&self, waiting: &Item) -> bool {
+        let acknowledges_more = matches!((self, waiting), (Item::Request(ordered), Item::Request(waiting))
+            if waiting.body.acknowledged > ordered.body.acknowledged);
+        !acknowledges_more && self.key() == waiting.key()
+    }
+
     /// The number of a request's last operation; 0 for other items.
     pub fn last(&self) -> u64 {
         match self {

@@ -79,6 +79,15 @@ impl Request {
         let count = u64::try_from(self.operations.len()).ok()?;
         self.first.checked_plus(count.checked_sub(1)?)
     }
+
+    /// Whether this is the same request as an earlier one, except that it acknowledges more results.
+    pub fn renews(&self, earlier: &Request) -> bool {
+        let Request { client, key, session, first, acknowledged, operations } = earlier;
+        self.acknowledged > *acknowledged
+            && (self.client, self.key, self.session, self.first)
+                == (*client, *key, *session, *first)
+            && self.operations == *operations
+    }
 }
 
 /// A replica announces its voting key for the next epoch (EP-3).

@@ -96,12 +96,11 @@ impl Replica {
         // excuse it for longer.
         let max_highest = executed.plus(pipeline.saturating_mul(2));
         let excused_through = highest.min(max_highest).plus(pipeline);
-        let key = item.key();
-        if !self.pool.insert_with_room(item, self.now.instant, excused_through, had_room) {
+        if !self.pool.insert_with_room(item.clone(), self.now.instant, excused_through, had_room) {
             return Err(Reject::Duplicate);
         }
-        if self.is_awaiting_execution(key) {
-            self.pool.mark_proposed(key);
+        if self.is_awaiting_execution(&item) {
+            self.pool.mark_proposed(&item);
         }
         self.peers.hasten_status(self.now.instant, self.settings.status_interval);
         self.propose();

@@ -56,7 +56,7 @@ pub struct Answer {
 }
 
 /// An item of an executed batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedItem {
     /// The key of the item.
     pub key: ItemKey,
@@ -65,8 +65,8 @@ pub struct ExecutedItem {
     /// Whether the item was executed or refused for the first time. Repeated items do not count as
     /// service to the client.
     pub is_first_time: bool,
-    /// If an operation was refused: the number that the request acknowledged.
-    pub refused: Option<RequestNumber>,
+    /// The request, if one of its operations was refused.
+    pub refused: Option<Box<Request>>,
 }
 
 /// The outcome of executing a batch.
@@ -223,7 +223,7 @@ impl Executor {
                 }
                 Item::Request(request) => {
                     let (is_first_time, is_refused) = self.apply(&request.body, &mut executed);
-                    refused = is_refused.then_some(request.body.acknowledged);
+                    refused = is_refused.then(|| Box::new(request.body.clone()));
                     is_first_time
                 }
                 Item::NextKey(next) => {

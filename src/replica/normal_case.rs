@@ -5,10 +5,9 @@ use super::fetches::Missing;
 use super::progress::earliest_arrivals;
 use super::tally::Counted;
 use super::{Notice, Record, Replica, To};
-use crate::message::batch::ItemKey;
 use crate::message::{
-    Batch, Commit, CommitCertificate, Genuine, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
-    Reply, Signed, ToClient, Verified,
+    Batch, Commit, CommitCertificate, Genuine, Item, PeerMessage, PrePrepare, Prepare, Proposed,
+    Reject, Reply, Signed, ToClient, Verified,
 };
 use crate::types::{Digest, ReplicaId, Seq};
 
@@ -144,15 +143,15 @@ impl Replica {
     /// Executed batches are left out: a request that was refused there may be proposed again.
     pub(super) fn mark_proposed(&mut self, seq: Seq, batch: &Batch) {
         if seq > self.executed() {
-            batch.items().iter().for_each(|item| self.pool.mark_proposed(item.key()));
+            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
         }
     }
 
     /// Whether an accepted batch that is not executed yet contains this item.
-    pub(super) fn is_awaiting_execution(&self, key: ItemKey) -> bool {
+    pub(super) fn is_awaiting_execution(&self, waiting: &Item) -> bool {
         let accepted = self.views.accepted(self.executed().next());
         let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
-        batches.flat_map(|batch| batch.items()).any(|item| item.key() == key)
+        batches.flat_map(|batch| batch.items()).any(|item| item.serves(waiting))
     }
 
     /// Accepts a proposal, and casts the votes that follow.

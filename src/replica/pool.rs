@@ -209,10 +209,7 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.get_mut(&number) else { return };
         let Item::Request(old) = &pending.item else { return };
-        let acknowledged = old.body.acknowledged;
-        if new.body.acknowledged <= acknowledged
-            || new.body != (Request { acknowledged: new.body.acknowledged, ..old.body.clone() })
-        {
+        if !new.body.renews(&old.body) {
             return;
         }
         let (old, new) = (wire::size(&pending.item), wire::size(item));
@@ -301,8 +298,9 @@ impl Pool {
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
-    pub(super) fn mark_proposed(&mut self, key: ItemKey) {
-        if self.find(key).is_some() {
+    pub(super) fn mark_proposed(&mut self, item: &Item) {
+        let key = item.key();
+        if self.find(key).is_some_and(|pending| item.serves(&pending.item)) {
             let (requester, number) = requester_of(key);
             self.set_proposed(requester, number);
         }
@@ -353,15 +351,15 @@ impl Pool {
         is_same && self.remove(requester, number)
     }
 
-    /// Removes a request that was refused, and acknowledged this number. If it acknowledges more now, it waits
-    /// from then on, as if it was new. Returns whether it was in the pool.
-    pub(super) fn remove_refused(&mut self, key: ItemKey, acknowledged: RequestNumber) -> bool {
-        let (requester, number) = requester_of(key);
+    /// Frees the place of a refused request (CL-6). A renewal of that request stays, and has waited since
+    /// its own arrival. Returns whether the place was taken.
+    pub(super) fn remove_refused(&mut self, refused: &Request) -> bool {
+        let (requester, number) = (Requester::Client(refused.client), refused.first.0);
         let queue = self.queues.get(&requester);
         let pending = queue.and_then(|queue| queue.items.get(&number)).cloned();
         let is_removed = self.remove(requester, number);
         if let Some(PendingItem { item: Item::Request(request), renewed, .. }) = pending
-            && request.body.acknowledged > acknowledged
+            && request.body.renews(refused)
         {
             let (since, excused_through) = renewed;
             self.insert(Item::Request(request), since, excused_through);
@@ -702,7 +700,7 @@ mod tests {
         add(&mut pool, second, 1_000);
         let times = (1_000..3_000).filter(|now| !forwarded(&mut pool, *now).is_empty());
         assert_eq!(times.collect::<Vec<_>>(), [1_100, 1_300, 1_700, 2_400]);
-        pool.mark_proposed(first.key());
+        pool.mark_proposed(&first);
         let anna = Requester::Client(ANNA);
         assert_eq!(forwarded(&mut pool, 3_100), [(anna, 2)]);
         assert!(!pool.try_forward_again(first.key(), Instant(9_000), Span(100)));
@@ -792,15 +790,18 @@ mod tests {
             }
             other => other,
         };
-        let key = signed(0).key();
+        let body = |acknowledged| match signed(acknowledged) {
+            Item::Request(request) => request.body,
+            _ => unreachable!(),
+        };
         add(&mut pool, signed(0), 1);
         assert_eq!(pick_all(&mut pool).len(), 1);
         assert!(!add(&mut pool, signed(3), 2), "it has the place of the first one");
-        pool.remove_refused(key, RequestNumber(0));
+        pool.remove_refused(&body(0));
         // The first one's time does not count against the primary.
         assert_eq!((pool.oldest(), pool.backlog().0), (Some(Instant(2)), 1));
         assert_eq!(pool.pick(9, usize::MAX), [signed(3)]);
-        pool.remove_refused(key, RequestNumber(3));
+        pool.remove_refused(&body(3));
         assert_eq!((pool.held(), pool.backlog()), (0, (0, 0)));
     }
 

@@ -543,8 +543,8 @@ impl Replica {
     /// Stops waiting for the requests of an executed batch.
     pub(super) fn on_batch_executed(&mut self, seq: Seq, executed: &Executed) {
         for item in &executed.items {
-            let is_removed = match item.refused {
-                Some(acknowledged) => self.pool.remove_refused(item.key, acknowledged),
+            let is_removed = match &item.refused {
+                Some(request) => self.pool.remove_refused(request),
                 None => self.pool.remove_executed(item.key),
             };
             if is_removed {

@@ -322,7 +322,7 @@ impl Replica {
         self.pool.forget_proposed();
         let accepted = self.views.accepted(self.executed().next());
         for batch in accepted.filter_map(|(_, digest)| self.entries.batch(digest)) {
-            batch.items().iter().for_each(|item| self.pool.mark_proposed(item.key()));
+            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
         }
     }
 

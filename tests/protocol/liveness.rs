@@ -605,3 +605,27 @@ fn propose(world: &mut World, seq: u64, items: Vec<Item>) {
 fn view_changes_of(world: &World, id: ReplicaId) -> usize {
     world.notices_of(id).filter(|notice| matches!(notice, Notice::AsksForView { .. })).count()
 }
+
+/// CL-6: a client has the primary order a request above its window again and again. The backups hold
+/// another request with that number, which acknowledges more: a renewal, or other operations.
+#[test]
+fn client_with_two_requests_of_one_number_causes_no_view_change() {
+    for value in ["same", "other"] {
+        let mut world = World::new(4);
+        let refused = world.request(1, 700, 0, &[&put("a", "same")]);
+        let waiting = world.request(1, 700, 1, &[&put("a", value)]);
+        for round in 0..25 {
+            // The refused request is in progress whenever a backup could forward the other one.
+            world.submit(&refused, R0);
+            world.hold(|flight| matches!(flight.message, PeerMessage::Commit(_)));
+            world.deliver_all();
+            if round == 0 {
+                [R1, R2, R3].into_iter().for_each(|backup| world.submit(&waiting, backup));
+            }
+            world.pass(Span::milliseconds(60));
+            world.release();
+            world.deliver_all();
+        }
+        assert_eq!(world.views(), [View(0); 4], "{value} operations");
+    }
+}
