@@ -294,12 +294,12 @@ impl Parameters {
     pub fn check(&self) -> Result<(), BadGenesis> {
         let rules = [
             (self.checkpoint_interval >= 1, "the checkpoint interval must be at least 1"),
-            (self.checkpoint_interval <= 1 << 16, "the checkpoint interval must be at most 65536"),
             (
                 self.window >= self.checkpoint_interval.saturating_mul(2),
                 "the window must be at least two checkpoint intervals",
             ),
-            (self.window <= 1 << 18, "the window must be at most 262144"),
+            // A view change verifies a certificate for each number of the window.
+            (self.window <= 4_096, "the window must be at most 4096"),
             (self.batch_items >= 1, "the maximum number of items in a batch must be at least 1"),
             (
                 self.bundle_operations >= 1,
@@ -343,7 +343,7 @@ mod tests {
     fn absurd_parameters_are_refused_without_overflow() {
         let absurd: [fn(&mut Parameters); 8] = [
             |parameters| parameters.checkpoint_interval = u64::MAX,
-            |parameters| parameters.window = u64::MAX,
+            |parameters| parameters.window = 4_097,
             |parameters| parameters.bundle_bytes = u64::MAX,
             |parameters| {
                 parameters.bundle_operations = u64::MAX;
@@ -388,12 +388,6 @@ mod tests {
         assert!(fits(31, 512));
         assert!(!fits(100, 512));
         assert!(fits(100, 64));
-        assert!(!fits(4, 1 << 18));
-        let (mut low, mut high) = (512, 1 << 18);
-        while low + 1 < high {
-            let middle = (low + high) / 2;
-            *(if fits(4, middle) { &mut low } else { &mut high }) = middle;
-        }
-        assert!(low > 20_000, "four replicas must allow a window above 20,000, not {low}");
+        assert!(fits(4, 4_096));
     }
 }

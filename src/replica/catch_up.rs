@@ -10,10 +10,13 @@ use crate::message::{
     Batch, CheckpointCertificate, CommitCertificate, Fetch, Parameters, PeerMessage, Reject,
     Signed, SlotStatus, Status, Verified,
 };
-use crate::types::{Instant, ReplicaId, Seq};
+use crate::types::{Instant, ReplicaId, Seq, Span};
 
 /// Maximum decided batches in one answer.
 const MAX_BATCHES_PER_ANSWER: u64 = 32;
+
+/// About twice the time that a replica needs to verify a signature.
+const SIGNATURE_CHECK_TIME: Span = Span(100);
 
 /// An idle replica sends its status this many times less often.
 pub(super) const IDLE_FACTOR: u64 = 5;
@@ -169,14 +172,28 @@ impl Replica {
             self.answer_with_new_view(from);
             return;
         }
-        for message in self.views.view_changes_for(status) {
-            self.answer(from, vec![PeerMessage::ViewChange(message.into_inner())]);
+        let missing = self.views.view_changes_for(status);
+        let certificates = missing.iter().map(|message| message.body.prepared.len()).sum();
+        if self.try_repeat_view(from, certificates) {
+            let messages = missing.into_iter().map(Verified::into_inner);
+            self.answer(from, messages.map(PeerMessage::ViewChange).collect());
         }
         // Or the primary is proven faulty, and the peer lacks the evidence.
         let evidence = self.accusations.against(self.committee.primary(status.view));
         if let Some(evidence) = evidence.filter(|_| status.view < self.view()).cloned() {
             self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
         }
+    }
+
+    /// Whether to send a peer view-changes or a new-view with this many prepared certificates again.
+    ///
+    /// The peer verifies each copy in full, and all other replicas may send one. Copies must not arrive
+    /// faster than that, or the votes behind them would never be read (VC-15).
+    pub(super) fn try_repeat_view(&mut self, to: ReplicaId, certificates: usize) -> bool {
+        let signatures = certificates * self.committee.quorum() * (self.committee.size() - 1);
+        let longest = self.settings.max_view_change_timeout.halved();
+        let pause = SIGNATURE_CHECK_TIME.times(signatures as u64).min(longest);
+        self.peers.try_repeat_view(to, self.now.instant, pause)
     }
 
     /// Sends the stable checkpoint and this replica's later checkpoint messages.

@@ -51,6 +51,8 @@ struct Peer {
     helped: Option<Instant>,
     /// When this replica last sent it the links to this epoch.
     links_sent: Option<Instant>,
+    /// When this replica last repeated a view-change or new-view to it.
+    view_repeated: Instant,
     /// When this replica may send it batches again.
     batches_due: Instant,
     /// Sent to the peer when it restarts (ST-4).
@@ -83,12 +85,20 @@ pub(super) struct Peers {
     status_due: Instant,
     /// The earliest time of the next fetch of a new-view.
     view_fetch_due: Instant,
+    /// When this replica last left or entered a view.
+    view_changed: Instant,
 }
 
 impl Peers {
     /// Knows nothing about the peers yet. The first status is due now.
     pub(super) fn new(now: Instant) -> Peers {
-        Peers { peers: BTreeMap::new(), decided_fetch: None, status_due: now, view_fetch_due: now }
+        Peers {
+            peers: BTreeMap::new(),
+            decided_fetch: None,
+            status_due: now,
+            view_fetch_due: now,
+            view_changed: Instant(0),
+        }
     }
 
     /// Notes that a peer is connected.
@@ -158,6 +168,21 @@ impl Peers {
     /// Pauses the sending of batches to a peer.
     pub(super) fn pause_batches(&mut self, to: ReplicaId, until: Instant) {
         self.peers.entry(to).or_default().batches_due = until;
+    }
+
+    /// Notes that a view-change or new-view is on its way to all peers.
+    pub(super) fn note_view_change(&mut self, now: Instant) {
+        self.view_changed = now;
+    }
+
+    /// Whether to repeat a view-change or new-view to a peer now: `pause` after the previous copy.
+    pub(super) fn try_repeat_view(&mut self, to: ReplicaId, now: Instant, pause: Span) -> bool {
+        let peer = self.peers.entry(to).or_default();
+        let is_due = now.since(peer.view_repeated.max(self.view_changed)) >= pause;
+        if is_due {
+            peer.view_repeated = now;
+        }
+        is_due
     }
 
     // Latest messages.

@@ -38,6 +38,7 @@ impl Replica {
         self.progress.on_view_change();
         self.fairness.clear();
         self.views.leave_for(view);
+        self.peers.note_view_change(self.now.instant);
         self.fetches.remove_proposals();
         self.send_view_change();
         self.process_view_changes();
@@ -271,6 +272,10 @@ impl Replica {
     /// Sends the new-view of the current view to a peer.
     pub(super) fn answer_with_new_view(&mut self, to: ReplicaId) {
         let Some(entered) = self.views.entered().cloned() else { return };
+        let view_changes = entered.body.view_changes.iter();
+        if !self.try_repeat_view(to, view_changes.map(|signed| signed.body.prepared.len()).sum()) {
+            return;
+        }
         self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
             vec![PeerMessage::NewView(Signed::clone(&entered))]
         }));
@@ -282,6 +287,7 @@ impl Replica {
         let body = &entered.body;
         self.requeue_undecided_requests();
         self.views.enter(Arc::clone(&entered), self.stable());
+        self.peers.note_view_change(self.now.instant);
         self.out.notice(Notice::Entered(body.view));
         self.fetches.remove_proposals();
         self.vote_guard.enter_view(body.view);

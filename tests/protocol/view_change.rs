@@ -1015,3 +1015,14 @@ fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate::message::St
     status.slots = List(states.to_vec());
     status
 }
+
+/// VC-15: a peer that still verifies the first copy reports again and again that it lacks the new-view.
+#[test]
+fn large_new_view_is_repeated_no_faster_than_it_can_be_verified() {
+    let parameters = Parameters { window: 512, ..parameters() };
+    let mut solo = Solo::with(4, 2, parameters, Settings::default());
+    let prepared = (1..=500).map(|seq| solo.prepared(0, seq, NULL, &[1, 3])).collect();
+    solo.enter(1, prepared);
+    let copies = (0..10).map(|_| solo.status_from(3, 0, 0, 0).new_views().len());
+    assert_eq!(copies.collect::<Vec<_>>(), [0, 0, 0, 0, 1, 0, 0, 0, 0, 1]);
+}
