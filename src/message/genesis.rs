@@ -300,6 +300,8 @@ impl Parameters {
             ),
             // A view change verifies a certificate for each number of the window.
             (self.window <= 4_096, "the window must be at most 4096"),
+            // It can never be lowered, and a client without its session file skips two windows (CL-9).
+            (self.client_window <= 1 << 20, "the client window must be at most 1048576"),
             (self.batch_items >= 1, "the maximum number of items in a batch must be at least 1"),
             (
                 self.bundle_operations >= 1,
@@ -341,7 +343,8 @@ mod tests {
     /// Fault D3.
     #[test]
     fn absurd_parameters_are_refused_without_overflow() {
-        let absurd: [fn(&mut Parameters); 8] = [
+        let absurd: [fn(&mut Parameters); 9] = [
+            |parameters| parameters.client_window = (1 << 20) + 1,
             |parameters| parameters.checkpoint_interval = u64::MAX,
             |parameters| parameters.window = 4_097,
             |parameters| parameters.bundle_bytes = u64::MAX,
