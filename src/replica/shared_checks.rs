@@ -147,8 +147,12 @@ impl Replica {
     }
 
     /// Whether a proposed time is close to this replica's clock (NC-6).
+    ///
+    /// The proposal has aged on its way. The timeout is the estimate of that delay, and grows if it is
+    /// too low.
     fn is_time_near(&self, time: Timestamp) -> bool {
-        time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance
+        let delay = if time < self.now.wall { self.progress.timeout() } else { Span::ZERO };
+        time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
     }
 
     /// Whether to accept an empty batch. At the end of an epoch, only their number is limited.

@@ -629,3 +629,17 @@ fn client_with_two_requests_of_one_number_causes_no_view_change() {
         assert_eq!(world.views(), [View(0); 4], "{value} operations");
     }
 }
+
+/// M-6, NC-6: all clocks are equal, and each message takes longer than `time_tolerance`.
+#[test]
+fn cluster_serves_with_a_delay_above_the_time_tolerance() {
+    let parameters = Parameters { time_tolerance: Span::milliseconds(100), ..parameters() };
+    let mut world = World::with(4, parameters, Settings::default());
+    world.submit_to_all(&world.write(0, 1));
+    for _ in 0..6 {
+        world.hold(|_| true);
+        world.pass(Span::milliseconds(150));
+        std::mem::take(&mut world.held).into_iter().for_each(|flight| world.arrive(flight));
+    }
+    assert_eq!(world.replies(0, 1).len(), 4);
+}

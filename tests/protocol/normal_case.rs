@@ -410,10 +410,11 @@ fn rejects_batch_with_time_beyond_tolerance() {
     let at = |solo: &Solo, time: u64, number: u64| {
         Batch::new(Timestamp(time), vec![Item::Request(solo.write(0, number))])
     };
-    let (early, late) = (at(&solo, wall - tolerance, 1), at(&solo, wall + tolerance, 2));
+    let oldest = wall - tolerance - solo.replica().view_change_timeout().0;
+    let (early, late) = (at(&solo, oldest, 1), at(&solo, wall + tolerance, 2));
     assert!(has_prepared(&solo.propose(0, 1, &early)));
     assert!(has_prepared(&solo.propose(0, 2, &late)));
-    let (early, late) = (at(&solo, wall - tolerance - 1, 3), at(&solo, wall + tolerance + 1, 4));
+    let (early, late) = (at(&solo, oldest - 1, 3), at(&solo, wall + tolerance + 1, 4));
     assert_eq!(solo.propose(0, 3, &early).reject(), Some(Reject::BadTime));
     assert_eq!(solo.propose(0, 4, &late).reject(), Some(Reject::BadTime));
 }
