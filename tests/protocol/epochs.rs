@@ -843,3 +843,26 @@ fn handle_input(solo: &mut Solo, input: Input) -> Effects {
     let replica = solo.replica.as_mut().expect("it runs");
     replica.handle_synchronously(now, input, &verifier)
 }
+
+/// The runbook for too many `--recover`. The first announcement is ordered only after its replica has its disk
+/// back, and costs that replica its key.
+#[test]
+fn restoring_all_disks_after_mistaken_recoveries_repairs_the_cluster() {
+    let mut world = World::new(4);
+    world.order(1..=10);
+    world.pass(Span::seconds(1));
+    let disks = [R2, R3].map(|id| (id, world.node(id).disk.clone()));
+    world.crash(R3);
+    for id in [R2, R3] {
+        world.lose_disk(id);
+        world.pass(Span::seconds(2));
+    }
+    [R2, R3].into_iter().for_each(|id| world.crash(id));
+    for (id, disk) in disks {
+        world.node_mut(id).disk = disk;
+        world.start(id);
+    }
+    world.wait("epoch 1", |world| world.running().all(|it| it.epoch().number() == Epoch(1)));
+    world.submit_to_all(&world.write(1, 1));
+    world.wait("three replies", |world| world.replies(1, 1).len() == 3);
+}
