@@ -81,6 +81,9 @@ const MAX_FREE_ENTRIES: u64 = 50;
 /// The time between two checks of all watches, for each watch. So they take a small part of the time.
 const TIME_PER_WATCH: Span = Span(4);
 
+/// The same for each ten tree nodes that a check visits. Clients decide how deep their keys lie.
+const TIME_PER_TEN_NODES: Span = Span(2);
+
 /// The same for each watch that still waits although its keys seemed to have changed. The service has
 /// searched its history.
 const TIME_PER_SEARCH: Span = Span(200);
@@ -257,13 +260,17 @@ impl Replica {
         let mut watches = std::mem::take(&mut self.reads.watches).into_iter();
         let (may_answer, executed) = (self.may_answer_reads(), self.executed());
         let before = std::mem::replace(&mut self.reads.watches_checked, executed);
-        let (mut examined, mut answered, mut searched) = (0, 0, 0);
+        let (mut examined, mut visited, mut answered, mut searched) = (0, 0, 0, 0);
         while answered < MAX_ANSWERS_PER_STEP
             && let Some(mut watch) = watches.next()
         {
             examined += 1;
             let tree = self.executor.state().tree();
-            let has_changed = |range: &KeyRange| tree.last_change(range) > watch.checked;
+            let has_changed = |range: &KeyRange| {
+                let (has_changed, nodes) = tree.has_changed_since(range, watch.checked);
+                visited += nodes;
+                has_changed
+            };
             let is_late = now.since(watch.pending.since) >= QUERY_TIMEOUT;
             if may_answer && !is_late && !watch.ranges.iter().any(has_changed) {
                 watch.checked = executed;
@@ -279,7 +286,10 @@ impl Replica {
                 self.reject_query(client, &query);
             }
         }
-        let pause = TIME_PER_WATCH.times(examined).plus(TIME_PER_SEARCH.times(searched));
+        let pause = TIME_PER_WATCH
+            .times(examined)
+            .plus(TIME_PER_TEN_NODES.times(visited / 10))
+            .plus(TIME_PER_SEARCH.times(searched));
         self.reads.watches_due = now.plus(pause);
         if watches.len() > 0 {
             // The next step begins with the others.

@@ -6,7 +6,7 @@ use quorate::message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient
 use quorate::replica::executor::{Agreed, PROTOCOL};
 use quorate::replica::{Participation, Settings};
 use quorate::service::KeyRange;
-use quorate::service::kv::{Action, KvOperation, Range, entry_key};
+use quorate::service::kv::{Action, KvOperation, Range, Watch, entry_key};
 use quorate::service::state::system_key;
 use quorate::types::{ClientId, Digest, Nonce, RequestNumber, Seq, Span, View};
 use quorate::wire::{self, Blob, List};
@@ -371,6 +371,36 @@ fn read_at_future_revision_delays_no_other_read() {
     let out = read(&mut solo, &KvOperation::Do(Action::Range(range)).to_bytes());
     assert!(out.to_clients().is_empty());
     assert_eq!(answered(&read(&mut solo, &get("a"))), 1);
+}
+
+/// LI-2: each byte of the watched key has a neighbour, so the key lies 250 nodes deep.
+#[test]
+fn deep_watches_cost_little_while_idle_and_are_checked_less_often_while_busy() {
+    let mut solo = Solo::new(1);
+    let key = "k".repeat(250);
+    let neighbours: Vec<_> = (0..250).map(|at| put(&format!("{}j", &key[..at]), "")).collect();
+    let mut operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
+    let watched = put(&key, "");
+    operations.push(&watched);
+    solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
+    let watch = |key: &str| {
+        let keys = KeyRange::single(key.as_bytes());
+        KvOperation::Watch(Watch { keys, after: 252, until: 0, skip: 0 }).to_bytes()
+    };
+    for watched in std::iter::repeat_n(key.as_str(), 500).chain(["a", "b"]) {
+        assert_eq!(answered(&read(&mut solo, &watch(watched))), 0);
+    }
+    // Writes a key, then another one with a watch, and returns the milliseconds until it is answered.
+    let mut delay_after = |seq: u64, written: &str, watched: &str| {
+        solo.pass(Span::milliseconds(100));
+        for (seq, key) in [(seq, written), (seq + 1, watched)] {
+            let request = solo.request(1, seq, seq - 1, &[&put(key, "1")]);
+            solo.decide(0, seq, &solo.batch_of(&[&request]));
+        }
+        (1..100).find(|_| answered(&solo.pass(Span::milliseconds(1))) == 1).expect("an answer")
+    };
+    assert!(delay_after(2, "x", "a") <= 3);
+    assert!(delay_after(4, &format!("{}j", &key[..249]), "b") >= 25);
 }
 
 /// Client 0 sends a quorum read.

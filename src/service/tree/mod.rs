@@ -150,23 +150,40 @@ impl Tree {
     /// It may be later than the last change, because neighbouring keys share a stamp, but it is
     /// never earlier.
     pub fn last_change(&self, range: &KeyRange) -> Seq {
+        self.stamps_towards(range).last().unwrap_or(self.root.changed)
+    }
+
+    /// Whether [`Tree::last_change`] is later than `seq`, and the number of nodes visited to find that
+    /// out. The walk ends at the first unchanged node, so an idle range is cheap at any depth.
+    pub fn has_changed_since(&self, range: &KeyRange, seq: Seq) -> (bool, u64) {
+        if self.root.changed <= seq {
+            return (false, 0);
+        }
+        let mut visited = 0;
+        let mut stamps = self.stamps_towards(range).inspect(|_| visited += 1);
+        (stamps.all(|stamp| stamp > seq), visited)
+    }
+
+    /// The stamps of the nodes below the root that cover the whole range, from the top down.
+    fn stamps_towards<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = Seq> + 'a {
         let shared = range.shared_nibbles();
-        let (mut branch, mut depth) = (&*self.root, 0);
-        loop {
-            match branch.slot(Step::after(&range.from, depth)).map(|slot| &slot.node) {
-                Some(Node::Leaf(leaf)) if range.is_single() && *leaf.key == range.from[..] => {
-                    return leaf.entry.changed;
+        let (mut next, mut depth) = (Some(&*self.root), 0);
+        std::iter::from_fn(move || {
+            match &next.take()?.slot(Step::after(&range.from, depth))?.node {
+                Node::Leaf(leaf) if range.is_single() && *leaf.key == range.from[..] => {
+                    Some(leaf.entry.changed)
                 }
-                Some(Node::Branch(child))
+                Node::Branch(child)
                     if depth + 1 + child.prefix.len() <= shared
                         && child.prefix.order(&range.from, depth + 1).is_eq() =>
                 {
                     depth += 1 + child.prefix.len();
-                    branch = child;
+                    next = Some(child);
+                    Some(child.changed)
                 }
-                _ => return branch.changed,
+                _ => None,
             }
-        }
+        })
     }
 
     /// Proves the complete content of a range.
