@@ -19,12 +19,14 @@ use crate::service::{
 use crate::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
 use crate::wire::{self, Blob};
 use bincode::{Decode, Encode};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The key of the protocol's own data in the state.
 pub const PROTOCOL: &[u8] = b"protocol";
 
-/// Entries of the state that the ends of timers may read or change in a batch, before it ends no more.
+/// Entries of the state that timer reports may read or change in one batch. Each member has an equal share,
+/// so a faulty one cannot crowd out the reports of the others (TM-6).
 const MAX_TIMER_WORK: u64 = 20_000;
 
 /// The protocol's own data in the replicated state.
@@ -240,10 +242,11 @@ impl Executor {
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last, is_first_time, refused });
         }
-        let mut work = 0;
+        let mut work = BTreeMap::new();
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
-            let is_first_time = self.report_timers(&report.body, &mut work);
+            let is_first_time =
+                self.report_timers(&report.body, work.entry(report.body.replica).or_default());
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last, is_first_time, refused: None });
         }
@@ -278,7 +281,7 @@ impl Executor {
         let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
         for (id, started) in &report.ended {
             // The replica reports the others again.
-            if *work >= MAX_TIMER_WORK {
+            if *work >= MAX_TIMER_WORK / committee.size() as u64 {
                 break;
             }
             let report = (report.replica, epoch, *started);
