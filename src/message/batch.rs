@@ -57,12 +57,11 @@ impl Item {
         }
     }
 
-    /// Whether ordering this item also serves a waiting one. It does not serve a request that
-    /// acknowledges more: this one may be refused where the waiting one is not.
-    pub fn serves(&self, waiting: &Item) -> bool {
-        let acknowledges_more = matches!((self, waiting), (Item::Request(ordered), Item::Request(waiting))
-            if waiting.body.acknowledged > ordered.body.acknowledged);
-        !acknowledges_more && self.key() == waiting.key()
+    /// Whether this request acknowledges more than another one. If so, ordering the other one does not
+    /// serve this one, which may be executed where the other one is refused.
+    pub fn acknowledges_more_than(&self, other: &Item) -> bool {
+        matches!((self, other), (Item::Request(this), Item::Request(other))
+            if this.body.acknowledged > other.body.acknowledged)
     }
 
     /// The number of a request's last operation; 0 for other items.

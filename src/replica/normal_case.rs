@@ -151,7 +151,10 @@ impl Replica {
     pub(super) fn is_awaiting_execution(&self, waiting: &Item) -> bool {
         let accepted = self.views.accepted(self.executed().next());
         let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
-        batches.flat_map(|batch| batch.items()).any(|item| item.serves(waiting))
+        let key = waiting.key();
+        batches
+            .flat_map(|batch| batch.items())
+            .any(|item| item.key() == key && !waiting.acknowledges_more_than(item))
     }
 
     /// Accepts a proposal, and casts the votes that follow.

@@ -300,7 +300,7 @@ impl Pool {
     /// Marks an item of a proposed batch, so that it is not proposed again.
     pub(super) fn mark_proposed(&mut self, item: &Item) {
         let key = item.key();
-        if self.find(key).is_some_and(|pending| item.serves(&pending.item)) {
+        if self.find(key).is_some_and(|pending| !pending.item.acknowledges_more_than(item)) {
             let (requester, number) = requester_of(key);
             self.set_proposed(requester, number);
         }
