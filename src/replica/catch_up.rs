@@ -193,7 +193,9 @@ impl Replica {
         let signatures = certificates * self.committee.quorum() * (self.committee.size() - 1);
         let longest = self.settings.max_view_change_timeout.halved();
         let pause = SIGNATURE_CHECK_TIME.times(signatures as u64).min(longest);
-        self.peers.try_repeat_view(to, self.now.instant, pause)
+        // A peer that missed the original must get a copy before it gives up on the view.
+        let first_pause = pause.min(self.progress.timeout().halved());
+        self.peers.try_repeat_view(to, self.now.instant, first_pause, pause)
     }
 
     /// Sends the stable checkpoint and this replica's later checkpoint messages.

@@ -175,10 +175,21 @@ impl Peers {
         self.view_changed = now;
     }
 
-    /// Whether to repeat a view-change or new-view to a peer now: `pause` after the previous copy.
-    pub(super) fn try_repeat_view(&mut self, to: ReplicaId, now: Instant, pause: Span) -> bool {
+    /// Whether to repeat a view-change or new-view to a peer now: `pause` after the previous copy, and
+    /// `first_pause` after the original.
+    pub(super) fn try_repeat_view(
+        &mut self,
+        to: ReplicaId,
+        now: Instant,
+        first_pause: Span,
+        pause: Span,
+    ) -> bool {
         let peer = self.peers.entry(to).or_default();
-        let is_due = now.since(peer.view_repeated.max(self.view_changed)) >= pause;
+        let is_due = if peer.view_repeated > self.view_changed {
+            now.since(peer.view_repeated) >= pause
+        } else {
+            now.since(self.view_changed) >= first_pause
+        };
         if is_due {
             peer.view_repeated = now;
         }
