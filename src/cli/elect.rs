@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Campaign in an election, or print its leader
 ///
 /// With a value, waits until this process leads, and prints its fencing token. The process leads until a
-/// signal stops it, and then resigns.
+/// signal stops it, and then resigns. If it loses the leadership, it immediately prints "lost" and exits with 3.
 ///
 /// Without a value, prints the value of the leader. The holder of 'quorate lock NAME' is a leader, too.
 #[derive(Args)]
@@ -76,9 +76,17 @@ impl Elect {
             () = stops.next() => lock.unlock().await.map_err(|error| {
                 format!("cannot resign, so the leadership ends with its lease: {error}")
             }),
-            () = lock.lost() => Err("the leadership was lost: another client may lead".into()),
+            () = lock.lost() => self.report_loss(),
         };
         ended.map_err(|message| Failure::new(Exit::NoQuorum, message).beside_answer())
+    }
+
+    /// Exits without closing the client, which would wait for a stalled disk while another process leads.
+    fn report_loss(&self) -> ! {
+        // The kernel may delay even the exit until the disk answers, so the line comes first.
+        let _ = self.common.output().print("lost\n", &json!({ "lost": true }));
+        note!("quorate: the leadership was lost: another client may lead");
+        std::process::exit(Exit::NoQuorum as i32)
     }
 
     async fn follow(
