@@ -15,9 +15,9 @@ step() {
 }
 
 step "format" cargo fmt --all --check
-step "lints" cargo clippy --quiet --all-targets -- --deny warnings
+step "lints" cargo clippy --quiet --workspace --all-targets -- --deny warnings
 step "lints without test tooling" \
-    cargo clippy --quiet --no-default-features --features gateway --lib --bins -- --deny warnings
+    cargo clippy --quiet --package quorate --no-default-features --features gateway --lib --bins -- --deny warnings
 RUSTDOCFLAGS="--deny warnings" step "docs" cargo doc --quiet --no-deps --document-private-items
 checks="bans licenses sources"
 if [ "${1:-}" = "--advisories" ]; then checks="$checks advisories"; fi

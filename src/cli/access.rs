@@ -2,16 +2,15 @@
 
 use super::duration::span;
 use super::{Exit, Failure, files};
-use crate::client::Freshness;
-use crate::client::{
-    Access, Client, ConnectError, Error, KeyValueClient, ReadFailure, ReadMode, ReadSource,
-};
-use crate::config::ClientConfig;
-use crate::node::status::hex;
-use crate::node::status::unhex;
-use crate::service::kv::Item;
-use crate::types::{Span, Timestamp};
 use clap::{Args, ValueEnum};
+use quorate_client::ClientConfig;
+use quorate_client::{Access, Client, ConnectError, Error, KeyValueClient, ReadMode};
+use quorate_core::types::{Span, Timestamp};
+use quorate_kv::Item;
+use quorate_net::status::hex;
+use quorate_net::status::unhex;
+use quorate_session::Freshness;
+use quorate_session::{ReadFailure, ReadSource};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::future::Future;
@@ -342,7 +341,7 @@ pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
     }
-    let limit = crate::service::kv::MAX_VALUE_BYTES as u64 + 1;
+    let limit = quorate_kv::MAX_VALUE_BYTES as u64 + 1;
     let mut value = Vec::new();
     let read = std::io::stdin().take(limit).read_to_end(&mut value);
     read.map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;

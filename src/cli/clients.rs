@@ -3,13 +3,13 @@
 use super::access::{CommonArgs, failure};
 use super::member::{Signatures, overview};
 use super::{Exit, Failure};
-use crate::config::NewClient;
-use crate::message::{Change, Command as Changes, CommandRefusal, SignedCommand};
-use crate::service::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights, Touched};
-use crate::types::{ClientId, Span, Timestamp};
-use crate::wire::Blob;
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
+use quorate_config::NewClient;
+use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_message::{Change, Command as Changes, CommandRefusal, SignedCommand};
+use quorate_state::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights, Touched};
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::path::PathBuf;

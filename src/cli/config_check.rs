@@ -2,10 +2,13 @@
 
 use super::Failure;
 use super::access::{OUTPUT_HELP, Output};
-use crate::config::{AnyFile, ClientConfig, ClusterFile, ReplicaConfig};
-use crate::crypto::ClusterId;
-use crate::types::Committee;
+use crate::cli::any_file::AnyFile;
 use clap::Args;
+use quorate_client::ClientConfig;
+use quorate_config::ClusterFile;
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::Committee;
+use quorate_node::ReplicaConfig;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -2,8 +2,8 @@
 
 use super::Failure;
 use super::access::{CommonArgs, Key};
-use crate::client::KeyValueClient;
 use clap::Args;
+use quorate_client::KeyValueClient;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -6,9 +6,9 @@ use super::access::{
 use super::signals::Stops;
 use super::watch::wait_for_lock;
 use super::{Exit, Failure};
-use crate::client::{Client, Error, KeyValueClient};
-use crate::service::kv::Item;
 use clap::Args;
+use quorate_client::{Client, Error, KeyValueClient};
+use quorate_kv::Item;
 use serde_json::json;
 use std::ffi::OsString;
 use std::time::Duration;

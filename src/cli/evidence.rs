@@ -4,17 +4,17 @@
 
 use super::access::{CommonArgs, OUTPUT_HELP, Output, on_runtime, print, print_json};
 use super::{Exit, Failure};
-use crate::client::statement::{self, ProvedConflict, VerifyError};
-use crate::client::{NoResponse, Responses, Survey, is_refused};
-use crate::config::ClusterFile;
-use crate::crypto::Ed25519;
-use crate::message::{Evidence, SavedEvidence, Verifier};
-use crate::node::status::unhex;
-use crate::node::status::{EvidenceRecord, hex};
-use crate::types::{Committee, Digest, ReplicaId};
-use crate::wire;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
+use quorate_client::{NoResponse, Responses, Survey, is_refused};
+use quorate_config::ClusterFile;
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Committee, Digest, ReplicaId};
+use quorate_core::wire;
+use quorate_message::{Evidence, SavedEvidence, Verifier};
+use quorate_net::status::unhex;
+use quorate_net::status::{EvidenceRecord, hex};
+use quorate_session::statement::{self, ProvedConflict, VerifyError};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -345,15 +345,15 @@ fn both(first: Digest, second: Digest) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::SecretKey;
-    use crate::message::epoch::CONFIGURATION;
-    use crate::message::{
+    use quorate_core::crypto::SecretKey;
+    use quorate_core::types::{Seq, View};
+    use quorate_message::epoch::CONFIGURATION;
+    use quorate_message::{
         ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
         Prepare, Signed, Verified,
     };
-    use crate::service::state::system_key;
-    use crate::service::{KeyRange, Tree};
-    use crate::types::{Seq, View};
+    use quorate_state::state::system_key;
+    use quorate_state::{KeyRange, Tree};
 
     /// EP-9: the verifier knows only the genesis.
     #[test]

@@ -1,7 +1,7 @@
 //! Reads and writes receipts, proofs and evidence records.
 
 use super::Failure;
-use crate::config::regular;
+use quorate_config::regular;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;

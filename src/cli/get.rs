@@ -6,11 +6,12 @@ use super::access::{
 };
 use super::list::List;
 use super::{Exit, Failure, files};
-use crate::client::proved::SavedProof;
-use crate::client::{GetResult, KeyValueClient, ReadResult, ReadSource};
-use crate::service::KeyRange;
-use crate::service::kv::{KvOperation, Range};
 use clap::Args;
+use quorate_client::{GetResult, KeyValueClient, ReadResult};
+use quorate_kv::{KvOperation, Range};
+use quorate_session::ReadSource;
+use quorate_session::proved::SavedProof;
+use quorate_state::KeyRange;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -1,9 +1,10 @@
 //! `quorate init`: creates the files of a new cluster.
 
 use super::{Exit, Failure};
-use crate::config::{self, InitError, InitOptions, Ports};
-use crate::types::Committee;
 use clap::Args;
+use quorate_config as config;
+use quorate_config::{InitError, InitOptions, Ports};
+use quorate_core::types::Committee;
 use std::path::PathBuf;
 
 /// Create the configuration and keys of a new cluster

@@ -5,13 +5,14 @@ use super::access::{
     Age, CommonArgs, Hex, Output, ReadFrom, bytes, display_bytes, json_bytes, json_how, json_item,
     parse_hex, print, print_age, print_json,
 };
-use crate::client::{Error, KeyValueClient, ReadMode, ReadSource};
-use crate::node::status::hex;
-use crate::service::KeyRange;
-use crate::service::kv::{Item, Range};
-use crate::wire::Blob;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
+use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_core::wire::Blob;
+use quorate_kv::{Item, Range};
+use quorate_net::status::hex;
+use quorate_session::ReadSource;
+use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 

@@ -15,6 +15,7 @@ macro_rules! note {
 }
 
 mod access;
+mod any_file;
 pub mod clients;
 pub mod completions;
 pub mod config_check;

@@ -2,8 +2,8 @@
 
 use super::Failure;
 use super::serve::ServeArgs;
-use crate::node::Options;
 use clap::Args;
+use quorate_node::Options;
 
 /// Run one replica
 ///

@@ -3,8 +3,8 @@
 use super::Failure;
 use super::access::{CommonArgs, KeyAndValue, read_value};
 use super::watch::parse_lease;
-use crate::client::KeyValueClient;
 use clap::Args;
+use quorate_client::KeyValueClient;
 use serde_json::json;
 use std::path::PathBuf;
 

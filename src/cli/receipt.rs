@@ -3,10 +3,10 @@
 use super::access::{CommonArgs, OUTPUT_HELP, Output};
 use super::evidence::verifier;
 use super::{Exit, Failure, clients, files};
-use crate::client::receipt::{ProvedOperation, SigningKey};
-use crate::client::statement::{self, Statement};
-use crate::wire::Blob;
 use clap::{Args, Subcommand};
+use quorate_core::wire::Blob;
+use quorate_session::receipt::{ProvedOperation, SigningKey};
+use quorate_session::statement::{self, Statement};
 use std::path::{Path, PathBuf};
 
 /// Verify receipts and proofs offline

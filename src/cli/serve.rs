@@ -2,9 +2,9 @@
 
 use super::signals::Stops;
 use super::{Exit, Failure};
-use crate::config::{Log, LogFormat, ReplicaConfig};
-use crate::node::{Node, NodeError, Options, Setup};
 use clap::Args;
+use quorate_node::{Log, LogFormat, ReplicaConfig};
+use quorate_node::{Node, NodeError, Options, Setup};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::IsTerminal;

@@ -2,10 +2,10 @@
 
 use super::access::{CommonArgs, json_item, quote_truncated};
 use super::{Exit, Failure, files};
-use crate::client::{KeyValueClient, TxnResult};
-use crate::service::KeyRange;
-use crate::service::kv::{Action, Block, Compare, Delete, Item, Outcome, Range, Relation, Target};
 use clap::Args;
+use quorate_client::{KeyValueClient, TxnResult};
+use quorate_kv::{Action, Block, Compare, Delete, Item, Outcome, Range, Relation, Target};
+use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

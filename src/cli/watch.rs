@@ -6,12 +6,12 @@ use super::access::{
 use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
 use super::{Exit, Failure};
-use crate::client::{Error, KeyValueClient, Lock as LockGuard};
-use crate::service::kv::{Event, Item, KvRefusal, LeaseOperation};
-use crate::service::{Denial, KeyRange};
-use crate::types::Span;
-use crate::wire::Blob;
 use clap::{Args, Subcommand};
+use quorate_client::{Error, KeyValueClient, Lock as LockGuard};
+use quorate_core::types::Span;
+use quorate_core::wire::Blob;
+use quorate_kv::{Event, Item, KvRefusal, LeaseOperation};
+use quorate_state::{Denial, KeyRange};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::ffi::OsString;

@@ -1,233 +1,307 @@
-//! The client's rules for leases and locks, without clocks or tasks: for the driver and the simulator.
+//! Leases that are renewed in the background, and locks.
 
-use crate::service::KeyRange;
-use crate::service::kv::{
-    Action, Block, Compare, Field, Filter, Item, KvOperation, Put, Range, Sort,
+use super::error::Error;
+use super::{KeyValueClient, ReadMode, Written};
+use quorate_core::types::{Instant, Span};
+use quorate_kv::{
+    Action, Content, Item, KvOperation, KvRefusal, LeaseOperation, Outcome, Put, Range,
 };
-use crate::types::{Instant, Span};
-use crate::wire::Blob;
+use quorate_session::lease::{
+    LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
+};
+use quorate_state::KeyRange;
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
-/// Renewals in each time to live.
-const RENEWALS: u64 = 3;
+/// Pause before a repetition, after too few replicas have answered.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Attempts to renew in each time to live, after one has failed.
-const RETRIES: u64 = 20;
-
-/// Tracks the earliest end of a lease (TM-5) and its next renewal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct LeaseTime {
-    /// Zero until the grant is confirmed.
-    ttl: Span,
-    /// When the latest grant or renewal was sent.
-    sent: Instant,
-    held_until: Instant,
-    next_renewal: Instant,
+/// A lease. It is renewed until it is dropped or revoked. See [`KeyValueClient::grant`].
+///
+/// Keys that are [attached](Lease::put) to the lease are deleted when it ends. When it is dropped, it is revoked
+/// in the background; if that fails, it ends by itself.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let lease = client.grant(std::time::Duration::from_secs(15)).await?;
+/// lease.put(b"hosts/7", b"10.0.0.7:8080").await?;
+/// lease.lost().await;
+/// println!("the key may be deleted now");
+/// # Ok(()) }
+/// ```
+pub struct Lease {
+    client: KeyValueClient,
+    id: u64,
+    time: watch::Receiver<LeaseTime>,
+    task: JoinHandle<()>,
+    is_revoked: bool,
 }
 
-/// The answer to a grant or a renewal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Renewal {
-    /// The lease has this time to live.
-    Confirmed(Span),
-    /// The lease does not exist any more.
-    Ended,
-    /// The renewal failed for another reason, e.g. an outage.
-    Unknown,
+/// Maximum time until this process notices that the machine has slept. Timers stand still meanwhile.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// The time since the machine was started. It also runs while the machine sleeps.
+fn uptime() -> Instant {
+    let now = clock_gettime(ClockId::Boottime);
+    let seconds = Span::seconds(u64::try_from(now.tv_sec).unwrap_or_default());
+    Instant(seconds.0).plus(Span(u64::try_from(now.tv_nsec / 1_000).unwrap_or_default()))
 }
 
-impl LeaseTime {
-    /// Begins to track a lease whose grant is sent now.
-    pub(crate) fn new(now: Instant) -> LeaseTime {
-        LeaseTime { ttl: Span(0), sent: now, held_until: now, next_renewal: now }
+/// How long to sleep before the next check whether a time has come.
+fn pause_before(time: Instant) -> Duration {
+    Duration::from_micros(time.since(uptime()).0).min(MAX_SLEEP)
+}
+
+impl Lease {
+    pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
+        let id = getrandom::u64().map_err(|_| Error::Closed)?.max(1);
+        let mut time = LeaseTime::new(uptime());
+        let span = Span(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX));
+        let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
+        time.on_answer(uptime(), Renewal::Confirmed(ttl));
+        let (sender, time) = watch::channel(time);
+        let task = tokio::spawn(renew(client.clone(), id, sender));
+        Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
     }
 
-    /// The earliest time at which the cluster may end the lease.
-    pub(crate) fn held_until(&self) -> Instant {
-        self.held_until
+    /// The number of the lease.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
-    pub(crate) fn is_held(&self, now: Instant) -> bool {
-        now < self.held_until
+    /// Whether the cluster cannot have ended the lease yet. A late answer to a renewal may make this true again.
+    ///
+    /// Check this before you act on what the lease protects. A process that is stopped right after the
+    /// check does not notice it: only a [fencing token](Lock::token) protects against that.
+    pub fn is_held(&self) -> bool {
+        self.time.borrow().is_held(uptime())
     }
 
-    pub(crate) fn next_renewal(&self) -> Instant {
-        self.next_renewal
-    }
-
-    /// Records that a renewal is sent now. Returns false if the client must not renew: the lease may have
-    /// ended, and another client may have taken the lease's number.
-    pub(crate) fn begin_renewal(&mut self, now: Instant) -> bool {
-        self.sent = now;
-        self.is_held(now)
-    }
-
-    /// Records the answer to the latest grant or renewal.
-    pub(crate) fn on_answer(&mut self, now: Instant, renewal: Renewal) {
-        match renewal {
-            // Another time to live means another lease with the same number.
-            Renewal::Confirmed(ttl) if self.ttl == Span(0) || self.ttl == ttl => {
-                self.ttl = ttl;
-                self.held_until = self.sent.plus(ttl);
-                self.next_renewal = self.sent.plus(Span(ttl.0 / RENEWALS));
+    /// Waits until the lease may have ended.
+    pub async fn lost(&self) {
+        let mut time = self.time.clone();
+        while self.is_held() {
+            let pause = pause_before(time.borrow().held_until());
+            if let Ok(Err(_)) = tokio::time::timeout(pause, time.changed()).await {
+                // The renewal has ended with the client's runtime.
+                tokio::time::sleep(pause).await;
             }
-            Renewal::Confirmed(_) | Renewal::Ended => {
-                (self.held_until, self.next_renewal) = (self.sent, now);
-            }
-            Renewal::Unknown => self.next_renewal = now.plus(Span(self.ttl.0 / RETRIES)),
+        }
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let put = Action::Put(self.attached(key, value));
+        self.client.execute(KvOperation::Do(put)).await.map(|_| ())
+    }
+
+    /// A write that attaches a key to the lease, for a transaction.
+    pub fn attached(&self, key: &[u8], value: &[u8]) -> Put {
+        let (key, value, lease) = (key.into(), Some(value.into()), Some(self.id));
+        Put { key, value, lease, returns_previous: false }
+    }
+
+    /// Ends the lease, and deletes its keys.
+    pub async fn revoke(mut self) -> Result<(), Error> {
+        self.is_revoked = true;
+        self.task.abort();
+        self.client.lease(LeaseOperation::Revoke(self.id)).await.map(|_| ())
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.task.abort();
+        // Otherwise, others would wait for a lock that nobody wants any more.
+        if !self.is_revoked
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (client, id) = (self.client.clone(), self.id);
+            runtime.spawn(async move { client.lease(LeaseOperation::Revoke(id)).await });
         }
     }
 }
 
-/// The key that represents a lease in the queue of a lock.
-pub(crate) fn key_in_queue(name: &[u8], lease: u64) -> Vec<u8> {
-    [name, format!("/{lease:x}").as_bytes()].concat()
-}
-
-/// Creates or rewrites the key of a lease in a queue. So each call has its own revision.
-pub(crate) fn enter_queue(name: &[u8], lease: u64, value: &[u8]) -> KvOperation {
-    let key = key_in_queue(name, lease);
-    let put = Put {
-        key: key[..].into(),
-        value: Some(value.into()),
-        lease: Some(lease),
-        returns_previous: false,
-    };
-    let again = Put { lease: None, ..put.clone() };
-    let create = Block {
-        compares: vec![Compare::absent(&key)].into(),
-        then: vec![Action::Put(put)].into(),
-        otherwise: vec![Action::Put(again)].into(),
-    };
-    KvOperation::Txn(vec![create].into())
-}
-
-/// All keys under a name, the oldest first.
-pub(crate) fn queue(name: &[u8]) -> Range {
-    let sort = Some(Sort { by: Field::Created, is_descending: false });
-    Range { sort, ..Range::of(KeyRange::prefix(&[name, b"/"].concat())) }
-}
-
-/// The last few keys under a name that were created up to a revision, the newest first.
-pub(crate) fn newest_in_queue(name: &[u8], created: u64) -> Range {
-    let sort = Some(Sort { by: Field::Created, is_descending: true });
-    let filter = Some(Filter { modified: (0, u64::MAX), created: (0, created) });
-    Range { sort, filter, limit: 4, ..queue(name) }
-}
-
-/// Whether an item is an entry in the queue of a lock. Other keys may have the same beginning.
-pub(crate) fn is_in_queue(name: &[u8], item: &Item) -> bool {
-    item.lease != 0 && *item.key == *key_in_queue(name, item.lease)
-}
-
-/// The place of a key in a queue.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Place {
-    /// The key leads.
-    First {
-        /// The revision at which the key was created: the fencing token.
-        created: u64,
-    },
-    /// Another key is before this one.
-    Behind {
-        /// The key right before this one.
-        key: Blob,
-        /// The revision at which that key was created.
-        created: u64,
-        /// The revision at which the queue was read.
-        revision: u64,
-    },
-    /// The key does not exist any more.
-    Nowhere,
-}
-
-impl Place {
-    /// Finds a key among the items that [`queue`] returned at a revision.
-    pub(crate) fn of(name: &[u8], key: &[u8], items: &[Item], revision: u64) -> Place {
-        let mut before: Option<&Item> = None;
-        for item in items.iter().filter(|item| is_in_queue(name, item)) {
-            if *item.key == *key {
-                return before.map_or(Place::First { created: item.created }, |before| {
-                    Place::Behind { key: before.key.clone(), created: before.created, revision }
-                });
-            }
-            before = Some(item);
+/// Renews a lease until it may have ended, and publishes each answer.
+async fn renew(client: KeyValueClient, id: u64, published: watch::Sender<LeaseTime>) {
+    let mut time = *published.borrow();
+    loop {
+        while uptime() < time.next_renewal() {
+            tokio::time::sleep(pause_before(time.next_renewal())).await;
         }
-        Place::Nowhere
-    }
-
-    /// Finds a key among the items that [`newest_in_queue`] returned. None if only the whole queue can tell.
-    pub(crate) fn among_newest(
-        name: &[u8],
-        key: &[u8],
-        mut items: Vec<Item>,
-        has_older: bool,
-        revision: u64,
-    ) -> Option<Place> {
-        items.sort_by(|one, other| (one.created, &one.key).cmp(&(other.created, &other.key)));
-        match Place::of(name, key, &items, revision) {
-            Place::First { .. } if has_older => None,
-            Place::Nowhere => None,
-            place => Some(place),
+        if !time.begin_renewal(uptime()) {
+            return;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TTL: Span = Span(600);
-
-    #[test]
-    fn lease_time_counts_from_the_request_and_not_from_the_answer() {
-        let mut time = granted_at_100();
-        assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(300)));
-        assert!(time.begin_renewal(Instant(300)));
-        time.on_answer(Instant(650), Renewal::Confirmed(TTL));
-        assert!(time.is_held(Instant(899)) && !time.is_held(Instant(900)));
-    }
-
-    #[test]
-    fn unanswered_renewal_is_repeated_until_the_lease_may_have_ended() {
-        let mut time = granted_at_100();
-        assert!(time.begin_renewal(Instant(300)));
-        time.on_answer(Instant(400), Renewal::Unknown);
-        assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(430)));
-        assert!(time.begin_renewal(Instant(699)));
-        assert!(!time.begin_renewal(Instant(700)));
-    }
-
-    #[test]
-    fn ended_or_replaced_lease_is_neither_held_nor_renewed() {
-        for answer in [Renewal::Ended, Renewal::Confirmed(TTL.times(2))] {
-            let mut time = granted_at_100();
-            assert!(time.begin_renewal(Instant(300)));
-            time.on_answer(Instant(300), answer);
-            assert!(!time.is_held(Instant(300)));
-            assert!(!time.begin_renewal(time.next_renewal()));
-        }
-    }
-
-    #[test]
-    fn part_of_a_queue_shows_a_predecessor_but_no_leader() {
-        let item = |lease| {
-            let (key, value) = (key_in_queue(b"q", lease).into(), Blob::default());
-            Item { key, value, created: lease, modified: lease, version: 1, lease }
+        let renewal = match client.lease(LeaseOperation::KeepAlive(id)).await {
+            Ok((ttl, ..)) => Renewal::Confirmed(ttl),
+            Err(
+                Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
+                | Error::Closed,
+            ) => Renewal::Ended,
+            Err(_) => Renewal::Unknown,
         };
-        let place = |lease, has_older| {
-            Place::among_newest(b"q", &item(lease).key, vec![item(3), item(2)], has_older, 9)
-        };
-        assert_eq!(
-            place(3, true),
-            Some(Place::Behind { key: item(2).key, created: 2, revision: 9 })
-        );
-        assert_eq!(place(2, false), Some(Place::First { created: 2 }));
-        assert_eq!((place(2, true), place(4, false)), (None, None));
+        time.on_answer(uptime(), renewal);
+        published.send_replace(time);
+    }
+}
+
+/// A lock that this client holds. See [`KeyValueClient::lock`].
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let lock = client.lock(b"backup", b"host-1", std::time::Duration::from_secs(15)).await?;
+/// println!("the fencing token is {}", lock.token());
+/// lock.unlock().await?;
+/// # Ok(()) }
+/// ```
+pub struct Lock {
+    lease: Lease,
+    key: Vec<u8>,
+    token: u64,
+}
+
+impl KeyValueClient {
+    /// Repeats an operation until a quorum answers. The repetition must be harmless.
+    async fn execute_persistently(
+        &self,
+        operation: &KvOperation,
+    ) -> Result<(Written, Outcome), Error> {
+        loop {
+            match self.execute(operation.clone()).await {
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
+                other => return other,
+            }
+        }
     }
 
-    fn granted_at_100() -> LeaseTime {
-        let mut time = LeaseTime::new(Instant(100));
-        time.on_answer(Instant(250), Renewal::Confirmed(TTL));
-        time
+    /// Puts the key of a lease into the queue under a name.
+    pub async fn enter_queue(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<Entry, Error> {
+        let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
+        let Outcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
+        let is_new = blocks.iter().any(|block| block.has_matched);
+        Ok(Entry { key: key_in_queue(name, lease), revision: at.revision, is_new })
+    }
+
+    /// Tells where a key stands among those under its name: the one that was created first leads.
+    pub async fn place_in_queue(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+        loop {
+            match self.read_place(name, entry).await {
+                Err(Error::Service(KvRefusal::Compacted)) => {}
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
+                place => return place,
+            }
+        }
+    }
+
+    /// Reads at a revision (RD-9), because each ordered read of a long queue would count as many operations (CM-9).
+    async fn read_place(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+        let revision = self.revision().await?;
+        let read = |range| {
+            self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
+        };
+        let newest = read(newest_in_queue(name, entry.revision)).await?.found;
+        match Place::among_newest(name, &entry.key, newest.items, newest.next.is_some(), revision) {
+            Some(place) => Ok(place),
+            None => {
+                Ok(Place::of(name, &entry.key, &read(queue(name)).await?.found.items, revision))
+            }
+        }
+    }
+
+    /// Waits until a key changes after a revision, or is deleted. May return earlier.
+    async fn await_change(&self, key: &[u8], revision: u64) -> Result<(), Error> {
+        match self.watch_after(KeyRange::single(key), revision).next().await {
+            // Without the history, only the queue itself tells.
+            Ok(_) | Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
+    /// which it was created.
+    async fn lead(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<(Vec<u8>, u64), Error> {
+        let entry = self.enter_queue(name, lease, value).await?;
+        loop {
+            match self.place_in_queue(name, &entry).await? {
+                Place::First { created } => return Ok((entry.key, created)),
+                Place::Behind { key, revision, .. } => self.await_change(&key, revision).await?,
+                Place::Nowhere => return Err(Error::Service(KvRefusal::NoLease { lease })),
+            }
+        }
+    }
+}
+
+/// A key in a queue, as one call has written it.
+pub struct Entry {
+    pub key: Vec<u8>,
+    /// The revision of that write.
+    pub revision: u64,
+    /// Whether the key did not exist before.
+    pub is_new: bool,
+}
+
+impl Lock {
+    pub async fn acquire(lease: Lease, name: &[u8], value: &[u8]) -> Result<Lock, Error> {
+        let client = lease.client.clone();
+        let acquired = tokio::select! {
+            acquired = client.lead(name, lease.id, value) => Some(acquired?),
+            () = lease.lost() => None,
+        };
+        // The process may have been paused since the queue was read.
+        let Some((key, token)) = acquired.filter(|_| lease.is_held()) else {
+            return Err(Error::Service(KvRefusal::NoLease { lease: lease.id }));
+        };
+        Ok(Lock { lease, key, token })
+    }
+
+    /// The fencing token: it is higher than that of every earlier holder.
+    ///
+    /// Send it with each request to the resource that the lock protects. The resource must refuse a token
+    /// that is lower than the highest it has seen.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Waits until another client may hold the lock: its lease is lost, or a client has removed its key.
+    pub async fn lost(&self) {
+        let removed = async {
+            // Without an answer, the lease alone decides.
+            while self.await_removal().await.is_err() {
+                tokio::time::sleep(MAX_SLEEP).await;
+            }
+        };
+        tokio::select! {
+            () = removed => {}
+            () = self.lease.lost() => {}
+        }
+    }
+
+    /// Waits until the key of this holder is deleted, or detached from the lease.
+    async fn await_removal(&self) -> Result<(), Error> {
+        let Lease { client, id, .. } = &self.lease;
+        let mut changes = client.watch(KeyRange::single(&self.key)).await?;
+        let is_own = |item: Item| (item.created, item.lease) == (self.token, *id);
+        while client.get(&self.key).await?.found.is_some_and(is_own) {
+            changes.next().await?;
+        }
+        Ok(())
+    }
+
+    /// The lease of the lock. If it is lost, another client may hold the lock.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// The key that represents this holder. Write it only with [`Lease::put`]: it counts as long as it belongs to
+    /// the lease.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// Releases the lock.
+    pub async fn unlock(self) -> Result<(), Error> {
+        self.lease.revoke().await
     }
 }

@@ -3,11 +3,11 @@
 use super::parse::{Kind, parse};
 use super::text::{Time, table};
 use super::{ConfigError, read, template, wrong};
-use crate::crypto::{ClusterId, PublicKey};
-use crate::message::Admins;
-use crate::message::genesis::{Genesis, Parameters};
-use crate::net::{Directory, Listed};
-use crate::types::{Epoch, ReplicaId};
+use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_message::Admins;
+use quorate_message::genesis::{Genesis, Parameters};
+use quorate_net::{Directory, Listed};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -180,7 +180,7 @@ impl ClusterFile {
     }
 
     /// The directory of replicas and clients, for connections.
-    pub fn directory(&self) -> Result<Directory, crate::net::directory::BadDirectory> {
+    pub fn directory(&self) -> Result<Directory, quorate_net::directory::BadDirectory> {
         let listed = |replica: &ReplicaEntry| Listed {
             address: replica.address.clone(),
             tls_key: replica.tls_key,

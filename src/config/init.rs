@@ -3,10 +3,10 @@
 use super::cluster::{ClientEntry, ReplicaEntry, is_host};
 use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, KeyError, keys, template};
-use crate::crypto::{ClusterId, PublicKey, SecretKey};
-use crate::message::Admins;
-use crate::message::genesis::Parameters;
-use crate::types::{ClientId, Epoch, MAX_REPLICAS, MIN_REPLICAS};
+use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
+use quorate_core::types::{ClientId, Epoch, MAX_REPLICAS, MIN_REPLICAS};
+use quorate_message::Admins;
+use quorate_message::genesis::Parameters;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -5,9 +5,9 @@
 
 use super::paths::paths;
 use super::regular;
-use crate::crypto::{PublicKey, SecretKey};
-use crate::net::{Directory, Identity, Party};
-use crate::types::{ClientId, ReplicaId};
+use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::types::{ClientId, ReplicaId};
+use quorate_net::{Directory, Identity, Party};
 use std::fs::{self, DirBuilder, Metadata, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -261,6 +261,6 @@ pub fn store(path: &Path, secret: &SecretKey) -> Result<(), KeyError> {
 }
 
 /// Creates a folder for keys, to which no other user has access.
-pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+pub fn make_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

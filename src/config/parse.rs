@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// The kind of a configuration file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub enum Kind {
     Cluster,
     Replica,
     Client,
@@ -13,7 +13,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Detects the kind of a file by keys that only this kind has.
-    pub(super) fn of(path: &Path, text: &str) -> Result<Kind, ConfigError> {
+    pub fn of(path: &Path, text: &str) -> Result<Kind, ConfigError> {
         let table: toml::Table =
             toml::from_str(text).map_err(|error| syntax_error(path, text, &error))?;
         // Only replicas' and clients' files name the cluster's file.
@@ -44,7 +44,7 @@ impl Kind {
 }
 
 /// Parses a file of this kind.
-pub(super) fn parse<T: serde::de::DeserializeOwned>(
+pub fn parse<T: serde::de::DeserializeOwned>(
     kind: Kind,
     path: &Path,
     text: &str,

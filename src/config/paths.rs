@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 /// Folder of the configuration files.
-pub(crate) const CONFIG: &str = "config";
+pub const CONFIG: &str = "config";
 
 /// Folder of the private keys.
-pub(super) const KEYS: &str = "keys";
+pub const KEYS: &str = "keys";
 
 /// Paths of a party's configuration and its two keys.
-pub(super) fn paths(directory: &Path, stem: &str) -> [PathBuf; 3] {
+pub fn paths(directory: &Path, stem: &str) -> [PathBuf; 3] {
     let keys = directory.join(KEYS);
     let config = directory.join(CONFIG).join(format!("{stem}.toml"));
     [config, keys.join(format!("{stem}.key")), keys.join(format!("{stem}-tls.key"))]

@@ -7,9 +7,9 @@
 
 use super::ClusterFile;
 use super::text::written;
-use crate::crypto::PublicKey;
-use crate::net::Listed;
-use crate::types::{Epoch, Span};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{Epoch, Span};
+use quorate_net::Listed;
 use std::time::Duration;
 
 fn span(span: Span) -> String {
@@ -28,7 +28,7 @@ fn list(keys: &[PublicKey]) -> String {
 }
 
 /// Writes `cluster.toml`.
-pub(super) fn cluster(file: &ClusterFile) -> String {
+pub fn cluster(file: &ClusterFile) -> String {
     let parameters = &file.parameters;
     let mut text = format!(
         "# The replicas, clients and parameters of a cluster. Every replica and client needs the

@@ -1,12 +1,12 @@
 //! Durations and tables in configuration files.
 
-use crate::types::Span;
+use quorate_core::types::Span;
 use serde::de::{Deserialize, Deserializer, Error};
 use std::time::Duration;
 
 /// A duration in a file, such as `"200ms"` or `"1m 30s"`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Time(pub Duration);
+pub struct Time(pub Duration);
 
 impl From<Span> for Time {
     fn from(span: Span) -> Time {
@@ -57,6 +57,7 @@ pub fn written(time: impl Into<Duration>) -> String {
 }
 
 /// Declares a table of settings in a file. Missing settings have their defaults.
+#[macro_export]
 macro_rules! table {
     ($raw:ident of $target:ty { $($field:ident: $kind:ty),* $(,)? }) => {
         #[derive(serde::Deserialize)]
@@ -79,4 +80,4 @@ macro_rules! table {
         }
     };
 }
-pub(super) use table;
+pub use table;

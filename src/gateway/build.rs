@@ -1,16 +1,12 @@
 //! Compiles the definitions of etcd's interface for the gateway.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_macros)]
+
+use std::path::Path;
+
 fn main() {
-    println!("cargo::rerun-if-changed=src/gateway/proto");
-    #[cfg(feature = "gateway")]
-    compile();
-}
-
-#[cfg(feature = "gateway")]
-fn compile() {
-    use std::path::Path;
-
-    let folder = Path::new("src/gateway/proto");
+    println!("cargo::rerun-if-changed=proto");
+    let folder = Path::new("proto");
     let mut compiler = protox::Compiler::new([folder]).expect("the folder exists");
     compiler.include_imports(true).include_source_info(false);
     compiler

@@ -7,13 +7,13 @@ use super::api::etcdserverpb::request_op::Request;
 use super::api::etcdserverpb::response_op::Response;
 use super::api::mvccpb::KeyValue;
 use super::errors;
-use crate::service::KeyRange;
-use crate::service::kv::{
+use bytes::Bytes;
+use quorate_core::wire::Blob;
+use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOperation,
     Outcome, Put, Range, Relation, Sort, Target,
 };
-use crate::wire::Blob;
-use bytes::Bytes;
+use quorate_state::KeyRange;
 use tonic::Status;
 
 /// A number of the store as etcd has it. Numbers of leases may be negative there.

@@ -1,8 +1,9 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
-use crate::client::{Error, SubmitError};
-use crate::service::Denial;
-use crate::service::kv::KvRefusal;
+use quorate_client::Error;
+use quorate_kv::KvRefusal;
+use quorate_session::SubmitError;
+use quorate_state::Denial;
 use std::time::Duration;
 use tonic::{Code, Status};
 

@@ -7,10 +7,10 @@
 use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
 use super::errors;
-use crate::client::{Error, KeyValueClient, ReadMode};
-use crate::service::KeyRange;
-use crate::service::kv::{Content, Event, KvRefusal, Range};
 use prost::Message;
+use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_kv::{Content, Event, KvRefusal, Range};
+use quorate_state::KeyRange;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;

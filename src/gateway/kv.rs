@@ -5,13 +5,13 @@ use super::api::etcdserverpb::kv_server::Kv;
 use super::api::mvccpb::KeyValue;
 use super::convert::{self, signed};
 use super::{Gateway, errors};
-use crate::client::driver::ListResult;
-use crate::client::{KeyValueClient, ReadMode};
-use crate::service::KeyRange;
-use crate::service::kv::{
+use quorate_client::ListResult;
+use quorate_client::{KeyValueClient, ReadMode};
+use quorate_core::wire::Blob;
+use quorate_kv::{
     Action, Content, Field, Item, KvOperation, MAX_OPERATION_BYTES, Outcome, Range, Sort,
 };
-use crate::wire::Blob;
+use quorate_state::KeyRange;
 use std::pin::Pin;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::codegen::tokio_stream::Stream;

@@ -9,15 +9,15 @@ use super::feed::{Missing, PAUSE};
 use super::kv::AnswerStream;
 use super::lease::new_lease;
 use super::{Gateway, errors};
-use crate::client::Error;
-use crate::client::driver::Entry;
-use crate::client::lease::{Place, is_in_queue, queue};
-use crate::service::KeyRange;
-use crate::service::kv::{
+use bytes::Bytes;
+use quorate_client::Entry;
+use quorate_client::Error;
+use quorate_core::types::Span;
+use quorate_kv::{
     Action, Compare, Item, KvOperation, LeaseOperation, Outcome, Put, Range, Relation, Target,
 };
-use crate::types::Span;
-use bytes::Bytes;
+use quorate_session::lease::{Place, is_in_queue, queue};
+use quorate_state::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};

@@ -11,7 +11,7 @@ use super::convert::signed;
 use super::kv::AnswerStream;
 use super::server::Authority;
 use super::{ETCD_VERSION, Gateway, errors};
-use crate::service::kv::{KvOperation, KvResult, Outcome};
+use quorate_kv::{KvOperation, KvResult, Outcome};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;

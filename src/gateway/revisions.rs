@@ -4,7 +4,7 @@
 //! all replicas (RD-10). One question at a time serves all reads that waited when it was sent.
 
 use super::errors;
-use crate::client::{Error, KeyValueClient};
+use quorate_client::{Error, KeyValueClient};
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum reads that wait for the same answer.

@@ -1,8 +1,8 @@
 //! The administrators of a cluster, and the limits of their signatures.
 
-use crate::crypto::PublicKey;
-use crate::wire::List;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::wire::List;
 use std::collections::BTreeSet;
 
 /// Maximum administrators of a cluster.

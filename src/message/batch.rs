@@ -4,13 +4,13 @@
 //! network and the execution share one copy.
 
 use super::bodies::{NextKey, Request, Signed, TimerReport};
-use crate::crypto::PublicKey;
-use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, Timestamp};
-use crate::wire::{self, Blob, List};
 use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Timestamp};
+use quorate_core::wire::{self, Blob, List};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;

@@ -4,10 +4,12 @@
 //! (MS-1).
 
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
-use crate::crypto::{self, ClusterId, PublicKey, Signature, Signer, Tag};
-use crate::types::{ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View};
-use crate::wire::{Blob, List, Wire};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{self, ClusterId, PublicKey, Signature, Signer, Tag};
+use quorate_core::types::{
+    ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
+};
+use quorate_core::wire::{Blob, List, Wire};
 
 /// The author of a signed body.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

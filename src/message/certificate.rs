@@ -8,10 +8,10 @@
 
 use super::bodies::{Checkpoint, Commit, PrePrepare, Prepare, Receipt, Signed};
 use super::verified::Verified;
-use crate::crypto::Signature;
-use crate::types::{ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, View};
-use crate::wire::List;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::Signature;
+use quorate_core::types::{ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::wire::List;
 use std::collections::BTreeMap;
 
 /// The signature of one member.

@@ -8,11 +8,11 @@ use super::admins::Admins;
 use super::bodies::Request;
 use super::epoch::{Configuration, Contact, Member};
 use super::genesis::Parameters;
-use crate::crypto::{ClusterId, PublicKey, Signature, Signer, Tag, statement};
-use crate::service::{ClientChange, ClientRefusal};
-use crate::types::{ClientId, Digest, ReplicaId, Seq};
-use crate::wire::{self, Blob, List};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{ClusterId, PublicKey, Signature, Signer, Tag, statement};
+use quorate_core::types::{ClientId, Digest, ReplicaId, Seq};
+use quorate_core::wire::{self, Blob, List};
+use quorate_state::{ClientChange, ClientRefusal};
 
 /// An operation that begins with these bytes is a command.
 const PREFIX: &[u8; 16] = b"quorate1 command";

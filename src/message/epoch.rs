@@ -9,18 +9,27 @@ pub use super::admins::Admins;
 use super::certificate::CheckpointCertificate;
 use super::genesis::{CheckedGenesis, Parameters};
 use super::verified::Verified;
-use crate::crypto::{ClusterId, PublicKey};
-use crate::service::KeyRange;
-use crate::service::state::system_key;
-use crate::service::tree::Proof;
-use crate::types::{Committee, Digest, Epoch, ReplicaId, Seq};
-use crate::wire::{self, Blob, List};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, Timestamp};
+use quorate_core::wire::{self, Blob, List};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
+use quorate_state::tree::Proof;
 use std::ops::Deref;
 use std::sync::Arc;
 
 /// The key of the configuration in the protocol's part of the state.
 pub const CONFIGURATION: &[u8] = b"configuration";
+
+/// The key of the protocol's own data in the state.
+pub const PROTOCOL: &[u8] = b"protocol";
+
+/// Reads the agreed time from the entry [`PROTOCOL`], which begins with a sequence number and that time.
+pub fn agreed_time(entry: &[u8]) -> Option<Timestamp> {
+    let (_, time): (Seq, Timestamp) = wire::decode(entry.get(..16)?, 16).ok()?;
+    Some(time)
+}
 
 /// A member of an epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -5,9 +5,9 @@
 use super::bodies::{Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
 use super::epoch::Link;
 use super::verified::Verified;
-use crate::types::ReplicaId;
-use crate::wire::{self, List, Malformed};
 use bincode::{Decode, Encode};
+use quorate_core::types::ReplicaId;
+use quorate_core::wire::{self, List, Malformed};
 
 /// Two conflicting signed bodies of one replica.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

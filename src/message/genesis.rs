@@ -3,10 +3,10 @@
 //! All nodes have the same genesis. Its digest is the id of the cluster.
 
 use super::admins::Admins;
-use crate::crypto::{BadKey, ClusterId, PublicKey};
-use crate::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
-use crate::wire::{self, List};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
+use quorate_core::wire::{self, List};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub const PROTOCOL_VERSIONS: [u16; 1] = [1];
 
 /// Protocol parameters that must be equal on all replicas.
 ///
-/// Settings that may differ between replicas are in [`crate::replica::Settings`].
+/// Settings that may differ between replicas are in the replica's `Settings`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Parameters {
     /// The version of messages, rules and the state. Programs may support several.

@@ -33,7 +33,7 @@ use super::bodies::{PrePrepare, Prepare, Signed};
 use super::command::SignedCommand;
 use super::reject::Reject;
 use super::verified::Verified;
-use crate::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
+use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
 use std::collections::BTreeSet;
 
 /// The batch that came with a pre-prepare. Its digest matches.

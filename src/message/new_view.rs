@@ -2,7 +2,7 @@
 
 use super::batch::NULL;
 use super::bodies::ViewChange;
-use crate::types::{Digest, Seq, View};
+use quorate_core::types::{Digest, Seq, View};
 use std::collections::BTreeMap;
 
 /// The start of a new view, as computed from a quorum of view-changes.

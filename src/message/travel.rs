@@ -10,11 +10,11 @@ use super::epoch::{CheckedLink, Link};
 use super::evidence::Evidence;
 use super::genuine::Proposed;
 use super::verified::Verified;
-use crate::service::Refusal;
-use crate::service::tree::{Part, Path, Proof};
-use crate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, View};
-use crate::wire::{self, Blob, List};
 use bincode::{Decode, Encode};
+use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::wire::{self, Blob, List};
+use quorate_state::Refusal;
+use quorate_state::tree::{Part, Path, Proof};
 
 /// A message from one replica to another, not verified yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -8,8 +8,8 @@
 use super::reject::Reject;
 use super::travel::{CheckedClient, CheckedPeer};
 use super::verify::Verifier;
-use crate::crypto::{Check, Scheme};
-use crate::types::Epoch;
+use quorate_core::crypto::{Check, Scheme};
+use quorate_core::types::Epoch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 

@@ -2,7 +2,7 @@
 
 use super::bodies::{Body, NewView, PrePrepare, Prepare, Signed, ViewChange};
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
-use crate::crypto::{ClusterId, Signer};
+use quorate_core::crypto::{ClusterId, Signer};
 use std::ops::Deref;
 
 /// A value whose signatures and stateless rules were checked (ID-4).

@@ -25,9 +25,9 @@ use super::travel::{
     StartAnswer, Status,
 };
 use super::verified::Verified;
-use crate::crypto::{self, Check, PublicKey, Scheme};
-use crate::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
-use crate::wire;
+use quorate_core::crypto::{self, Check, PublicKey, Scheme};
+use quorate_core::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -459,7 +459,7 @@ fn collect_items(batch: &Unchecked, checks: &mut Checks<'_>) -> Verdict {
 }
 
 /// Requires the batch that matches the digest; none for the null batch.
-fn require_body(digest: crate::types::Digest, batch: Option<&Batch>) -> Verdict {
+fn require_body(digest: quorate_core::types::Digest, batch: Option<&Batch>) -> Verdict {
     let matches = match batch {
         Some(batch) => batch.digest() == digest,
         None => digest == NULL,

@@ -3,18 +3,16 @@
 //! Handshakes that never end cannot block new ones: the oldest are evicted. After too many failed
 //! handshakes, an address is refused for a while.
 
-use crate::net::admission::{Permit, rate_limit_time};
-use crate::net::directory::{Directory, Party};
-use crate::net::endpoint::{
-    Connection, Endpoint, Shared, first_message, prepare, require_protocol,
-};
-use crate::net::frame::{FrameReader, FrameWriter};
-use crate::net::hello::{Answer, Hello};
-use crate::net::refusal::Refusal;
-use crate::net::verifier::refusal_of;
-use crate::types::{RateLimit, Span};
-use crate::wire;
+use crate::admission::{Permit, rate_limit_time};
+use crate::directory::{Directory, Party};
+use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
+use crate::frame::{FrameReader, FrameWriter};
+use crate::hello::{Answer, Hello};
+use crate::refusal::Refusal;
+use crate::verifier::refusal_of;
 use bytes::Bytes;
+use quorate_core::types::{RateLimit, Span};
+use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

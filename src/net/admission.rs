@@ -1,9 +1,9 @@
 //! Limits the number and the rate of incoming connections.
 
-use crate::net::directory::Party;
-use crate::net::limits::Limits;
-use crate::net::refusal::Refusal;
-use crate::types::{self, RateLimit, Span};
+use crate::directory::Party;
+use crate::limits::Limits;
+use crate::refusal::Refusal;
+use quorate_core::types::{self, RateLimit, Span};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ pub(super) fn rate_limit_time(start: Instant, now: Instant) -> types::Instant {
 }
 
 /// Open connections and limits of one node.
-pub(crate) struct Admission {
+pub struct Admission {
     limits: Limits,
     start: Instant,
     state: Mutex<State>,
@@ -59,7 +59,7 @@ struct Member {
 }
 
 /// Permission for one connection, returned when it is dropped or taken back.
-pub(crate) struct Permit {
+pub struct Permit {
     admission: Arc<Admission>,
     party: Party,
     number: u64,

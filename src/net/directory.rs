@@ -1,12 +1,12 @@
 //! The members of a cluster: their TLS keys, and the addresses of replicas.
 
-use crate::crypto::{BadKey, ClusterId, PublicKey};
-use crate::message::genesis::{BadGenesis, CheckedGenesis, Genesis, Parameters};
-use crate::message::{ActiveEpoch, Contact, Member};
-use crate::service::ClientRecord;
-use crate::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
-use crate::wire;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
+use quorate_core::wire;
+use quorate_message::genesis::{BadGenesis, CheckedGenesis, Genesis, Parameters};
+use quorate_message::{ActiveEpoch, Contact, Member};
+use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -166,21 +166,21 @@ impl Directory {
 
     /// Stops using the replicas that joined later, from the next change of the replicas on. Some of them
     /// may have left since the file was written.
-    pub(crate) fn forget_joined(&self) {
+    pub fn forget_joined(&self) {
         self.knows_members.store(true, Ordering::Relaxed);
     }
 
     /// Sets whether keys may be missing only because the local replica has just started (CM-7).
-    pub(crate) fn set_outdated(&self, is_outdated: bool) {
+    pub fn set_outdated(&self, is_outdated: bool) {
         self.is_outdated.store(is_outdated, Ordering::SeqCst);
     }
 
-    pub(crate) fn is_outdated(&self) -> bool {
+    pub fn is_outdated(&self) -> bool {
         self.is_outdated.load(Ordering::SeqCst)
     }
 
     /// Replaces the replicas that may connect. An empty address stands for that in the cluster file.
-    pub(crate) fn set_replicas<'a>(
+    pub fn set_replicas<'a>(
         &self,
         replicas: impl IntoIterator<Item = Contact<'a>>,
         epoch: &ActiveEpoch,
@@ -213,13 +213,13 @@ impl Directory {
     }
 
     /// The replicas that may connect.
-    pub(crate) fn replicas(&self) -> BTreeMap<ReplicaId, Listed> {
+    pub fn replicas(&self) -> BTreeMap<ReplicaId, Listed> {
         self.read().listed.clone()
     }
 
     /// Replaces the TLS keys of some clients. If these are all clients, there are no others any more.
     /// Returns the clients that have lost a key.
-    pub(crate) fn set_clients(
+    pub fn set_clients(
         &self,
         changed: impl IntoIterator<Item = (ClientId, ClientRecord)>,
         are_all: bool,
@@ -255,7 +255,7 @@ impl Directory {
     }
 
     /// The name of a client, and the number of clients that are not revoked.
-    pub(crate) fn client_name_and_count(&self, client: ClientId) -> Option<(String, usize)> {
+    pub fn client_name_and_count(&self, client: ClientId) -> Option<(String, usize)> {
         let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
         Some((clients.names.get(&client)?.clone(), clients.names.len()))
     }
@@ -289,12 +289,12 @@ impl Directory {
     /// The address of a replica in the cluster file, if it is another one.
     ///
     /// The file can be newer than the latest known epoch, in which the replica was elsewhere.
-    pub(crate) fn other_address_of(&self, replica: ReplicaId) -> Option<String> {
+    pub fn other_address_of(&self, replica: ReplicaId) -> Option<String> {
         let Listed { address, tls_key } = self.read().listed.get(&replica)?.clone();
         self.address_in_file(&tls_key).filter(|other| *other != address).map(str::to_owned)
     }
 
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         self.read().listed.values().map(|replica| replica.address.clone()).collect()
     }
 
@@ -309,17 +309,17 @@ impl Directory {
     }
 
     /// The name of the cluster.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The protocol version that the cluster uses at present.
-    pub(crate) fn protocol_version(&self) -> u16 {
+    pub fn protocol_version(&self) -> u16 {
         self.read().protocol_version
     }
 
     /// Maximum bytes of a frame from this member: the largest message of a correct one.
-    pub(crate) fn max_frame_bytes(&self, party: Party) -> usize {
+    pub fn max_frame_bytes(&self, party: Party) -> usize {
         match party {
             Party::Replica(_) => self.read().max_replica_frame,
             Party::Client(_) => self.read().max_client_frame,

@@ -1,18 +1,18 @@
 //! The local end of all connections, and outgoing connections.
 
-use crate::crypto::PublicKey;
-use crate::net::admission::Admission;
-use crate::net::directory::{Directory, Party};
-use crate::net::frame::{FrameError, FrameReader, FrameWriter, Stream};
-use crate::net::hello::{Answer, Hello, MAX_HELLO_BYTES, sanitize};
-use crate::net::identity::Identity;
-use crate::net::limits::Limits;
-use crate::net::refusal::{Counters, Refusal};
-use crate::net::tls::{Materials, PROTOCOL};
-use crate::net::verifier::{decode_key, refusal_of};
-use crate::types::{ClientId, ReplicaId};
-use crate::wire;
+use crate::admission::Admission;
+use crate::directory::{Directory, Party};
+use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
+use crate::hello::{Answer, Hello, MAX_HELLO_BYTES, sanitize};
+use crate::identity::Identity;
+use crate::limits::Limits;
+use crate::refusal::{Counters, Refusal};
+use crate::tls::{Materials, PROTOCOL};
+use crate::verifier::{decode_key, refusal_of};
 use bytes::Bytes;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::wire;
 use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
 use std::collections::BTreeMap;

@@ -3,9 +3,9 @@
 //! The length is checked against the limit but not allocated: the buffer grows with the received
 //! data (fault D1).
 
-use crate::net::admission::Permit;
-use crate::net::alarm::Alarm;
-use crate::net::limits::Limits;
+use crate::admission::Permit;
+use crate::alarm::Alarm;
+use crate::limits::Limits;
 use bytes::{Buf, Bytes, BytesMut};
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::time::Instant;
 
 /// The encrypted stream below the frames.
-pub(crate) type Stream = tokio_rustls::TlsStream<tokio::net::TcpStream>;
+pub type Stream = tokio_rustls::TlsStream<tokio::net::TcpStream>;
 
 /// Size of the length field, in bytes.
 const LENGTH_BYTES: usize = 4;
@@ -102,7 +102,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Sets the limits that apply after the handshake.
-    pub(crate) fn admit(
+    pub fn admit(
         &mut self,
         limit: usize,
         idle_timeout: Option<Duration>,
@@ -150,13 +150,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Waits for the end of the connection. Returns false if the peer sends anything.
-    pub(crate) async fn closed(&mut self) -> Result<bool, FrameError> {
+    pub async fn closed(&mut self) -> Result<bool, FrameError> {
         Ok(self.buffer.is_empty() && self.read().await? == 0)
     }
 
     /// Allocated bytes.
     #[cfg(test)]
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.read_buffer.len() + self.buffer.capacity()
     }
 
@@ -210,11 +210,11 @@ pub struct FrameWriter<W = WriteHalf<Stream>> {
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
-    pub(crate) fn new(stream: W, limits: Limits) -> FrameWriter<W> {
+    pub fn new(stream: W, limits: Limits) -> FrameWriter<W> {
         FrameWriter { stream, buffer: Vec::new(), limits, is_broken: false, _permit: None }
     }
 
-    pub(crate) fn admit(&mut self, permit: Option<Arc<Permit>>) {
+    pub fn admit(&mut self, permit: Option<Arc<Permit>>) {
         self._permit = permit;
     }
 

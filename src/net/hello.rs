@@ -1,13 +1,13 @@
 //! The first message of each side. It names the cluster, so that peers with different cluster files
 //! learn which parts differ.
 
-use crate::crypto::{ClusterId, PublicKey};
-use crate::message::genesis::PROTOCOL_VERSIONS;
-use crate::net::directory::{Directory, Party};
-use crate::net::refusal::Refusal;
-use crate::types::Digest;
-use crate::wire::{self, Blob, List};
+use crate::directory::{Directory, Party};
+use crate::refusal::Refusal;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, Blob, List};
+use quorate_message::genesis::PROTOCOL_VERSIONS;
 
 /// Maximum bytes of a first message.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;

@@ -1,7 +1,7 @@
 //! The local TLS key, which handshakes present as a raw public key (RFC 7250).
 
-use crate::crypto::{PublicKey, SecretKey};
-use crate::net::directory::Party;
+use crate::directory::Party;
+use quorate_core::crypto::{PublicKey, SecretKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use std::fmt;

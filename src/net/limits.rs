@@ -55,7 +55,7 @@ impl Default for Limits {
 
 impl Limits {
     /// Maximum time to transfer this many bytes.
-    pub(crate) fn transfer_timeout(&self, bytes: usize) -> Duration {
+    pub fn transfer_timeout(&self, bytes: usize) -> Duration {
         self.message_timeout + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
     }
 }

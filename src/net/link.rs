@@ -5,9 +5,9 @@
 
 use super::outbox::{Outbox, Room};
 use super::{Connection, DialError, Endpoint, Refusal};
-use crate::crypto::PublicKey;
-use crate::types::ReplicaId;
 use bytes::Bytes;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::ReplicaId;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -163,7 +163,7 @@ impl Link {
         Received { from: self.to, tls_key, frame, _permit }
     }
 
-    pub(crate) fn set_connected(&self) {
+    pub fn set_connected(&self) {
         tracing::info!(replica = self.to.0, "connected");
         self.was_connected.store(true, Ordering::SeqCst);
         self.outbox.resize(Room::PEER);
@@ -171,7 +171,7 @@ impl Link {
     }
 
     /// Sets the state and logs its reason, unless it is unchanged.
-    pub(crate) fn set_disconnected(&self, state: LinkState) {
+    pub fn set_disconnected(&self, state: LinkState) {
         if self.state() == state {
             return;
         }
@@ -190,7 +190,7 @@ impl Link {
 }
 
 /// The state of a link after a failed attempt to connect.
-pub(crate) fn link_state_after(error: &DialError) -> LinkState {
+pub fn link_state_after(error: &DialError) -> LinkState {
     let reason = error.to_string().into();
     match error {
         DialError::Unknown(_) | DialError::Unreachable { .. } => LinkState::Unreachable(reason),

@@ -1,8 +1,8 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
 use super::{Endpoint, Link, Listed, Party, Received};
-use crate::crypto::PublicKey;
-use crate::types::ReplicaId;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -73,7 +73,7 @@ impl Links {
     }
 
     /// Links without tasks, for tests that need no connections.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn idle(replicas: impl IntoIterator<Item = ReplicaId>) -> Links {
         let links = Links::default();
         let running = |id| {

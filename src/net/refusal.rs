@@ -1,7 +1,7 @@
 //! Reasons to refuse a connection, as text for logs and as a label for metrics.
 
-use crate::crypto::PublicKey;
-use crate::net::directory::Party;
+use crate::directory::Party;
+use quorate_core::crypto::PublicKey;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -143,7 +143,7 @@ impl Refusal {
 
 /// Number of refusals by cause.
 #[derive(Default)]
-pub(crate) struct Counters(Mutex<BTreeMap<&'static str, Counter>>);
+pub struct Counters(Mutex<BTreeMap<&'static str, Counter>>);
 
 #[derive(Default, Clone, Copy)]
 struct Counter {

@@ -2,8 +2,8 @@
 //!
 //! Session resumption is disabled, since it would skip the check of the peer's key.
 
-use crate::net::directory::{Directory, Party};
-use crate::net::verifier::Verifier;
+use crate::directory::{Directory, Party};
+use crate::verifier::Verifier;
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;

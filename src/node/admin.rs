@@ -18,12 +18,12 @@ use super::Published;
 use super::admin_listener::{self, AdminLimits};
 use super::metrics::{LinkTraffic, Metrics, Traffic};
 use super::outboxes::Outboxes;
-use crate::net::LinkState;
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
+use quorate_net::LinkState;
+use quorate_net::host::is_allowed_host;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -52,19 +52,6 @@ pub(super) async fn serve(listener: TcpListener, sources: Sources, allowed_hosts
         sources.page(request.uri())
     };
     admin_listener::serve(listener, AdminLimits::DEFAULT, respond).await;
-}
-
-/// Whether the request's host name is allowed. Browsers always send a host name, so a request
-/// without it is harmless.
-pub(crate) fn is_allowed_host(headers: &HeaderMap, allowed_hosts: &[String]) -> bool {
-    let Some(host) = headers.get(header::HOST) else { return true };
-    let Ok(host) = Uri::try_from(host.as_bytes()) else { return false };
-    let Some(host) = host.host() else { return false };
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let is_host = |name: &str| name.eq_ignore_ascii_case(host);
-    host.parse::<IpAddr>().is_ok()
-        || is_host("localhost")
-        || allowed_hosts.iter().any(|name| is_host(name))
 }
 
 fn response(code: StatusCode, content_type: &'static str, body: String) -> Response<String> {

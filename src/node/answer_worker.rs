@@ -8,9 +8,9 @@
 use super::budget::{Budgets, cost_of_message};
 use super::interceptor::Interceptor;
 use super::outboxes::Outboxes;
-use crate::message::Author;
-use crate::net::Party;
-use crate::replica::DeferredAnswer;
+use quorate_message::Author;
+use quorate_net::Party;
+use quorate_replica::DeferredAnswer;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -188,7 +188,7 @@ fn is_client(party: Party) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{ClientId, ReplicaId};
+    use quorate_core::types::{ClientId, ReplicaId};
 
     const PEER: Party = Party::Replica(ReplicaId(1));
 

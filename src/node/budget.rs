@@ -21,9 +21,9 @@
 
 use super::clock::Clock;
 use super::inbox::Source;
-use crate::message::ActiveEpoch;
-use crate::net::Party;
-use crate::types::{ClientId, RateLimit, Span};
+use quorate_core::types::{ClientId, RateLimit, Span};
+use quorate_message::ActiveEpoch;
+use quorate_net::Party;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -278,8 +278,9 @@ fn processor_time() -> Span {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{self, InitOptions};
-    use crate::types::ReplicaId;
+    use quorate_config as config;
+    use quorate_config::InitOptions;
+    use quorate_core::types::ReplicaId;
     use tokio::time::timeout;
 
     const PEER: Source = Source::Peer(ReplicaId(1));
@@ -294,7 +295,7 @@ mod tests {
         let options =
             InitOptions { directory: folder.path().join("cluster"), ..InitOptions::default() };
         let layout = config::init(&options).expect("a new folder");
-        let config = config::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
+        let config = crate::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
         let genesis = Arc::clone(config.directory.genesis());
         Budgets::new(Clock::start(), &ActiveEpoch::first(genesis))
     }

@@ -2,8 +2,8 @@
 //!
 //! The names are part of the interface: dashboards and alerts use them.
 
-use crate::message::Reject;
-use crate::replica::ViewChangeReason;
+use quorate_message::Reject;
+use quorate_replica::ViewChangeReason;
 
 /// Whether correct replicas and clients also cause a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,7 +4,7 @@
 use super::current_verifier::CurrentVerifier;
 use super::event::Event;
 use super::inbox::Inbox;
-use crate::message::Unchecked;
+use quorate_message::Unchecked;
 use std::sync::{Arc, mpsc};
 
 /// Maximum signatures that the event loop checks itself. For so few, waking the thread would take

@@ -1,8 +1,8 @@
 //! The node's clocks. The monotonic clock drives timers; the wall clock gives batches their
 //! proposed time.
 
-use crate::replica::Now;
-use crate::types::{Instant, Timestamp};
+use quorate_core::types::{Instant, Timestamp};
+use quorate_replica::Now;
 use std::time::{Duration, SystemTime};
 
 /// Both clocks of a node.

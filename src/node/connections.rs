@@ -11,21 +11,22 @@
 
 use super::Published;
 use super::budget::{Budgets, cost_of_message, cost_of_reading, cost_of_signatures};
-use super::client_query::ClientQuery;
 use super::current_verifier::CurrentVerifier;
 use super::event::Event;
 use super::inbox::{Closed, Inbox, Source, Weight};
 use super::metrics::Metrics;
 use super::outboxes::Outboxes;
-use super::status::ClientsStatus;
-use crate::crypto::PublicKey;
-use crate::message::{PeerMessage, Reject, UnverifiedMessage};
-use crate::net::refusal::Counters;
-use crate::net::{
+use super::report;
+use bytes::Bytes;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_message::{PeerMessage, Reject, UnverifiedMessage};
+use quorate_net::client_query::ClientQuery;
+use quorate_net::refusal::Counters;
+use quorate_net::status::ClientsStatus;
+use quorate_net::{
     Acceptor, Connection, Directory, FrameError, FrameReader, FrameWriter, Outbox, Party,
 };
-use crate::types::{ClientId, ReplicaId, Span};
-use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -222,8 +223,9 @@ impl ConnectionContext {
             let published = Arc::clone(&self.published);
             let clients = self.directory.client_name_and_count(id);
             let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
-            let answer =
-                self.run_long_work(source, move || query.answer(&published, clients)).await;
+            let answer = self
+                .run_long_work(source, move || report::answer(query, &published, clients))
+                .await;
             self.budgets.charge(source, cost_of_message(answer.len()));
             writer.write(&[answer]).await?;
             let next = self.next_client_frame(id, tls_key, reader).await?;

@@ -1,7 +1,7 @@
 //! The verifier of the present epoch, which all threads share.
 
-use crate::crypto::Listed;
-use crate::message::{ActiveEpoch, Verifier};
+use quorate_core::crypto::Listed;
+use quorate_message::{ActiveEpoch, Verifier};
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// Holds the verifier of the replica's present epoch.

@@ -1,9 +1,9 @@
 //! The events that the event loop handles.
 
-use crate::message::{Checked, Received, UnverifiedMessage};
-use crate::net::Party;
-use crate::storage::StorageError;
-use crate::types::{Digest, Seq, View};
+use quorate_core::types::{Digest, Seq, View};
+use quorate_message::{Checked, Received, UnverifiedMessage};
+use quorate_net::Party;
+use quorate_storage::StorageError;
 
 /// An event for the event loop.
 pub(super) enum Event {

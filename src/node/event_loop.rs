@@ -2,7 +2,7 @@
 //!
 //! Each step takes the waiting events, passes them to the replica and carries out the effects. One
 //! disk sync serves the whole step. A message leaves only after the records that it depends on are
-//! on disk; the types enforce this ([`crate::replica::Durable`]). The event loop makes no decision
+//! on disk; the types enforce this ([`quorate_replica::Durable`]). The event loop makes no decision
 //! of the protocol.
 
 use super::answer_worker::AnswerWorker;
@@ -17,14 +17,15 @@ use super::interceptor::Interceptor;
 use super::metrics::Metrics;
 use super::monitor::{Monitor, milliseconds};
 use super::outboxes::Outboxes;
-use super::status::{self, EvidenceRecord, PeerStatus, Status, TimerStatus};
+use super::report;
 use super::{NodeError, Published};
-use crate::message::{ActiveEpoch, Link, PeerMessage, Received};
-use crate::net::{Alarm, Endpoint, LinkState, Party};
-use crate::replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
-use crate::storage::{Storage, StorageError};
-use crate::types::{Digest, Epoch, Instant, Seq, Span};
-use crate::wire;
+use quorate_core::types::{Digest, Epoch, Instant, Seq, Span};
+use quorate_core::wire;
+use quorate_message::{ActiveEpoch, Link, PeerMessage, Received};
+use quorate_net::status::{self, PeerStatus, Status, TimerStatus};
+use quorate_net::{Alarm, Endpoint, LinkState, Party};
+use quorate_replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
+use quorate_storage::{Storage, StorageError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,7 +179,7 @@ impl EventLoop {
                         "cannot write a checkpoint: the replica signs none until the disk has \
                          room, and retries by itself"
                     );
-                    self.checkpoint_write_error = Some(status::disk_problem(&error));
+                    self.checkpoint_write_error = Some(report::disk_problem(&error));
                     continue;
                 }
                 VerifiedEvent::StateSaved(Err(error)) => return Err(NodeError::Storage(error)),
@@ -384,7 +385,7 @@ impl EventLoop {
                         );
                     }
                     was_full = true;
-                    self.publish_now(status::disk_problem(&error));
+                    self.publish_now(report::disk_problem(&error));
                     if self.inbox.wait_until_closed(DISK_FULL_RETRY).await {
                         return Err(NodeError::DiskFullAtStop(error));
                     }
@@ -422,7 +423,7 @@ impl EventLoop {
     fn on_notice(&mut self, now: Instant, notice: &Notice) {
         self.monitor.on_notice(now, notice);
         if matches!(notice, Notice::Evidence(_) | Notice::BeganEpoch(..)) {
-            self.published.set_evidence(EvidenceRecord::all(&self.replica));
+            self.published.set_evidence(report::evidence_of(&self.replica));
         }
         if let Notice::Searched(client) = notice {
             self.budgets.charge(Source::Client(*client), SEARCH_COST);
@@ -460,13 +461,13 @@ impl EventLoop {
             }),
             last_view_change: self.monitor.last_view_change(now),
             peers: self.peers(now),
-            ..Status::of(&self.replica, self.published.cluster(), primary)
+            ..report::status_of(&self.replica, self.published.cluster(), primary)
         };
         self.published.set_status(status);
     }
 
     fn peers(&self, now: Instant) -> Vec<PeerStatus> {
-        let peer = |link: &Arc<crate::net::Link>| {
+        let peer = |link: &Arc<quorate_net::Link>| {
             let latest = self.monitor.latest_from(link.to());
             let reach = link.state();
             PeerStatus {

@@ -4,8 +4,8 @@
 //! clients together get a fixed share of each round, so many clients cannot delay the votes of
 //! peers. The work in one step is limited, in total and for each source.
 
-use crate::net::Party;
-use crate::types::{ClientId, ReplicaId, Span};
+use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_net::Party;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,9 +1,9 @@
 //! The extension point between the replica and the network.
 
-use crate::crypto::Signer;
-use crate::message::{ActiveEpoch, CheckedPeer};
-use crate::replica::Outgoing;
-use crate::types::Instant;
+use quorate_core::crypto::Signer;
+use quorate_core::types::Instant;
+use quorate_message::{ActiveEpoch, CheckedPeer};
+use quorate_replica::Outgoing;
 use std::sync::Arc;
 
 /// Sees all messages of a node, and may change them. By default, it changes none.

@@ -6,17 +6,17 @@
 
 use super::causes::{describe_reject, describe_view_change};
 use super::inbox::Depth;
-use super::status::{RUNNING, Status};
-use crate::message::Reject;
-use crate::net::Party;
-use crate::replica::ViewChangeReason;
-use crate::types::ReplicaId;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+use quorate_core::types::ReplicaId;
+use quorate_message::Reject;
+use quorate_net::Party;
+use quorate_net::status::{RUNNING, Status};
+use quorate_replica::ViewChangeReason;
 use std::sync::{Mutex, PoisonError};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]

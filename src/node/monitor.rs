@@ -3,10 +3,10 @@
 
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
-use super::status::ViewChangeStatus;
-use crate::message::{CheckedPeer, Reject};
-use crate::replica::{Input, Notice, Record, ViewChangeReason};
-use crate::types::{Instant, ReplicaId, Seq, Span, View};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
+use quorate_message::{CheckedPeer, Reject};
+use quorate_net::status::ViewChangeStatus;
+use quorate_replica::{Input, Notice, Record, ViewChangeReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

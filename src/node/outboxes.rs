@@ -1,10 +1,10 @@
 //! Outgoing messages: an outbox for each peer, and for each connected client.
 
-use crate::net::{Links, Outbox, Party, Room};
-use crate::replica::{Outgoing, To};
-use crate::types::{ClientId, ReplicaId};
-use crate::wire;
 use bytes::Bytes;
+use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::wire;
+use quorate_net::{Links, Outbox, Party, Room};
+use quorate_replica::{Outgoing, To};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

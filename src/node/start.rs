@@ -13,15 +13,16 @@ use super::inbox::Inbox;
 use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::outboxes::Outboxes;
-use super::status::{EvidenceRecord, Status};
+use super::report;
 use super::{ConnectionRuntime, Handle, NodeError, Options, Published, Setup, admin};
-use crate::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
-use crate::message::{ActiveEpoch, CheckedGenesis, Reject};
-use crate::net::refusal::Counters;
-use crate::net::{Acceptor, Alarm, Endpoint};
-use crate::replica::{DiskContents, Effects, Record, Replica, StartOptions, VerifiedRecord};
-use crate::storage::{self, Storage};
-use crate::types::{Instant, Nonce, ReplicaId, Seq};
+use quorate_core::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
+use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
+use quorate_message::{ActiveEpoch, CheckedGenesis, Reject};
+use quorate_net::refusal::Counters;
+use quorate_net::{Acceptor, Alarm, Endpoint};
+use quorate_replica::{DiskContents, Effects, Record, Replica, StartOptions, VerifiedRecord};
+use quorate_storage as storage;
+use quorate_storage::Storage;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -133,8 +134,8 @@ async fn assemble(
     let metrics = Arc::new(Metrics::new());
     let primary = committee.primary(replica.view()).0;
     let cluster = cluster.0.to_string();
-    let status = Status::of(&replica, cluster.clone(), primary);
-    let published = Arc::new(Published::new(cluster, status, EvidenceRecord::all(&replica)));
+    let status = report::status_of(&replica, cluster.clone(), primary);
+    let published = Arc::new(Published::new(cluster, status, report::evidence_of(&replica)));
     let check_worker =
         CheckWorker::start(format!("checks {id}"), Arc::clone(&verifier), Arc::clone(&inbox));
     let answer_worker = AnswerWorker::start(

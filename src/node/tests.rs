@@ -1,8 +1,9 @@
 //! Tests of a whole node.
 
 use super::*;
-use crate::cluster::ports;
-use crate::config::{self, InitOptions, Ports};
+use quorate_config as config;
+use quorate_config::ports;
+use quorate_config::{InitOptions, Ports};
 
 #[tokio::test]
 async fn node_fails_when_one_of_its_tasks_ends() {

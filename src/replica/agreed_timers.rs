@@ -6,11 +6,11 @@
 
 use super::catch_up::IDLE_FACTOR;
 use super::{Replica, To};
-use crate::message::{
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::{
     Item, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
 };
-use crate::service::State;
-use crate::types::{Instant, Seq, Span};
+use quorate_state::State;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 

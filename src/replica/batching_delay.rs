@@ -7,8 +7,8 @@
 use super::Replica;
 use super::executor::ExecutedItem;
 use super::pool::{Requester, requester_of};
-use crate::message::Parameters;
-use crate::types::{Instant, Seq};
+use quorate_core::types::{Instant, Seq};
+use quorate_message::Parameters;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 

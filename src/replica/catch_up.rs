@@ -6,11 +6,11 @@
 
 use super::deferred::DeferredAnswer;
 use super::{Replica, To};
-use crate::message::{
+use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_message::{
     Batch, CheckpointCertificate, CommitCertificate, Fetch, Parameters, PeerMessage, Reject,
     Signed, SlotStatus, Status, Verified,
 };
-use crate::types::{Instant, ReplicaId, Seq, Span};
 
 /// Maximum decided batches in one answer.
 const MAX_BATCHES_PER_ANSWER: u64 = 32;

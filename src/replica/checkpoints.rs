@@ -4,9 +4,9 @@ use super::deferred::DeferredAnswer;
 use super::fetches::Missing;
 use super::tally::{Counted, Tally};
 use super::{Compaction, Notice, Record, Replica, To};
-use crate::message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
-use crate::service::Tree;
-use crate::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
+use quorate_state::Tree;
 use std::collections::BTreeMap;
 use std::mem;
 

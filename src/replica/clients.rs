@@ -3,16 +3,17 @@
 use super::Replica;
 use super::deferred::DeferredAnswer;
 use super::effects::Notice;
-use super::executor::{PROTOCOL, RequestHead};
+use super::executor::RequestHead;
 use super::reads::Query;
-use crate::message::{
+use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber};
+use quorate_core::wire::Blob;
+use quorate_message::epoch::PROTOCOL;
+use quorate_message::{
     CheckedClient, CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request,
     Signed, ToClient, Verified,
 };
-use crate::service::tree::KeyRange;
-use crate::service::{Kept, NumberStatus, Refusal, Touched};
-use crate::types::{ClientId, Digest, Epoch, RequestNumber};
-use crate::wire::Blob;
+use quorate_state::tree::KeyRange;
+use quorate_state::{Kept, NumberStatus, Refusal, Touched};
 
 impl Replica {
     pub(super) fn on_client(
@@ -184,7 +185,7 @@ impl Replica {
             let range = reader.proved_range(&operation);
             let proof = range.and_then(|range| reader.tree().prove_with_limit(&range, max_bytes));
             let Some(proof) = proof else { return vec![ToClient::NotReady(number)] };
-            let protocol = KeyRange::single(&crate::service::state::system_key(PROTOCOL));
+            let protocol = KeyRange::single(&quorate_state::state::system_key(PROTOCOL));
             let time = reader.tree().prove(&protocol);
             let certificate = certificate.into_inner();
             vec![ToClient::Proved { number, epoch, certificate, proof, time }]

@@ -5,8 +5,8 @@
 //! that it needs, so any thread can compute it later.
 
 use super::outgoing::{Outgoing, To};
-use crate::message::{Author, PeerMessage, ToClient};
-use crate::types::{ClientId, Epoch, ReplicaId};
+use quorate_core::types::{ClientId, Epoch, ReplicaId};
+use quorate_message::{Author, PeerMessage, ToClient};
 use std::fmt;
 
 /// An answer that is not computed yet.

@@ -9,15 +9,15 @@
 pub use super::outgoing::{Outgoing, To};
 
 use super::deferred::DeferredAnswer;
-use crate::crypto::VotingSecret;
-use crate::message::{
+use bincode::{Decode, Encode};
+use quorate_core::crypto::VotingSecret;
+use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View};
+use quorate_message::{
     Batch, Checked, CheckedClient, CheckedPeer, Checkpoint, CheckpointCertificate, Evidence, Link,
     NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
     Unchecked, Verified, ViewChange,
 };
-use crate::service::Tree;
-use crate::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View};
-use bincode::{Decode, Encode};
+use quorate_state::Tree;
 use std::sync::Arc;
 
 /// The time at which the replica handles an input.
@@ -479,8 +479,8 @@ pub enum VerifiedRecord {
 impl VerifiedRecord {
     /// Verifies the signatures and digests of a record from the log, with the verifier of the log's
     /// epoch. This finds damage that a checksum missed.
-    pub fn verify<S: crate::crypto::Scheme>(
-        verifier: &crate::message::Verifier<S>,
+    pub fn verify<S: quorate_core::crypto::Scheme>(
+        verifier: &quorate_message::Verifier<S>,
         record: Record,
     ) -> Result<VerifiedRecord, Reject> {
         Ok(match record {

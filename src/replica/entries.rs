@@ -2,11 +2,11 @@
 
 use super::effects::Record;
 use super::slot::Slot;
-use crate::message::batch::NULL;
-use crate::message::{
+use quorate_core::types::{Committee, Digest, Seq};
+use quorate_message::batch::NULL;
+use quorate_message::{
     Batch, CommitCertificate, PeerMessage, PreparedCertificate, Signed, SlotStatus, Verified,
 };
-use crate::types::{Committee, Digest, Seq};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The certificates above the stable checkpoint, and the batches that they name.

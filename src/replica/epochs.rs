@@ -14,16 +14,18 @@ use super::views::Views;
 use super::vote_guard::VoteGuard;
 use super::vote_reservation::VoteReservation;
 use super::{Compaction, Notice, Participation, Record, Replica, To};
-use crate::crypto::{ClusterId, PublicKey, Signer, SignerFactory, VotingSecret};
-use crate::message::epoch::CONFIGURATION;
-use crate::message::verify::MAX_LINKS;
-use crate::message::{
+use quorate_core::crypto::{ClusterId, PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
+};
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{
     Body, CheckedLink, CheckpointCertificate, Confirmation, Contact, Item, Learner, Link, Member,
     NextKey, PeerMessage, Reject, Signed, ToClient, Verified,
 };
-use crate::service::KeyRange;
-use crate::service::state::system_key;
-use crate::types::{ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -5,9 +5,9 @@
 
 use super::effects::Record;
 use super::{Notice, Replica, To, ViewChangeReason};
-use crate::message::{ActiveEpoch, Evidence, PeerMessage, Reject, Verified};
-use crate::types::{Instant, ReplicaId, View};
-use crate::wire;
+use quorate_core::types::{Instant, ReplicaId, View};
+use quorate_core::wire;
+use quorate_message::{ActiveEpoch, Evidence, PeerMessage, Reject, Verified};
 use std::mem::discriminant;
 use std::sync::Arc;
 

@@ -5,31 +5,29 @@
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
 use super::next_epoch::NextEpoch;
-use crate::crypto::PublicKey;
-use crate::message::batch::{ItemKey, NULL};
-use crate::message::epoch::CONFIGURATION;
-use crate::message::{
+use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_message::batch::{ItemKey, NULL};
+use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
+use quorate_message::{
     Batch, CheckedGenesis, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request,
     SignedCommand, TimerReport,
 };
-use crate::service::{
+use quorate_state::{
     ClientKeys, ClientRecord, Clients, Limits, Moment, NumberStatus, Outcome, Refusal, RequestRef,
     Service, State, Tree,
 };
-use crate::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
-use crate::wire::{self, Blob};
-use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The key of the protocol's own data in the state.
-pub const PROTOCOL: &[u8] = b"protocol";
 
 /// Entries of the state that timer reports may read or change in one batch. Each member has an equal share,
 /// so a faulty one cannot crowd out the reports of the others (TM-6).
 const MAX_TIMER_WORK: u64 = 20_000;
 
-/// The protocol's own data in the replicated state.
+/// The protocol's own data in the replicated state. Clients read the first two fields with
+/// [`agreed_time`](quorate_message::epoch::agreed_time).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Agreed {
     /// The last executed sequence number.

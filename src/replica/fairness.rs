@@ -3,7 +3,7 @@
 //! A backup records which requester each executed batch served.
 
 use super::pool::Requester;
-use crate::types::Seq;
+use quorate_core::types::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The requests that were served, by the number of the batch that served them.
@@ -126,7 +126,7 @@ impl Fairness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ClientId;
+    use quorate_core::types::ClientId;
 
     const ANNA: Requester = Requester::Client(ClientId(0));
     const BERT: Requester = Requester::Client(ClientId(1));

@@ -17,8 +17,8 @@
 //! double.
 
 use super::{Replica, To};
-use crate::message::{Batch, Fetch, PeerMessage};
-use crate::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_message::{Batch, Fetch, PeerMessage};
 use std::collections::BTreeMap;
 
 /// Maximum batches fetched at once, as a multiple of the window.

@@ -6,18 +6,18 @@
 //! checkpoint that is at least a window above the batch after which all members have announced their
 //! keys.
 
-use crate::crypto::PublicKey;
-use crate::message::command::MAX_ADDRESS_BYTES;
-use crate::message::{
+use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{
+    ClientId, Committee, Digest, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp,
+};
+use quorate_core::wire::{Blob, List};
+use quorate_message::command::MAX_ADDRESS_BYTES;
+use quorate_message::{
     Admins, Change, CommandRefusal, CommandResult, Configuration, Learner, Member, NextKey,
     NextMember, Overview, Parameters, SignedCommand,
 };
-use crate::service::{ClientChange, ClientRefusal, Clients};
-use crate::types::{
-    ClientId, Committee, Digest, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp,
-};
-use crate::wire::{Blob, List};
-use bincode::{Decode, Encode};
+use quorate_state::{ClientChange, ClientRefusal, Clients};
 
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

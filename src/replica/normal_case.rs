@@ -5,11 +5,11 @@ use super::fetches::Missing;
 use super::progress::earliest_arrivals;
 use super::tally::Counted;
 use super::{Notice, Record, Replica, To};
-use crate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{
     Batch, Commit, CommitCertificate, Genuine, Item, PeerMessage, PrePrepare, Prepare, Proposed,
     Reject, Reply, Signed, ToClient, Verified,
 };
-use crate::types::{Digest, ReplicaId, Seq};
 
 impl Replica {
     // Proposing, as the primary.

@@ -1,7 +1,7 @@
 //! Messages that the replica sends, and their recipients.
 
-use crate::message::{PeerMessage, ToClient};
-use crate::types::{ClientId, Epoch, ReplicaId, Seq, View};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, View};
+use quorate_message::{PeerMessage, ToClient};
 
 /// The recipient of a message between replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,10 +1,10 @@
 //! The other replicas: their statuses, their latest messages, and the fetches that follow from them.
 
 use super::vote_guard::Vote;
-use crate::message::{
+use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
+use quorate_message::{
     Checkpoint, Commit, Held, NewView, PrePrepare, Prepare, Signed, Status, Verified, ViewChange,
 };
-use crate::types::{Committee, Instant, ReplicaId, Seq, Span, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -9,10 +9,10 @@
 //! requests of a client. It takes no more of them once they have the bytes of a few batches.
 //! Requests that find no place are dropped, and the client repeats them.
 
-use crate::message::batch::ItemKey;
-use crate::message::{Item, Request};
-use crate::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, Span};
-use crate::wire;
+use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, Span};
+use quorate_core::wire;
+use quorate_message::batch::ItemKey;
+use quorate_message::{Item, Request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 
@@ -645,11 +645,11 @@ fn rotate<T>(items: &mut [T], start: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::{ClusterId, PublicKey, SecretKey};
-    use crate::message::NextKey;
-    use crate::message::Signed;
-    use crate::types::SessionId;
-    use crate::wire::Blob;
+    use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
+    use quorate_core::types::SessionId;
+    use quorate_core::wire::Blob;
+    use quorate_message::NextKey;
+    use quorate_message::Signed;
 
     const ANNA: ClientId = ClientId(0);
     const BERT: ClientId = ClientId(1);

@@ -7,9 +7,9 @@ use super::executor::Executed;
 use super::next_epoch::NextEpoch;
 use super::pool::{Pool, requester_of};
 use super::{Replica, Settings, ViewChangeReason};
-use crate::message::batch::ItemKey;
-use crate::message::{Batch, Item, PeerMessage};
-use crate::types::{Instant, Seq, Span};
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::batch::ItemKey;
+use quorate_message::{Batch, Item, PeerMessage};
 use std::collections::VecDeque;
 
 /// Maximum time samples kept of each kind.

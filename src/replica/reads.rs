@@ -12,10 +12,10 @@
 use super::deferred::DeferredAnswer;
 use super::executor::RequestHead;
 use super::{Notice, Replica};
-use crate::message::{Reject, ToClient};
-use crate::service::KeyRange;
-use crate::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
-use crate::wire::Blob;
+use quorate_core::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::wire::Blob;
+use quorate_message::{Reject, ToClient};
+use quorate_state::KeyRange;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum waiting queries of one client.

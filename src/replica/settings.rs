@@ -3,7 +3,7 @@
 //! Safety does not depend on them, and they may differ between replicas. For progress, the time
 //! limits of all replicas should be of the same order of magnitude.
 
-use crate::types::Span;
+use quorate_core::types::Span;
 
 /// The settings of one replica. All times are measured by its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,7 @@
 //! batch when all of these voted for it. A backup that waits too long checks the batch itself, and
 //! does not wait for the silent replicas for some time. So progress never depends on others.
 //!
-//! Safety does not depend on this file: [`crate::message::genuine`] explains why `W` votes suffice,
+//! Safety does not depend on this file: [`quorate_message::genuine`] explains why `W` votes suffice,
 //! and its types forbid a vote for an unchecked batch.
 //!
 //! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
@@ -13,8 +13,10 @@
 use super::Replica;
 use super::fetches::Missing;
 use super::slot::{BatchState, UnacceptedProposal};
-use crate::message::{Checked, PrePrepare, Reject, Signed, Unchecked, Verified};
-use crate::types::{Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::types::{
+    Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
+};
+use quorate_message::{Checked, PrePrepare, Reject, Signed, Unchecked, Verified};
 use std::collections::BTreeMap;
 
 /// A silent checker is ignored for this many times the timeout that it missed.

@@ -3,11 +3,11 @@
 //! Whether the slot is prepared or committed is computed from these, never stored.
 
 use super::tally::Tally;
-use crate::message::{
+use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp, View};
+use quorate_message::{
     Batch, Commit, CommitCertificate, Genuine, PrePrepare, Prepare, PreparedCertificate, Signed,
     Unchecked, Verified,
 };
-use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp, View};
 use std::collections::BTreeSet;
 
 /// A proposal that this replica has not accepted yet (NC-5, NC-6).

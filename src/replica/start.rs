@@ -17,13 +17,13 @@ use super::views::{EnteredView, Views};
 use super::vote_guard::{Vote, VoteGuard, VoteId, VoteKind};
 use super::vote_reservation::VoteReservation;
 use super::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
-use crate::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
-use crate::message::{
+use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_message::{
     ActiveEpoch, Batch, CheckedStartAnswer, Checkpoint, CheckpointCertificate, Commit, Held, Link,
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified,
 };
-use crate::service::{Service, Tree};
-use crate::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_state::{Service, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

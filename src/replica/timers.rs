@@ -1,7 +1,7 @@
 //! The timers of a replica. This is the only list of its deadlines.
 
 use super::{Participation, Replica};
-use crate::types::Instant;
+use quorate_core::types::Instant;
 
 /// A deadline, and the work that it causes.
 struct Timer {

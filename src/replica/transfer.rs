@@ -8,10 +8,10 @@
 use super::agreed_timers::AgreedTimers;
 use super::deferred::DeferredAnswer;
 use super::{Notice, Replica, To};
-use crate::message::genesis;
-use crate::message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
-use crate::service::tree::{Part, PartError, Path, TreeDownload};
-use crate::types::{Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_message::genesis;
+use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
+use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum parts fetched from each peer at a time.

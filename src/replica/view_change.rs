@@ -3,11 +3,11 @@
 use super::deferred::DeferredAnswer;
 use super::views::EnteredView;
 use super::{Notice, Record, Replica, To, ViewChangeReason};
-use crate::message::batch::NULL;
-use crate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::batch::NULL;
+use quorate_message::{
     NewView, PeerMessage, PrePrepare, Reject, Signed, Verified, ViewChange, new_view,
 };
-use crate::types::{Digest, ReplicaId, Seq, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

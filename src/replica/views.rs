@@ -1,8 +1,8 @@
 //! The view state: the current view with its slots, and the view-changes received so far.
 
 use super::slot::{Slot, UnacceptedProposal};
-use crate::message::{Evidence, NewView, PrePrepare, Signed, Status, Verified, ViewChange};
-use crate::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
+use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
+use quorate_message::{Evidence, NewView, PrePrepare, Signed, Status, Verified, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 //! Callers ask `VoteGuard::allows` first. A failed assertion in here is a bug of this replica;
 //! no received message can cause it.
 
-use crate::crypto::{ClusterId, Signer};
-use crate::message::{
+use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire;
+use quorate_message::{
     Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange,
 };
-use crate::types::{Digest, ReplicaId, Seq, View};
-use crate::wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -12,9 +12,9 @@
 
 use super::effects::{Record, ViewChangeReason};
 use super::{Outgoing, Replica};
-use crate::message::PeerMessage;
-use crate::replica::To;
-use crate::types::{Seq, View};
+use crate::To;
+use quorate_core::types::{Seq, View};
+use quorate_message::PeerMessage;
 
 /// The numbers for which this replica has reserved its votes in a view.
 #[derive(Clone, Copy, Default)]

@@ -2,8 +2,8 @@
 //!
 //! Both can run at a wrong rate. The wall clock can also jump or stand still.
 
-use crate::replica::Now;
-use crate::types::{Instant, Timestamp};
+use quorate_core::types::{Instant, Timestamp};
+use quorate_replica::Now;
 
 /// Start of all wall clocks, in microseconds since 1970.
 const WALL_START: u64 = 1_700_000_000_000_000;

@@ -7,17 +7,18 @@
 //! The others use a map.
 
 use super::checker::OnDisk;
-use super::files::Files;
-use super::random::Random;
-use crate::crypto::VotingSecret;
-use crate::message::Link;
-use crate::replica::effects::{Durable, Record};
-use crate::replica::{Compaction, Save};
-use crate::service::Tree;
-use crate::storage::file_system::FileSystem;
-use crate::storage::log::Log;
-use crate::storage::{self, Identity, Options, Storage, StorageError};
-use crate::types::{Digest, Epoch, Seq};
+use quorate_core::crypto::VotingSecret;
+use quorate_core::random::Random;
+use quorate_core::types::{Digest, Epoch, Seq};
+use quorate_message::Link;
+use quorate_replica::effects::{Durable, Record};
+use quorate_replica::{Compaction, Save};
+use quorate_state::Tree;
+use quorate_storage as storage;
+use quorate_storage::file_system::FileSystem;
+use quorate_storage::files::Files;
+use quorate_storage::log::Log;
+use quorate_storage::{Identity, Options, Storage, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -533,10 +534,10 @@ impl DurableData {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::{ClusterId, PublicKey};
-    use crate::message::{Prepare, Signed};
-    use crate::sim::model::ModelSigner;
-    use crate::types::{ReplicaId, View};
+    use quorate_core::crypto::{ClusterId, PublicKey};
+    use quorate_core::model::ModelSigner;
+    use quorate_core::types::{ReplicaId, View};
+    use quorate_message::{Prepare, Signed};
 
     const CLUSTER: ClusterId = ClusterId(Digest([7; 32]));
 

@@ -2,8 +2,8 @@
 //!
 //! It uses the algorithm of Wing and Gong, with Lowe's cache of visited states.
 
-use crate::types::Instant;
-use crate::wire::Blob;
+use quorate_core::types::Instant;
+use quorate_core::wire::Blob;
 use std::collections::BTreeSet;
 
 /// An operation on one key.

@@ -4,9 +4,9 @@
 //! It prefers schedules that reached a rare situation on the way to a fork. A search depends only on
 //! its seed. The seed of a schedule and the seeds of its changes name the schedule: `42.7.1093`.
 
-use super::random::Random;
 use super::world::Situation;
 use super::{Options, Report};
+use quorate_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum schedules kept; a further one replaces a random one.
@@ -132,7 +132,7 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::plan::Event;
+    use crate::plan::Event;
 
     #[test]
     fn search_prefers_the_schedule_of_a_rare_situation() {

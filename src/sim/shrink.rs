@@ -5,7 +5,7 @@
 
 use super::plan::{GOOD_NETWORK, MemberChange, Plan};
 use super::{Invariant, Options, Report, run_plan};
-use crate::types::ReplicaId;
+use quorate_core::types::ReplicaId;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// How a run fails.

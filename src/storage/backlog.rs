@@ -77,9 +77,9 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::Save;
-    use crate::service::Tree;
-    use crate::types::Seq;
+    use quorate_core::types::Seq;
+    use quorate_replica::Save;
+    use quorate_state::Tree;
 
     fn state(seq: u64) -> Job {
         let tree = Tree::new();

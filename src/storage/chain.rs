@@ -2,9 +2,9 @@
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
-use crate::message::Link;
-use crate::types::Epoch;
-use crate::wire;
+use quorate_core::types::Epoch;
+use quorate_core::wire;
+use quorate_message::Link;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

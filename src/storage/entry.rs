@@ -1,8 +1,8 @@
 //! The entries of a frame: records and compactions.
 
-use crate::replica::{Compaction, Record};
-use crate::types::Seq;
-use crate::wire::{self, MAX_BYTES};
+use quorate_core::types::Seq;
+use quorate_core::wire::{self, MAX_BYTES};
+use quorate_replica::{Compaction, Record};
 
 /// One entry of the log.
 #[expect(clippy::large_enum_variant, reason = "nearly all are records")]

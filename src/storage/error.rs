@@ -1,6 +1,6 @@
 //! Storage errors, as an operator reads them.
 
-use crate::types::{ReplicaId, Seq};
+use quorate_core::types::{ReplicaId, Seq};
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 
 /// A file system.
-pub(crate) trait FileSystem: Send + Sync {
+pub trait FileSystem: Send + Sync {
     /// Creates a file, or truncates an existing one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn Handle>>;
     /// Opens an existing file.
@@ -36,7 +36,7 @@ pub(crate) trait FileSystem: Send + Sync {
 }
 
 /// An open file.
-pub(crate) trait Handle: Debug + Send + Sync {
+pub trait Handle: Debug + Send + Sync {
     /// Length of the file in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with zeros.

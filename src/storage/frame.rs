@@ -17,8 +17,8 @@
 //! Integers are little-endian. This module reads and writes no files.
 
 use super::Identity;
-use crate::crypto::ClusterId;
-use crate::types::{Digest, ReplicaId};
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, ReplicaId};
 
 /// Bytes of a segment's header. It fills a whole sector.
 pub(super) const HEADER_BYTES: usize = 512;

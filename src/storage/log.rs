@@ -12,10 +12,10 @@ use super::preallocation::Preallocator;
 use super::replay::{End, Segment, require_identity};
 use super::synced::Synced;
 use super::{Identity, Options, ensure_directory};
-use crate::replica::effects::Durable;
-use crate::replica::{Compaction, Record};
-use crate::types::Seq;
-use crate::wire::MAX_BYTES;
+use quorate_core::types::Seq;
+use quorate_core::wire::MAX_BYTES;
+use quorate_replica::effects::Durable;
+use quorate_replica::{Compaction, Record};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const MAX_FRAME_BYTES: usize = 1 << 30;
 
 /// An open log.
-pub(crate) struct Log {
+pub struct Log {
     files: Arc<dyn FileSystem>,
     directory: PathBuf,
     segment_bytes: u64,
@@ -78,10 +78,10 @@ struct Unsynced {
 }
 
 /// Content of a log at start.
-pub(crate) struct Replayed {
-    pub(crate) records: Vec<Record>,
+pub struct Replayed {
+    pub records: Vec<Record>,
     /// The stable checkpoint at which the log begins.
-    pub(crate) below: Seq,
+    pub below: Seq,
     /// Bytes of a torn frame that were cut off.
     pub(super) cut_bytes: usize,
     pub(super) segments: usize,
@@ -100,7 +100,7 @@ fn segment_number(name: &str) -> Option<u64> {
 
 impl Log {
     /// Reads the log of a directory, or creates one.
-    pub(crate) fn open(
+    pub fn open(
         files: Arc<dyn FileSystem>,
         directory: &Path,
         identity: Identity,
@@ -267,7 +267,7 @@ impl Log {
     }
 
     /// Queues records until a sync succeeds.
-    pub(crate) fn append(
+    pub fn append(
         &mut self,
         compaction: Option<&Compaction>,
         records: &[Record],
@@ -345,7 +345,7 @@ impl Log {
     /// Makes all queued records durable. Returns the number up to which a compaction deleted data.
     ///
     /// If the disk is full, the records stay queued.
-    pub(crate) fn sync(&mut self) -> Result<(Durable, Option<Seq>), StorageError> {
+    pub fn sync(&mut self) -> Result<(Durable, Option<Seq>), StorageError> {
         self.check_running()?;
         if !self.has_waiting() && !self.must_erase {
             return Ok((Durable::after_sync(), None));

@@ -22,7 +22,7 @@ use super::frame::{
     ALIGNMENT, BadHeader, HEAD_BYTES, HEADER_BYTES, Head, Header, Name, Place, SECTOR_BYTES,
     VERSION, frame_bytes, read_body, read_head,
 };
-use crate::types::Seq;
+use quorate_core::types::Seq;
 use std::path::{Path, PathBuf};
 
 /// A segment as read from disk.

@@ -5,7 +5,7 @@
 use super::backlog::Backlog;
 use super::error::StorageError;
 use super::states::{Job, States};
-use crate::types::{Digest, Seq};
+use quorate_core::types::{Digest, Seq};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 const MAX_JOBS: usize = 64;
 
 /// Reports that a state can be restored from disk, or an error.
-pub(crate) type OnSaved = Box<dyn Fn(Result<(Seq, Digest), StorageError>) + Send>;
+pub type OnSaved = Box<dyn Fn(Result<(Seq, Digest), StorageError>) + Send>;
 
 /// The queue of jobs, and the thread that does them.
 pub(super) struct StateWriter {
@@ -344,8 +344,8 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::Save;
-    use crate::service::Tree;
+    use quorate_replica::Save;
+    use quorate_state::Tree;
 
     const LONG: Duration = Duration::from_secs(3_600);
 

@@ -1,11 +1,11 @@
 //! Tests of log and states. Most use the simulator's disk, which can fail, lose data and fill up.
 
 use super::*;
-use crate::crypto::{Signature, VotingSecret};
-use crate::message::{Prepare, Signed};
-use crate::random::Random;
-use crate::sim::files::Files;
-use crate::types::{Epoch, View};
+use crate::files::Files;
+use quorate_core::crypto::{Signature, VotingSecret};
+use quorate_core::random::Random;
+use quorate_core::types::{Epoch, View};
+use quorate_message::{Prepare, Signed};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -6,7 +6,7 @@
 #![allow(missing_docs)]
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use quorate::crypto::{Check, Ed25519, Listed, PublicKey, Scheme, SecretKey, Signer};
+use quorate_core::crypto::{Check, Ed25519, Listed, PublicKey, Scheme, SecretKey, Signer};
 use std::hint::black_box;
 
 const REPLICAS: u8 = 4;

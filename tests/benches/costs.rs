@@ -2,23 +2,22 @@
 //! table of `docs/threat-model.md`.
 #![allow(missing_docs)]
 
-#[path = "../world/mod.rs"]
-mod world;
-
-use quorate::crypto::Listed;
-use quorate::message::bodies::MAX_REPORTED_TIMERS;
-use quorate::message::verify::MAX_LINKS;
-use quorate::message::{
+use quorate_core::crypto::Listed;
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View,
+};
+use quorate_core::wire::{self, List};
+use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
+use quorate_message::bodies::MAX_REPORTED_TIMERS;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{
     Batch, CheckedPeer, ClientMessage, Evidence, Fetch, Held, Item, NewView, Parameters,
     PeerMessage, Received, Request, Signed, SlotStatus, StartAnswer, Status, UnverifiedMessage,
     Verifier, ViewChange,
 };
-use quorate::replica::{Durable, Input, Outgoing, Settings, To};
-use quorate::service::KeyRange;
-use quorate::service::kv::{Action, Content, Field, KvOperation, Range, Sort};
-use quorate::service::tree::{Part, Path, Tree, TreeDownload};
-use quorate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View};
-use quorate::wire::{self, List};
+use quorate_replica::{Durable, Input, Outgoing, Settings, To};
+use quorate_state::KeyRange;
+use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -6,13 +6,13 @@
 #![allow(missing_docs)]
 
 use hdrhistogram::Histogram;
-use quorate::crypto::{ClusterId, Signature};
-use quorate::message::{Prepare, Signed};
-use quorate::replica::{Compaction, Record, Save};
-use quorate::service::Tree;
-use quorate::storage::{Found, Identity, Options, Storage};
-use quorate::types::{Digest, ReplicaId, Seq, View};
-use quorate::wire::Blob;
+use quorate_core::crypto::{ClusterId, Signature};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire::Blob;
+use quorate_message::{Prepare, Signed};
+use quorate_replica::{Compaction, Record, Save};
+use quorate_state::Tree;
+use quorate_storage::{Found, Identity, Options, Storage};
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Instant;

@@ -5,9 +5,9 @@
 #![allow(missing_docs)]
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use quorate::service::tree::{KeyRange, Path, Tree, TreeDownload};
-use quorate::types::{Digest, Seq};
-use quorate::wire::{self, Blob};
+use quorate_core::types::{Digest, Seq};
+use quorate_core::wire::{self, Blob};
+use quorate_state::tree::{KeyRange, Path, Tree, TreeDownload};
 use std::fs;
 use std::hint::black_box;
 use std::time::{Duration, Instant};

@@ -6,20 +6,20 @@ use crate::support::{
     Cluster, ReplicaProcesses, peer_frame, start_processes, status_of, until, within,
 };
 use bytes::Bytes;
-use quorate::client::{Access, Client, KeyValueClient};
-use quorate::cluster::admin;
-use quorate::crypto::SecretKey;
-use quorate::message::{
+use quorate_client::{Access, Client, KeyValueClient};
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
+use quorate_core::wire::{self, Blob};
+use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
+use quorate_message::{
     ClientMessage, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Prepare,
     PreparedCertificate, Request, Signed, Verified, ViewChange,
 };
-use quorate::net::{Endpoint, Limits};
-use quorate::node::client_query::ClientQuery;
-use quorate::service::KeyRange;
-use quorate::service::kv::{Action, Content, Field, KvOperation, Range, Sort};
-use quorate::service::tree::Path;
-use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
-use quorate::wire::{self, Blob};
+use quorate_net::client_query::ClientQuery;
+use quorate_net::{Endpoint, Limits};
+use quorate_state::KeyRange;
+use quorate_state::tree::Path;
+use quorate_testkit::admin;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

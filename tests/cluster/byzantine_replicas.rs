@@ -4,12 +4,12 @@
 use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, replica_processes, stored_states, until,
 };
-use quorate::byzantine::{Behaviour, ByzantineReplica, behaviours};
-use quorate::client::KeyValueClient;
-use quorate::cluster::{ProcessError, Processes, admin};
-use quorate::message::PeerMessage;
-use quorate::node::Status;
-use quorate::types::ReplicaId;
+use quorate_client::KeyValueClient;
+use quorate_core::types::ReplicaId;
+use quorate_message::PeerMessage;
+use quorate_net::status::Status;
+use quorate_sim::byzantine::{Behaviour, ByzantineReplica, behaviours};
+use quorate_testkit::{ProcessError, Processes, admin};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The byzantine replica is the primary of view 1.
@@ -55,7 +55,7 @@ impl Behaviour for Uncommitted {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn test_can_define_a_behaviour() {
-    let builder = quorate::cluster::Cluster::builder();
+    let builder = quorate_testkit::Cluster::builder();
     let cluster = builder.behaviour(0, || Box::new(Uncommitted)).start().await.expect("a cluster");
     let client = cluster.key_value().await.expect("a client");
     write_and_read(&client, "without commits of the primary").await;

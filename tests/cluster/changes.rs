@@ -4,11 +4,12 @@
 
 use crate::support::{Cluster, ReplicaProcesses, expect_exit, start_processes, until_found};
 use crate::torture::Load;
-use quorate::client::KeyValueClient;
-use quorate::cluster::{admin, ports};
-use quorate::message::Parameters;
-use quorate::random::Random;
-use quorate::types::Instant;
+use quorate_client::KeyValueClient;
+use quorate_config::ports;
+use quorate_core::random::Random;
+use quorate_core::types::Instant;
+use quorate_message::Parameters;
+use quorate_testkit::admin;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::runtime::Runtime;

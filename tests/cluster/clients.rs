@@ -1,8 +1,8 @@
 //! Clients of a running cluster: operations, reads, errors and sessions.
 
 use crate::support::{Cluster, connect, frequent_checkpoints, until, within};
-use quorate::client::{CasResult, Error, ReadMode};
-use quorate::message::Parameters;
+use quorate_client::{CasResult, Error, ReadMode};
+use quorate_message::Parameters;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_writes_compares_lists_and_deletes() {
@@ -138,7 +138,7 @@ async fn second_client_with_same_identity_is_refused() {
     let client = cluster.client(0).await;
     let mut access = cluster.access(0);
     access.lock_timeout = std::time::Duration::ZERO;
-    let second = quorate::client::Client::connect(access).await;
+    let second = quorate_client::Client::connect(access).await;
     assert!(second.err().is_some_and(|error| error.to_string().contains("in use")));
     client.put(b"key", b"value").await.expect("the first is not disturbed");
 }
@@ -173,6 +173,6 @@ async fn bundled_operations_get_their_own_results() {
     }
 }
 
-fn value(found: Option<quorate::service::kv::Item>) -> Option<Vec<u8>> {
+fn value(found: Option<quorate_kv::Item>) -> Option<Vec<u8>> {
     found.map(|found| found.value.to_vec())
 }

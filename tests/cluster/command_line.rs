@@ -3,9 +3,9 @@
 use crate::support::{
     Cluster, connect, expect_exit, frequent_checkpoints, quorate, start_processes, until_found,
 };
-use quorate::client::Access;
-use quorate::config::ClientConfig;
-use quorate::message::Parameters;
+use quorate_client::Access;
+use quorate_client::ClientConfig;
+use quorate_message::Parameters;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -316,7 +316,7 @@ fn dead_machine_is_replaced_in_three_commands() {
 
     let path = |path: &std::path::Path| path.display().to_string();
     let new = path(&cluster.layout.directory.join("new"));
-    let (port, admin_port) = quorate::cluster::ports::free(1)[0];
+    let (port, admin_port) = quorate_config::ports::free(1)[0];
     let (address, admin_port) = (format!("127.0.0.1:{port}"), admin_port.to_string());
     let made = quorate()
         .args(["member", "new", "--id", "4", "--dir", &new, "--address", &address])
@@ -340,7 +340,7 @@ fn dead_machine_is_replaced_in_three_commands() {
         status.contains("Change in progress:\n  replica 4 may join: start it").then_some(())
     });
     until_found("the metrics report the change", || {
-        let (_, metrics) = quorate::cluster::admin::get(processes.admin(0), "/metrics").ok()?;
+        let (_, metrics) = quorate_testkit::admin::get(processes.admin(0), "/metrics").ok()?;
         metrics.lines().any(|line| line == "quorate_change_in_progress 1").then_some(())
     });
     let mut added = quorate()
@@ -483,7 +483,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     // A replica that lags would refuse the new client.
     let added = processes.json("put other value")["seq"].as_u64().expect("a number");
     for id in processes.ids() {
-        let status = || quorate::cluster::admin::status(processes.admin(id)).ok();
+        let status = || quorate_testkit::admin::status(processes.admin(id)).ok();
         until_found("a replica catches up", || status().filter(|status| status.executed >= added));
     }
     let value = "x".repeat(500);

@@ -5,14 +5,15 @@ use crate::support::{
     until, within,
 };
 use bytes::Bytes;
-use quorate::client::Error;
-use quorate::cluster::admin;
-use quorate::crypto::{SecretKey, Signer};
-use quorate::message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
-use quorate::net::{Connection, DialError, Endpoint, Identity, Limits, Party, Refusal};
-use quorate::node::{ConnectionRuntime, Interceptor, Node, Options, Status};
-use quorate::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
-use quorate::wire;
+use quorate_client::Error;
+use quorate_core::crypto::{SecretKey, Signer};
+use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
+use quorate_core::wire;
+use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
+use quorate_net::status::Status;
+use quorate_net::{Connection, DialError, Endpoint, Identity, Limits, Party, Refusal};
+use quorate_node::{ConnectionRuntime, Interceptor, Node, Options};
+use quorate_testkit::admin;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -133,7 +134,7 @@ async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
     .await;
     // The status arrives on a later connection.
     cluster.start_replica(3).await;
-    let has_sent_status = |status: &quorate::node::Status| {
+    let has_sent_status = |status: &quorate_net::status::Status| {
         status.peers.iter().any(|peer| peer.id == 3 && peer.view.is_some())
     };
     within("a status of replica 3", cluster.node(1).wait_for(has_sent_status)).await;

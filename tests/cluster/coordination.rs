@@ -4,12 +4,13 @@ use crate::support::{
     Cluster, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of, until, within,
 };
 use futures_core::Stream;
-use quorate::client::{Error, KeyValueClient, Watch};
-use quorate::cluster::{Processes, ports};
-use quorate::config::{InitOptions, Ports};
-use quorate::message::Parameters;
-use quorate::service::KeyRange;
-use quorate::service::kv::KvRefusal;
+use quorate_client::{Error, KeyValueClient, Watch};
+use quorate_config::ports;
+use quorate_config::{InitOptions, Ports};
+use quorate_kv::KvRefusal;
+use quorate_message::Parameters;
+use quorate_state::KeyRange;
+use quorate_testkit::Processes;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;

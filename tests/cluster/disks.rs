@@ -5,8 +5,8 @@ use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, copy_folder, frequent_checkpoints, replace_in_file,
     replica_processes, status_of, until,
 };
-use quorate::client::KeyValueClient;
-use quorate::cluster::{ProcessError, Processes, admin};
+use quorate_client::KeyValueClient;
+use quorate_testkit::{ProcessError, Processes, admin};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -182,7 +182,7 @@ async fn node_refuses_data_of_other_replica_or_cluster() {
 async fn second_process_with_same_data_is_refused() {
     let mut scenario = Scenario::begin().await;
     let config = &scenario.cluster.layout.replicas[usize::from(FAULTY)];
-    let (listen, admin) = quorate::cluster::ports::free(1)[0];
+    let (listen, admin) = quorate_config::ports::free(1)[0];
     let second = config.with_file_name("second.toml");
     let text = fs::read_to_string(config).expect("the file exists");
     let own = format!("\"127.0.0.1:{}\"", scenario.processes.admin(FAULTY).port());

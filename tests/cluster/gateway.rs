@@ -1,20 +1,20 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
 use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, until, within};
-use quorate::client::{Client, KeyValueClient};
-use quorate::cluster::Cluster;
-use quorate::gateway::api::etcdserverpb as pb;
-use quorate::gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate::gateway::api::etcdserverpb::kv_client::KvClient;
-use quorate::gateway::api::etcdserverpb::lease_client::LeaseClient;
-use quorate::gateway::api::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate::gateway::api::etcdserverpb::request_op::Request as Operation;
-use quorate::gateway::api::etcdserverpb::response_op::Response as Answer;
-use quorate::gateway::api::etcdserverpb::watch_client::WatchClient;
-use quorate::gateway::api::etcdserverpb::watch_request::RequestUnion;
-use quorate::gateway::api::v3lockpb::lock_client::LockClient;
-use quorate::gateway::api::v3lockpb::{LockRequest, UnlockRequest};
-use quorate::gateway::{Gateway, Options, Security};
+use quorate_client::{Client, KeyValueClient};
+use quorate_gateway::api::etcdserverpb as pb;
+use quorate_gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
+use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
+use quorate_gateway::api::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_gateway::api::etcdserverpb::request_op::Request as Operation;
+use quorate_gateway::api::etcdserverpb::response_op::Response as Answer;
+use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
+use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use quorate_gateway::api::v3lockpb::lock_client::LockClient;
+use quorate_gateway::api::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_gateway::{Gateway, Options, Security};
+use quorate_testkit::Cluster;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

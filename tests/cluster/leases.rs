@@ -6,11 +6,11 @@
 //! not know yet that its lease has expired.
 
 use bincode::{Decode, Encode};
-use quorate::client::{Client, Error};
-use quorate::cluster::Cluster;
-use quorate::service::{Context, Data, KeyRange, Service, View};
-use quorate::types::{ClientId, Span, Timestamp};
-use quorate::wire::{self, Blob};
+use quorate_client::{Client, Error};
+use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_state::{Context, Data, KeyRange, Service, View};
+use quorate_testkit::Cluster;
 use std::sync::Arc;
 
 /// Maximum bytes of an encoded operation, lease or answer.

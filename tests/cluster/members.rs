@@ -1,16 +1,18 @@
 //! Replicas join and leave while the cluster serves (EP-10 to EP-14).
 
 use crate::support::{Cluster, POLL_INTERVAL, connect, frequent_checkpoints, until, within};
-use quorate::client::Client;
-use quorate::config::{self, ReplicaConfig, keys};
-use quorate::message::{
+use quorate_client::Client;
+use quorate_config as config;
+use quorate_config::keys;
+use quorate_core::types::{ClientId, Digest, ReplicaId, Span};
+use quorate_core::wire::{Blob, List};
+use quorate_message::{
     Change, Command, CommandRefusal, CommandResult, Learner, Overview, Parameters, SignedCommand,
 };
-use quorate::net::Listed;
-use quorate::node::{Node, NodeError, Options, Setup};
-use quorate::service::{ClientChange, KeyRange};
-use quorate::types::{ClientId, Digest, ReplicaId, Span};
-use quorate::wire::{Blob, List};
+use quorate_net::Listed;
+use quorate_node::ReplicaConfig;
+use quorate_node::{Node, NodeError, Options, Setup};
+use quorate_state::{ClientChange, KeyRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,8 +20,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// An administrator with a client of its own.
 struct Admin {
     client: Client,
-    key: quorate::crypto::SecretKey,
-    cluster: quorate::crypto::ClusterId,
+    key: quorate_core::crypto::SecretKey,
+    cluster: quorate_core::crypto::ClusterId,
 }
 
 impl Admin {
@@ -65,7 +67,7 @@ impl Admin {
 
 /// Starts a new replica. It joins in the place of another, if one is named.
 async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u16>) {
-    let (port, admin_port) = quorate::cluster::ports::free(1)[0];
+    let (port, admin_port) = quorate_config::ports::free(1)[0];
     let address = format!("127.0.0.1:{port}");
     let directory = cluster.layout.directory.join(format!("new-{id}"));
     let file = &cluster.layout.cluster;
@@ -129,9 +131,9 @@ async fn all_replicas_are_replaced_while_clients_write() {
     late.put(b"last", b"day").await.expect("written");
     let late_receipt = late.take_receipts().pop().expect("one write").expect("a receipt");
     let genesis = file.genesis().checked().expect("valid");
-    let verifier = quorate::message::Verifier::new(genesis, quorate::crypto::Ed25519);
+    let verifier = quorate_message::Verifier::new(genesis, quorate_core::crypto::Ed25519);
     for receipt in [early_receipt, late_receipt] {
-        quorate::client::receipt::verify(&verifier, &receipt).expect("valid for the first file");
+        quorate_session::receipt::verify(&verifier, &receipt).expect("valid for the first file");
     }
 }
 
@@ -172,7 +174,7 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
 async fn open_watch_ends_when_its_client_is_revoked() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
-    let writer = quorate::client::KeyValueClient::new(admin.client.clone());
+    let writer = quorate_client::KeyValueClient::new(admin.client.clone());
     let mut access = cluster.access(0);
     access.settings.timeout = Span::seconds(2);
     let revoked = connect(access).await;

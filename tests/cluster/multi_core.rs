@@ -2,7 +2,8 @@
 //! the replica has a thread of its own.
 
 use crate::support::{Cluster, frequent_checkpoints, within};
-use quorate::node::{ConnectionRuntime, Options, Status};
+use quorate_net::status::Status;
+use quorate_node::{ConnectionRuntime, Options};
 
 /// Concurrent operations of the client.
 const CALLERS: usize = 32;

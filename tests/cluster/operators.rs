@@ -2,8 +2,10 @@
 //! `-o json`.
 
 use crate::support::{TEST_TIMEOUT, frequent_checkpoints, until_found};
-use quorate::cluster::{Cluster, Processes, ports};
-use quorate::config::{self, InitOptions, Ports};
+use quorate_config as config;
+use quorate_config::ports;
+use quorate_config::{InitOptions, Ports};
+use quorate_testkit::{Cluster, Processes};
 use serde_json::Value;
 use std::fs::File;
 use std::io::PipeWriter;

@@ -5,9 +5,9 @@ mod discovery;
 mod election;
 
 use crate::support::{Cluster, frequent_checkpoints, within};
-use quorate::client::KeyValueClient;
-use quorate::service::KeyRange;
-use quorate::service::kv::LeaseOperation;
+use quorate_client::KeyValueClient;
+use quorate_kv::LeaseOperation;
+use quorate_state::KeyRange;
 use std::time::Duration;
 
 /// No lease expires or is renewed during the test.
@@ -66,4 +66,16 @@ async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) 
     assert!(election::publish(other, &second, b"2").await.expect("executed"));
     assert!(!election::publish(host, &first, b"stale").await.expect("executed"));
     assert_eq!(host.get(b"plan").await.expect("read").found.expect("a plan").value, "2".into());
+}
+
+#[test]
+fn store_guide_shows_the_tested_examples() {
+    let page = include_str!("../../docs/store.md");
+    for (file, code) in [
+        ("configuration.rs", include_str!("recipes/configuration.rs")),
+        ("discovery.rs", include_str!("recipes/discovery.rs")),
+        ("election.rs", include_str!("recipes/election.rs")),
+    ] {
+        assert!(page.contains(&format!("```rust\n{code}```")), "copy {file} to docs/store.md");
+    }
 }

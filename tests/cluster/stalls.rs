@@ -4,10 +4,10 @@ use crate::support::{
     Cluster, POLL_INTERVAL, TEST_TIMEOUT, frequent_checkpoints, replace_in_file, start_processes,
     status_of, until, within,
 };
-use quorate::client::KeyValueClient;
-use quorate::cluster::{Processes, admin};
-use quorate::message::Parameters;
-use quorate::node::Status;
+use quorate_client::KeyValueClient;
+use quorate_message::Parameters;
+use quorate_net::status::Status;
+use quorate_testkit::{Processes, admin};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -69,7 +69,7 @@ async fn replica_catches_up_after_many_large_writes() {
 async fn cluster_survives_slow_cut_and_half_open_connections() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut proxies = Vec::new();
-    for (id, (inner, _)) in quorate::cluster::ports::free(4).into_iter().enumerate() {
+    for (id, (inner, _)) in quorate_config::ports::free(4).into_iter().enumerate() {
         let listed = cluster.config(id).cluster.replicas[id].address.clone();
         let own = format!("listen = \"127.0.0.1:{inner}\"\n\n[log]");
         replace_in_file(&cluster.layout.replicas[id], "[log]", &own);

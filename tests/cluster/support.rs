@@ -2,14 +2,20 @@
 //! folder.
 
 use bytes::Bytes;
-use quorate::client::{Access, Client, KeyValueClient};
-use quorate::cluster::{Processes, admin, ports};
-use quorate::config::{self, ClientConfig, InitOptions, Layout, Ports, ReplicaConfig};
-use quorate::crypto::SecretKey;
-use quorate::message::{Parameters, PeerMessage};
-use quorate::node::{Handle, Node, NodeError, Options, Setup, Status};
-use quorate::storage::{self, Storage};
-use quorate::types::{Digest, Epoch, ReplicaId, Seq, Span};
+use quorate_client::ClientConfig;
+use quorate_client::{Access, Client, KeyValueClient};
+use quorate_config as config;
+use quorate_config::ports;
+use quorate_config::{InitOptions, Layout, Ports};
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{Digest, Epoch, ReplicaId, Seq, Span};
+use quorate_message::{Parameters, PeerMessage};
+use quorate_net::status::Status;
+use quorate_node::ReplicaConfig;
+use quorate_node::{Handle, Node, NodeError, Options, Setup};
+use quorate_storage as storage;
+use quorate_storage::Storage;
+use quorate_testkit::{Processes, admin};
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;

@@ -1,7 +1,8 @@
 //! The timers in a node's status: each must expire at the time that the status names.
 
 use crate::support::{Cluster, frequent_checkpoints, replace_in_file, until, within};
-use quorate::node::{Handle, Status};
+use quorate_net::status::Status;
+use quorate_node::Handle;
 
 /// Tolerance for rounding.
 const ROUNDING_MS: u64 = 50;

@@ -7,13 +7,13 @@
 use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, start_processes, stored_states, until, within,
 };
-use quorate::client::{CasResult, Error, KeyValueClient};
-use quorate::cluster::{Processes, admin};
-use quorate::random::Random;
-use quorate::service::kv::Item;
-use quorate::sim::history::{Action, Event, Judgement, judge};
-use quorate::types::{Instant, Span};
-use quorate::wire::Blob;
+use quorate_client::{CasResult, Error, KeyValueClient};
+use quorate_core::random::Random;
+use quorate_core::types::{Instant, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::Item;
+use quorate_sim::history::{Action, Event, Judgement, judge};
+use quorate_testkit::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

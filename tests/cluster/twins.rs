@@ -4,9 +4,10 @@ use crate::support::{
     Cluster, ReplicaProcesses, copy_folder, frequent_checkpoints, replace_in_file, start_processes,
     until,
 };
-use quorate::client::KeyValueClient;
-use quorate::cluster::{ProcessError, admin, ports};
-use quorate::node::Status;
+use quorate_client::KeyValueClient;
+use quorate_config::ports;
+use quorate_net::status::Status;
+use quorate_testkit::{ProcessError, admin};
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

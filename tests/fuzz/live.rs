@@ -3,14 +3,12 @@
 //! Signatures are modelled: all signatures in the names of these two are valid, and no others can
 //! be forged.
 
-#[path = "../world/mod.rs"]
-mod world;
 
-use quorate::message::{ClientMessage, Parameters};
-use quorate::replica::{Replica, Settings};
-use quorate::service::kv::KvOperation;
-use quorate::types::{ClientId, ReplicaId, Span};
-use quorate::wire;
+use quorate_message::{ClientMessage, Parameters};
+use quorate_replica::{Replica, Settings};
+use quorate_kv::KvOperation;
+use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_core::wire;
 use world::{Cluster, R3, Signatures, World, client_key, replica_key};
 
 /// The byzantine replica. It also runs, so that its own messages can be changed and sent.

@@ -4,19 +4,19 @@
 //! golden` writes the files again; review the difference.
 
 use crate::samples::{self, Samples};
-use crate::support::digest;
-use quorate::message::{Batch, Body};
-use quorate::service::{Denial, KeyRange};
-use quorate::types::Span;
-use quorate::types::{Epoch, Timestamp};
-use quorate::wire::{self, Wire};
+use quorate_core::types::Span;
+use quorate_core::types::{Epoch, Timestamp};
+use quorate_core::wire::{self, Wire};
+use quorate_message::{Batch, Body};
+use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs;
 use std::path::PathBuf;
+use world::certificates::digest;
 
 fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
 #[derive(Default)]
@@ -162,7 +162,7 @@ fn verifier_accepts_all_golden_messages() {
     }
     for record in samples.records() {
         let name = samples::name_of_record(&record);
-        let recalled = quorate::replica::VerifiedRecord::verify(verifier, record);
+        let recalled = quorate_replica::VerifiedRecord::verify(verifier, record);
         assert!(recalled.is_ok(), "{name}: {recalled:?}");
     }
 }
@@ -170,7 +170,7 @@ fn verifier_accepts_all_golden_messages() {
 /// The tags are part of each signed statement.
 #[test]
 fn domain_tags_are_unchanged() {
-    use quorate::message::{
+    use quorate_message::{
         Checkpoint, Commit, NewView, NextKey, PrePrepare, Prepare, Receipt, Request, TimerReport,
         ViewChange,
     };

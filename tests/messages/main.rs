@@ -5,8 +5,5 @@ mod new_view;
 mod properties;
 mod samples;
 mod signatures;
-mod support;
 mod tally;
 mod verifier;
-#[path = "../world/mod.rs"]
-mod world;

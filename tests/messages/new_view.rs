@@ -1,12 +1,12 @@
 //! Compares the batches that a new-view chooses with a second implementation of VC-9.
 
-use crate::world::{prepared_of, stable_of};
 use proptest::prelude::*;
-use quorate::crypto::Signature;
-use quorate::message::batch::NULL;
-use quorate::message::{PrePrepare, PreparedCertificate, Signed, ViewChange, new_view};
-use quorate::types::{Digest, ReplicaId, Seq, View};
-use quorate::wire::List;
+use quorate_core::crypto::Signature;
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire::List;
+use quorate_message::batch::NULL;
+use quorate_message::{PrePrepare, PreparedCertificate, Signed, ViewChange, new_view};
+use world::{prepared_of, stable_of};
 
 /// The numbers in a view-change: the stable checkpoint (0 is the genesis), and the number, view
 /// and digest of each prepared certificate. A small integer stands for a digest.

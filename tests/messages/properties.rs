@@ -1,29 +1,29 @@
 //! Property tests: each value has one encoding, and no input causes a panic (`D1` to `D3`).
 
 use crate::samples::{self, Samples};
-use crate::world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::TestRunner;
-use quorate::crypto::{Check, PublicKey, Scheme, Signature, VotingSecret};
-use quorate::message::{
+use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, VotingSecret};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
+};
+use quorate_core::wire::{self, Blob, List, Malformed, Wire};
+use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
     Endorsement, Evidence, Fetch, Genesis, Held, Item, Link, NewView, NextKey, Parameters,
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Reject,
     Reply, ReplyOutcome, Request, Signed, StartAnswer, Status, TimerReport, ToClient, Verifier,
     ViewChange,
 };
-use quorate::replica::Record;
-use quorate::service::Refusal;
-use quorate::service::tree::Path;
-use quorate::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
-};
-use quorate::wire::{self, Blob, List, Malformed, Wire};
+use quorate_replica::Record;
+use quorate_state::Refusal;
+use quorate_state::tree::Path;
 use std::fmt::Debug;
 use std::sync::Arc;
+use world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
 
 /// Small numbers, which often match, and numbers near the limits.
 fn number() -> impl Strategy<Value = u64> {

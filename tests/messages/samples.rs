@@ -3,22 +3,22 @@
 //! A new enum variant needs a name here, or the tests do not compile. It also needs a value, or
 //! they fail.
 
-use crate::support::{digest, request_body};
-use crate::world::{Cluster, voting_secret};
-use quorate::crypto::{ClusterId, PublicKey, Signature};
-use quorate::message::batch::NULL;
-use quorate::message::{
+use quorate_core::crypto::{ClusterId, PublicKey, Signature};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View,
+};
+use quorate_core::wire::{self, Blob, List};
+use quorate_message::batch::NULL;
+use quorate_message::{
     Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, Evidence, Fetch, Genesis,
     Held, Item, Link, NewView, PeerMessage, PreparedCertificate, Reply, ReplyOutcome, Signed,
     SlotStatus, StartAnswer, Status, ToClient, ViewChange,
 };
-use quorate::replica::Record;
-use quorate::service::tree::{Part, Path, Proof};
-use quorate::service::{KeyRange, Refusal, Tree};
-use quorate::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View,
-};
-use quorate::wire::{self, Blob, List};
+use quorate_replica::Record;
+use quorate_state::tree::{Part, Path, Proof};
+use quorate_state::{KeyRange, Refusal, Tree};
+use world::certificates::{digest, request_body};
+use world::{Cluster, voting_secret};
 
 /// Names the variants of an enum in an exhaustive match.
 macro_rules! variants {

@@ -10,7 +10,7 @@ use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::IsIdentity;
 use proptest::prelude::*;
-use quorate::crypto::{
+use quorate_core::crypto::{
     BadKey, Check, Ed25519, Listed, PublicKey, Scheme, SecretKey, Signature, Signer,
 };
 use sha2::{Digest as _, Sha512};
@@ -520,15 +520,15 @@ mod domains {
     //! Tests that a signature is valid for one kind of message in one cluster (ID-2).
 
     use super::*;
-    use crate::support::{CLIENTS, digest, parameters, request_body};
-    use crate::world::Cluster;
-    use quorate::crypto::{ClusterId, Tag, statement};
-    use quorate::message::{
+    use quorate_core::crypto::{ClusterId, Tag, statement};
+    use quorate_core::types::{Digest, ReplicaId, Seq, View};
+    use quorate_core::wire::{self, List};
+    use quorate_message::{
         Body, Checkpoint, Commit, NewView, Parameters, PrePrepare, Prepare, Request, Signed,
         ViewChange,
     };
-    use quorate::types::{Digest, ReplicaId, Seq, View};
-    use quorate::wire::{self, List};
+    use world::Cluster;
+    use world::certificates::{CLIENTS, digest, parameters, request_body};
 
     struct Kind {
         tag: Tag,
@@ -539,7 +539,7 @@ mod domains {
 
     fn kind<T: Body>(cluster: &Cluster, body: T) -> Kind {
         let Signed { body, signature } = cluster.sign(body);
-        let key = crate::world::key_of(body.author()).public();
+        let key = world::key_of(body.author()).public();
         Kind { tag: T::TAG, key, body: wire::encode(&body), signature }
     }
 

@@ -1,11 +1,11 @@
 //! Compares the tally of votes with a simple reference implementation.
 
-use crate::world::Cluster;
 use proptest::prelude::*;
-use quorate::message::{Commit, Reject, Signed, Verified};
-use quorate::replica::tally::{Counted, Tally};
-use quorate::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::{Commit, Reject, Signed, Verified};
+use quorate_replica::tally::{Counted, Tally};
 use std::sync::OnceLock;
+use world::Cluster;
 
 /// The replica and digest of a vote. A small integer stands for the digest.
 type Ballot = (u16, u8);

@@ -1,11 +1,11 @@
 //! Tests of agreed timers and leases (TM).
 
-use crate::support::{Solo, get};
-use crate::world::World;
-use quorate::message::{Batch, Item, PeerMessage};
-use quorate::replica::{Notice, ViewChangeReason};
-use quorate::service::kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome, Put};
-use quorate::types::{ClientId, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, ReplicaId, Seq, Span};
+use quorate_kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome, Put};
+use quorate_message::{Batch, Item, PeerMessage};
+use quorate_replica::{Notice, ViewChangeReason};
+use world::World;
+use world::solo::{Solo, get};
 
 const LEASE: u64 = 7;
 
@@ -149,7 +149,7 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     let again = lease(LeaseOperation::Info(LEASE));
     submit(&mut world, 4, &[&again]);
     world.pass(Span::seconds(1));
-    let kept = world.replica(1).state().kept(ClientId(0), quorate::types::RequestNumber(4));
+    let kept = world.replica(1).state().kept(ClientId(0), quorate_core::types::RequestNumber(4));
     let result = KvResult::from_bytes(&kept.expect("executed").result).expect("a result");
     assert!(!matches!(result, KvResult::Done { outcome: Outcome::Lease { .. }, .. }), "{result:?}");
 }

@@ -1,10 +1,10 @@
 //! Checkpoints: rules CP-1 to CP-5.
 
-use crate::support::{Behind, Out, Solo, put};
-use crate::world::parameters;
-use quorate::message::{Batch, Evidence, Fetch, Item, Parameters, PeerMessage, Reject, Verified};
-use quorate::replica::{Notice, Record, Settings, ViewChangeReason};
-use quorate::types::{Digest, ReplicaId, Seq, Span, Timestamp};
+use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp};
+use quorate_message::{Batch, Evidence, Fetch, Item, Parameters, PeerMessage, Reject, Verified};
+use quorate_replica::{Notice, Record, Settings, ViewChangeReason};
+use world::parameters;
+use world::solo::{Behind, Out, Solo, put};
 
 /// CP-1.
 #[test]
@@ -197,11 +197,11 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     assert!(stopped.executed().is_empty());
     assert!(stopped.checkpoints().is_empty());
     // It fetches the certified state, and then continues.
-    let mut asked = crate::support::parts_asked(&out);
+    let mut asked = world::solo::parts_asked(&out);
     while let Some((from, path)) = asked.pop() {
         let part = donor.disk.states[&Seq(8)].part(&path, 1 << 18).expect("the donor has it");
         let step = solo.peer(from, PeerMessage::Part(Seq(8), path, part));
-        asked.extend(crate::support::parts_asked(&step));
+        asked.extend(world::solo::parts_asked(&step));
         out.extend(step);
     }
     assert!(!solo.replica().is_diverged());

@@ -1,22 +1,20 @@
 //! Tests of clients that are added, changed and revoked while the cluster serves (CM).
 
-use crate::support::{Out, Solo, get, put};
-use crate::world::client_key;
-use quorate::crypto::{PublicKey, SecretKey};
-use quorate::message::{
+use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::types::{ClientId, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::wire::{self, Blob, List};
+use quorate_kv::{Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort};
+use quorate_message::{
     Change, Command, CommandRefusal, CommandResult, Reply, ReplyOutcome, Request, Signed,
     SignedCommand,
 };
-use quorate::service::kv::{
-    Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort,
-};
-use quorate::service::{
+use quorate_state::{
     ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Limits, Moment,
     RequestRef, Right, Rights, State,
 };
-use quorate::types::{ClientId, RequestNumber, Seq, SessionId, Span, Timestamp};
-use quorate::wire::{self, Blob, List};
 use std::sync::Arc;
+use world::client_key;
+use world::solo::{Out, Solo, get, put};
 
 const NEW: ClientId = ClientId(4);
 
@@ -302,10 +300,10 @@ fn revoked_client_gets_no_stored_reply() {
 
 // Attacks of review 4. Each test states the rule that should hold.
 
-use crate::world::World;
-use quorate::message::{ClientMessage, ToClient};
-use quorate::service::clients as service_clients;
-use quorate::types::{Digest, ReplicaId, View};
+use quorate_core::types::{Digest, ReplicaId, View};
+use quorate_message::{ClientMessage, ToClient};
+use quorate_state::clients as service_clients;
+use world::World;
 
 fn world_request(
     world: &World,
@@ -483,9 +481,9 @@ fn stolen_key_is_invalid_at_once() {
     // A faulty primary proposes times that lie behind by less than the tolerance, which is 10 s.
     solo.now = solo.now.plus(Span::seconds(9));
     let stolen = request(&solo, ClientId(3), &client_key(3), 1, &put("a", "stolen"));
-    let item = quorate::message::Item::Request(stolen);
-    let early = quorate::types::Timestamp(solo.wall().0 - 9_500_000);
-    let batch = quorate::message::Batch::new(early, vec![item]);
+    let item = quorate_message::Item::Request(stolen);
+    let early = quorate_core::types::Timestamp(solo.wall().0 - 9_500_000);
+    let batch = quorate_message::Batch::new(early, vec![item]);
     let next = solo.executed() + 1;
     assert_eq!(solo.decide(0, next, &batch).replies(), []);
 }

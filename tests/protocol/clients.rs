@@ -1,16 +1,16 @@
 //! Clients: rules CL-1 to CL-12.
 
-use crate::support::{Behind, Out, SESSION, Solo, get, put};
-use crate::world::parameters;
-use quorate::message::{
+use quorate_core::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::wire::Blob;
+use quorate_kv::{KeyValue, KvResult};
+use quorate_message::{
     ClientMessage, Item, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient,
 };
-use quorate::replica::Settings;
-use quorate::service::kv::{KeyValue, KvResult};
-use quorate::service::{ClientRecord, Refusal, State};
-use quorate::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, Span, View};
-use quorate::wire::Blob;
+use quorate_replica::Settings;
+use quorate_state::{ClientRecord, Refusal, State};
 use std::sync::Arc;
+use world::parameters;
+use world::solo::{Behind, Out, SESSION, Solo, get, put};
 
 /// CL-1, K2.
 #[test]
@@ -271,7 +271,7 @@ fn client_can_query_its_last_numbers() {
     solo.decide(0, 1, &batch);
     let out = solo.client(2, ClientMessage::Session(Nonce(3)));
     let session = ToClient::Session {
-        epoch: quorate::types::Epoch::FIRST,
+        epoch: quorate_core::types::Epoch::FIRST,
         nonce: Nonce(3),
         acknowledged: RequestNumber(4),
         highest: RequestNumber(8),

@@ -3,17 +3,17 @@
 //! The checkpoint interval is 8 and the window 32. So a lost disk that is announced at 1 ends the
 //! epoch at 40.
 
-use crate::support::{Out, Solo, get, put};
-use crate::world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
-use quorate::message::{
+use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
+use quorate_core::wire::{Blob, List};
+use quorate_message::{
     Batch, CheckedPeer, ClientMessage, Fetch, Held, Item, Link, NextKey, Parameters, PeerMessage,
     Reject, Signed, ToClient,
 };
-use quorate::replica::{
+use quorate_replica::{
     Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
 };
-use quorate::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
-use quorate::wire::{Blob, List};
+use world::solo::{Out, Solo, get, put};
+use world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
 
 /// How long an epoch waits for the keys of all members, with the default tolerance of the time (EP-16).
 const KEY_WAIT: Span = Span::seconds(140);
@@ -610,7 +610,7 @@ fn replicas_that_left_epoch_cannot_rewrite_it() {
     world.pass(Span::seconds(5));
     assert_eq!(epochs(&world), [1; 4]);
     let digests = world.digests();
-    let forged = former.stable(48, quorate::types::Digest::of(b"forged"), &[1, 2, 3]);
+    let forged = former.stable(48, quorate_core::types::Digest::of(b"forged"), &[1, 2, 3]);
     for epoch in [0, 1] {
         let frame = PeerMessage::Stable(forged.clone()).to_frame(Epoch(epoch));
         [R0, R1].into_iter().for_each(|to| world.inject_frame(R2, to, &frame));
@@ -688,8 +688,8 @@ fn damaged_first_state_of_epoch_is_noticed_at_restart() {
     solo.advance_to(40);
     solo.crash();
     let tree = solo.disk.states.get_mut(&Seq(40)).expect("saved");
-    let key = quorate::service::kv::entry_key(b"k0");
-    tree.put(&key, quorate::wire::Blob::from(&b"rot"[..]), Seq(40));
+    let key = quorate_kv::entry_key(b"k0");
+    tree.put(&key, quorate_core::wire::Blob::from(&b"rot"[..]), Seq(40));
     let _ = solo.start();
     assert!(solo.replica().is_diverged());
 }
@@ -814,7 +814,7 @@ fn announced(out: &Out) -> Vec<Signed<NextKey>> {
     })
 }
 
-fn secrets(disk: &Disk) -> Vec<quorate::crypto::VotingSecret> {
+fn secrets(disk: &Disk) -> Vec<quorate_core::crypto::VotingSecret> {
     let secret = |record: &Record| match record {
         Record::VotingSecret(secret) => Some(secret.clone()),
         _ => None,

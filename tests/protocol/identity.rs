@@ -1,12 +1,12 @@
 //! Identities: rules ID-1 and ID-5. The tests of messages check signatures (ID-2, ID-3).
 
-use crate::support::Solo;
-use crate::world::{Cluster, parameters, replica_key};
 use curve25519_dalek::constants::EIGHT_TORSION;
-use quorate::crypto::{BadKey, PublicKey};
-use quorate::message::genesis::BadGenesis;
-use quorate::message::{Genesis, PeerMessage};
-use quorate::types::ReplicaId;
+use quorate_core::crypto::{BadKey, PublicKey};
+use quorate_core::types::ReplicaId;
+use quorate_message::genesis::BadGenesis;
+use quorate_message::{Genesis, PeerMessage};
+use world::solo::Solo;
+use world::{Cluster, parameters, replica_key};
 
 /// ID-1, P6.
 #[test]

@@ -1,14 +1,14 @@
 //! Limits: rule LI-1.
 
-use crate::support::{Solo, put};
-use crate::world::{R0, World, client_key, parameters};
-use quorate::message::{
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, View};
+use quorate_kv::{KvOperation, Watch};
+use quorate_message::{
     Batch, ClientMessage, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject,
 };
-use quorate::replica::{Notice, Record, Settings};
-use quorate::service::KeyRange;
-use quorate::service::kv::{KvOperation, Watch};
-use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, View};
+use quorate_replica::{Notice, Record, Settings};
+use quorate_state::KeyRange;
+use world::solo::{Solo, put};
+use world::{R0, World, client_key, parameters};
 
 /// N4: two faulty replicas vote for many numbers, views and digests.
 #[test]
@@ -35,7 +35,7 @@ fn memory_for_votes_is_limited_by_window_and_replicas() {
     assert!(held.slots as u64 <= window);
     assert!(held.checkpoints as u64 <= 2 * 4 * window / 8);
     assert_eq!((held.view_changes, held.prepared, held.decided, held.batches), (1, 0, 0, 0));
-    assert!(held.evidence <= quorate::replica::MAX_EVIDENCE);
+    assert!(held.evidence <= quorate_replica::MAX_EVIDENCE);
     assert_eq!(held.signed_votes, 0);
 }
 
@@ -136,7 +136,7 @@ fn memory_for_proposals_is_limited_by_window() {
     for seq in 1..=60 {
         let batch = solo.batch(seq);
         solo.propose(0, seq, &batch);
-        let conflicting = Batch::new(quorate::types::Timestamp(seq), Vec::new());
+        let conflicting = Batch::new(quorate_core::types::Timestamp(seq), Vec::new());
         solo.propose(0, seq, &conflicting);
     }
     let held = solo.replica().memory_usage();

@@ -1,13 +1,13 @@
 //! Progress in spite of faults. Random faults are left to the simulator (`tests/simulation.rs`).
 
-use crate::world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
-use quorate::message::{
+use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, Span, View};
+use quorate_core::wire::List;
+use quorate_message::{
     Batch, ClientMessage, Item, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
     StartAnswer, Status, ToClient,
 };
-use quorate::replica::{Notice, Settings, ViewChangeReason};
-use quorate::types::{ClientId, Digest, Nonce, ReplicaId, Seq, Span, View};
-use quorate::wire::List;
+use quorate_replica::{Notice, Settings, ViewChangeReason};
+use world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 
 /// `docs/testing.md` shows this test as an example.
 #[test]

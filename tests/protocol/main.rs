@@ -1,15 +1,12 @@
 //! Tests of the protocol's rules, by the sections of `docs/protocol.md`. Comments cite the rules,
 //! and the faults that `docs/faults.md` lists.
 //!
-//! Most tests have one replica and play all others: see `support`. Those in
+//! Most tests have one replica and play all others: see `world::solo`. Those in
 //! `liveness` and `safety` have a cluster: see `world`. Replicas and signatures are real, and a
 //! faulty replica signs with its own key.
 
 // Shared items are public in this test binary, and nowhere else.
 #![allow(unreachable_pub)]
-
-#[path = "../world/mod.rs"]
-mod world;
 
 mod agreed_timers;
 mod checkpoints;
@@ -28,8 +25,8 @@ mod restart;
 mod safety;
 mod sessions;
 mod shared_checks;
+mod specification;
 mod start_queries;
-mod support;
 mod synchronisation;
 mod view_change;
 mod vote_reservation;

@@ -1,20 +1,21 @@
 //! Tests of administrators' commands and of new members (EP-10 to EP-14).
 
-use crate::support::{Solo, get, put};
-use crate::world::{Cluster, Node, World, client_key, parameters, replica_key};
-use quorate::client::{self, Outcome, Session, Setup, Start};
-use quorate::crypto::{Ed25519, PublicKey, SecretKey, Signature};
-use quorate::message::bodies::Confirmation;
-use quorate::message::{
+use quorate_core::crypto::{Ed25519, PublicKey, SecretKey, Signature};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
+};
+use quorate_core::wire::{Blob, List};
+use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
+use quorate_message::bodies::Confirmation;
+use quorate_message::{
     ActiveEpoch, Admins, Change, ClientMessage, Command, Configuration, Learner, Link, Parameters,
     Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
 };
-use quorate::service::kv::{KeyValue, KvOperation, LeaseOperation};
-use quorate::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
-};
-use quorate::wire::{Blob, List};
+use quorate_session as client;
+use quorate_session::{Outcome, Session, Setup, Start};
 use std::sync::Arc;
+use world::solo::{Solo, get, put};
+use world::{Cluster, Node, World, client_key, parameters, replica_key};
 
 fn signed(solo: &Cluster, after: Digest, change: Change) -> SignedCommand {
     let command = Command { after, changes: vec![change].into() };

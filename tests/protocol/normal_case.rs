@@ -1,13 +1,13 @@
 //! Normal case: rules NC-1 to NC-12.
 
-use crate::support::{Out, Solo, put};
-use crate::world::parameters;
-use quorate::message::batch::NULL;
-use quorate::message::{
+use quorate_core::types::{ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
+use quorate_message::batch::NULL;
+use quorate_message::{
     Author, Batch, Evidence, Fetch, Item, Parameters, PeerMessage, PrePrepare, Reject, Signed,
 };
-use quorate::replica::{Record, Settings, To};
-use quorate::types::{ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
+use quorate_replica::{Record, Settings, To};
+use world::parameters;
+use world::solo::{Out, Solo, put};
 
 #[test]
 fn backup_forwards_request_to_primary_and_waits_for_it() {
@@ -367,11 +367,11 @@ fn request_of_revoked_client_has_no_effect_at_execution_only() {
     let request = solo.write(3, 1);
     let batch = solo.batch_of(&[&request]);
     assert!(has_prepared(&solo.propose(0, 9, &batch)));
-    let data_before = solo.replica().state().highest(quorate::types::ClientId(3));
+    let data_before = solo.replica().state().highest(quorate_core::types::ClientId(3));
     let out = solo.decide(0, 9, &batch);
     assert_eq!(out.executed(), [9]);
     assert_eq!(out.replies(), []);
-    assert_eq!(solo.replica().state().highest(quorate::types::ClientId(3)), data_before);
+    assert_eq!(solo.replica().state().highest(quorate_core::types::ClientId(3)), data_before);
     assert_eq!(data_before, RequestNumber(0));
 }
 

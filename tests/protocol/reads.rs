@@ -1,15 +1,16 @@
 //! Reads: rules RD-1 to RD-7.
 
-use crate::support::{Behind, Out, Solo, get, put};
-use crate::world::parameters;
-use quorate::message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
-use quorate::replica::executor::{Agreed, PROTOCOL};
-use quorate::replica::{Participation, Settings};
-use quorate::service::KeyRange;
-use quorate::service::kv::{Action, KvOperation, Range, Watch, entry_key};
-use quorate::service::state::system_key;
-use quorate::types::{ClientId, Digest, Nonce, RequestNumber, Seq, Span, View};
-use quorate::wire::{self, Blob, List};
+use quorate_core::types::{ClientId, Digest, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::wire::{self, Blob, List};
+use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
+use quorate_message::epoch::PROTOCOL;
+use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
+use quorate_replica::executor::Agreed;
+use quorate_replica::{Participation, Settings};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
+use world::parameters;
+use world::solo::{Behind, Out, Solo, get, put};
 
 #[test]
 fn quorum_read_sees_only_executed_batches() {

@@ -1,17 +1,18 @@
 //! Receipts: rule CL-11.
 
-use crate::support::{Behind, Out, SESSION, Solo, put};
-use crate::world::{World, client_key, parameters};
-use quorate::client::{self, Outcome, Recipient, Session, Setup, Start, receipt};
-use quorate::crypto::Ed25519;
-use quorate::message::{
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, Span};
+use quorate_core::wire::{self, Blob};
+use quorate_kv::KeyValue;
+use quorate_message::{
     ClientMessage, PeerMessage, Receipt, ReceiptCertificate, Reject, ReplyOutcome, Signed, ToClient,
 };
-use quorate::replica::Settings;
-use quorate::service::kv::KeyValue;
-use quorate::types::{ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, Span};
-use quorate::wire::{self, Blob};
+use quorate_replica::Settings;
+use quorate_session as client;
+use quorate_session::{Outcome, Recipient, Session, Setup, Start, receipt};
 use std::sync::Arc;
+use world::solo::{Behind, Out, SESSION, Solo, put};
+use world::{World, client_key, parameters};
 
 #[test]
 fn receipt_names_operation_result_and_number() {

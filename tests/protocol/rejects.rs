@@ -2,16 +2,16 @@
 //! it has an entry.
 
 use crate::clients::without_client_three;
-use crate::support::{Behind, Out, Solo, get, put};
-use crate::world::parameters;
-use quorate::message::batch::NULL;
-use quorate::message::{
+use quorate_core::types::{Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View};
+use quorate_core::wire::{Blob, List};
+use quorate_message::batch::NULL;
+use quorate_message::{
     Author, Batch, ClientMessage, Evidence, Fetch, Link, NextKey, Parameters, PeerMessage, Reject,
     StartAnswer,
 };
-use quorate::replica::{Input, Settings, To};
-use quorate::types::{Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View};
-use quorate::wire::{Blob, List};
+use quorate_replica::{Input, Settings, To};
+use world::parameters;
+use world::solo::{Behind, Out, Solo, get, put};
 
 /// For each cause, a function that provokes it. The match makes the list complete.
 macro_rules! provoked {

@@ -1,14 +1,14 @@
 //! Restarts from the disk: rules ST-1 to ST-3.
 
-use crate::support::{Out, Solo};
-use crate::world::{Disk, World, parameters};
-use quorate::message::{Fetch, Parameters, PeerMessage, Reject};
-use quorate::replica::{
+use quorate_core::types::{ReplicaId, Seq, Span, View};
+use quorate_message::{Fetch, Parameters, PeerMessage, Reject};
+use quorate_replica::{
     Durable, Effects, Input, Now, Participation, Record, Settings, StartError, VerifiedRecord,
     ViewChangeReason,
 };
-use quorate::service::Tree;
-use quorate::types::{ReplicaId, Seq, Span, View};
+use quorate_state::Tree;
+use world::solo::{Out, Solo};
+use world::{Disk, World, parameters};
 
 /// ST-3, S8: votes after the restart have the same bytes.
 #[test]

@@ -1,12 +1,13 @@
 //! Tests that a replica keeps its signed promises across restarts and compactions.
 
-use crate::world::{Disk, R0, R1, R2, R3, World, parameters};
-use quorate::message::{Parameters, PeerMessage};
-use quorate::replica::{Durable, Input, Outgoing, Participation, Record};
-use quorate::service::kv::KeyValue;
-use quorate::service::{self, Context, Data, KeyRange, Service};
-use quorate::types::{ClientId, Digest, Epoch, Seq, Span, View};
+use quorate_core::types::{ClientId, Digest, Epoch, Seq, Span, View};
+use quorate_kv::KeyValue;
+use quorate_message::{Parameters, PeerMessage};
+use quorate_replica::{Durable, Input, Outgoing, Participation, Record};
+use quorate_state as service;
+use quorate_state::{Context, Data, KeyRange, Service};
 use std::sync::Arc;
+use world::{Disk, R0, R1, R2, R3, World, parameters};
 
 /// The input that makes a checkpoint stable also ends the view. So the compaction and the
 /// view-change are recorded together, and neither may be lost.

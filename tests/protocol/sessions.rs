@@ -1,14 +1,15 @@
 //! Sessions of clients (rules CL-2, CL-9): client sessions and replicas of the production code.
 
-use crate::support::{get, put};
-use crate::world::{World, client_key, parameters};
-use quorate::client::{self, Outcome, ReadSource, Recipient, Session, Setup, Start};
-use quorate::crypto::Ed25519;
-use quorate::message::{ClientMessage, Parameters};
-use quorate::replica::Settings;
-use quorate::service::kv::{KeyValue, KvResult};
-use quorate::types::{ClientId, Nonce, RequestNumber, Seq, Span};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{ClientId, Nonce, RequestNumber, Seq, Span};
+use quorate_kv::{KeyValue, KvResult};
+use quorate_message::{ClientMessage, Parameters};
+use quorate_replica::Settings;
+use quorate_session as client;
+use quorate_session::{Outcome, ReadSource, Recipient, Session, Setup, Start};
 use std::sync::Arc;
+use world::solo::{get, put};
+use world::{World, client_key, parameters};
 
 /// K2, CL-2: a client's last request is delayed, and its process ends. The next process has an older
 /// session file, uses the number of that request again, and sends the same operation.

@@ -1,11 +1,11 @@
 //! Shared signature checks: rules OP-1 and OP-2. Unless a test says otherwise, it is not the turn
 //! of replica 1 to check a batch at once.
 
-use crate::support::{Out, Solo};
-use crate::world::parameters;
-use quorate::message::{Batch, Item, PeerMessage, Reject, SlotStatus};
-use quorate::replica::{Record, Settings};
-use quorate::types::{Digest, Span};
+use quorate_core::types::{Digest, Span};
+use quorate_message::{Batch, Item, PeerMessage, Reject, SlotStatus};
+use quorate_replica::{Record, Settings};
+use world::parameters;
+use world::solo::{Out, Solo};
 
 /// OP-2, P5: the replica rejects the forged batch, and still accepts a valid one at that number.
 #[test]

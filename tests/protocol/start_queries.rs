@@ -1,11 +1,11 @@
 //! Queries of a starting replica: rules ST-4 and ST-5.
 
-use crate::support::Solo;
-use crate::world::{Disk, parameters};
-use quorate::message::{Held, PeerMessage, Reject, StartAnswer};
-use quorate::replica::{Notice, Participation, Settings};
-use quorate::types::{Digest, Nonce, Seq, Span, View};
-use quorate::wire::List;
+use quorate_core::types::{Digest, Nonce, Seq, Span, View};
+use quorate_core::wire::List;
+use quorate_message::{Held, PeerMessage, Reject, StartAnswer};
+use quorate_replica::{Notice, Participation, Settings};
+use world::solo::Solo;
+use world::{Disk, parameters};
 
 /// ST-4: the query is repeated.
 #[test]

@@ -1,9 +1,9 @@
 //! Synchronisation of replicas that are behind: rules SY-1 to SY-3.
 
-use crate::support::{Behind, Out, Solo, parts_asked};
-use quorate::message::{Fetch, PeerMessage, Reject};
-use quorate::replica::{Notice, To};
-use quorate::types::{Digest, ReplicaId, Seq, Span};
+use quorate_core::types::{Digest, ReplicaId, Seq, Span};
+use quorate_message::{Fetch, PeerMessage, Reject};
+use quorate_replica::{Notice, To};
+use world::solo::{Behind, Out, Solo, parts_asked};
 
 /// SY-1.
 #[test]
@@ -30,7 +30,7 @@ fn serves_checkpoint_and_state_if_batches_were_deleted() {
         out.pick(|message| matches!(message, PeerMessage::Stable(_)).then_some(())).len(),
         1
     );
-    let path = quorate::service::tree::Path::root();
+    let path = quorate_state::tree::Path::root();
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(8), path.clone(), None, 1 << 18)));
     assert_eq!(out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len(), 1);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(16), path, None, 1 << 18)));
@@ -148,7 +148,7 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let asks = |solo: &mut Solo, peer: u16| {
-        let fetch = Fetch::Part(Seq(8), quorate::service::tree::Path::root(), None, 1 << 18);
+        let fetch = Fetch::Part(Seq(8), quorate_state::tree::Path::root(), None, 1 << 18);
         let out = solo.peer(peer, PeerMessage::Fetch(fetch));
         !out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).is_empty()
     };

@@ -1,14 +1,14 @@
 //! View change: rules VC-1 to VC-15.
 
-use crate::support::{Behind, Out, Solo, put};
-use crate::world::parameters;
-use quorate::message::batch::NULL;
-use quorate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::wire::List;
+use quorate_message::batch::NULL;
+use quorate_message::{
     Batch, Evidence, Fetch, Parameters, PeerMessage, Reject, Signed, SlotStatus, ViewChange,
 };
-use quorate::replica::{Notice, Record, Settings, To, ViewChangeReason};
-use quorate::types::{Digest, ReplicaId, Seq, Span, Timestamp, View};
-use quorate::wire::List;
+use quorate_replica::{Notice, Record, Settings, To, ViewChangeReason};
+use world::parameters;
+use world::solo::{Behind, Out, Solo, put};
 
 /// VC-1.
 #[test]
@@ -1010,7 +1010,7 @@ fn senders(view_changes: &[Signed<ViewChange>]) -> Vec<u16> {
 }
 
 /// A status with these states of the numbers above the stable checkpoint.
-fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate::message::Status {
+fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate_message::Status {
     let mut status = solo.status(0, 0, 0);
     status.slots = List(states.to_vec());
     status

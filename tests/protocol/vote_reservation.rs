@@ -1,12 +1,10 @@
 //! Vote reservations: rules OP-3 to OP-5.
 
-use crate::support::{Out, Solo};
-use crate::world::parameters;
-use quorate::message::{Held, PeerMessage};
-use quorate::replica::{
-    Input, Notice, Outgoing, Participation, Record, Settings, ViewChangeReason,
-};
-use quorate::types::{Digest, Seq, View};
+use quorate_core::types::{Digest, Seq, View};
+use quorate_message::{Held, PeerMessage};
+use quorate_replica::{Input, Notice, Outgoing, Participation, Record, Settings, ViewChangeReason};
+use world::parameters;
+use world::solo::{Out, Solo};
 
 /// Length of a reserved range.
 const AHEAD: u64 = 4;

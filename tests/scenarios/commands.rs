@@ -21,18 +21,20 @@
 //! Questions: `state`, `order`, `value KEY`, `replies c0 1`, `read c0 get a to …`, `log r0`,
 //! `queue`, `sent KIND…`, `evidence`, `rejects r0`, `memory r0`, `timeout`, `time`, `agree`.
 
-use crate::faulty::{Claim, corrupt_part, make_non_canonical};
-use crate::world::{Cluster, Disk, Flight, START_TIME, World, parameters};
-use crate::{invariants, show};
-use quorate::message::{
+use crate::invariants;
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
+use quorate_core::wire::{Blob, List};
+use quorate_kv::KvOperation;
+use quorate_message::batch::NULL;
+use quorate_message::{
     Author, Batch, CheckedClient, Checkpoint, CheckpointCertificate, Evidence, Fetch, Item,
-    PeerMessage, PrePrepare, Reject, Request, Signed, Status, ToClient, ViewChange, batch::NULL,
+    PeerMessage, PrePrepare, Reject, Request, Signed, Status, ToClient, ViewChange,
 };
-use quorate::replica::{Notice, Replica, Settings};
-use quorate::service::kv::KvOperation;
-use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
-use quorate::wire::{Blob, List};
+use quorate_replica::{Notice, Replica, Settings};
 use std::collections::{BTreeMap, BTreeSet};
+use world::faulty::{Claim, corrupt_part, make_non_canonical};
+use world::show;
+use world::{Cluster, Disk, Flight, START_TIME, World, parameters};
 
 /// Selects messages. Empty fields match all messages.
 #[derive(Clone, Debug, Default)]
@@ -311,7 +313,7 @@ impl Scenario {
                 let id = words.replica(0);
                 let states = &mut self.world().node_mut(id).disk.states;
                 let (seq, tree) = states.iter_mut().next_back().expect("a saved state");
-                let key = quorate::service::kv::entry_key(words.word(1).as_bytes());
+                let key = quorate_kv::entry_key(words.word(1).as_bytes());
                 tree.put(&key, Blob::from(&b"rot"[..]), *seq);
             }
             "pass" => self.world().pass(span(words.word(0))),

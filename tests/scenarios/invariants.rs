@@ -1,14 +1,14 @@
 //! Checks the invariants of a scenario, without the replica's own code.
 
-use crate::show;
-use crate::world::World;
-use quorate::message::{Batch, Item, PeerMessage, Request};
-use quorate::replica::Notice;
-use quorate::service::Service;
-use quorate::service::kv::{Action, KeyValue, KvOperation, KvResult, Put};
-use quorate::types::{ClientId, Digest, ReplicaId, Seq, View};
-use quorate::wire::{self, Blob};
+use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, View};
+use quorate_core::wire::{self, Blob};
+use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Put};
+use quorate_message::{Batch, Item, PeerMessage, Request};
+use quorate_replica::Notice;
+use quorate_state::Service;
 use std::collections::{BTreeMap, BTreeSet};
+use world::World;
+use world::show;
 
 /// Checks all invariants, and returns the number of executed batches.
 ///
@@ -146,7 +146,7 @@ fn check_exactly_once(
         if replica.executed() != Seq(last) || replica.is_diverged() {
             continue;
         }
-        let data = quorate::service::View::new(replica.state().tree());
+        let data = quorate_state::View::new(replica.state().tree());
         for (key, value) in &values {
             let found = KeyValue.query(ClientId(0), &KvOperation::get(key).to_bytes(), &data);
             let found = KvResult::from_bytes(&found).expect("a result");

@@ -9,11 +9,7 @@
 #![allow(unreachable_pub, reason = "this is no library")]
 
 mod commands;
-mod faulty;
 mod invariants;
-mod show;
-#[path = "../world/mod.rs"]
-mod world;
 
 use commands::Scenario;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -126,7 +122,7 @@ fn check(path: &Path) -> Result<(), String> {
 }
 
 fn scenarios() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let filter = std::env::var("QUORATE_SCENARIO").unwrap_or_default();
     let entries = std::fs::read_dir(directory).expect("the directory of scenarios");
     let paths = entries.map(|entry| entry.expect("a readable directory").path());

@@ -1,13 +1,13 @@
 //! Evidence. Every byte of it is signed, or leads to a signing key.
 
 use crate::support::{Cluster, hex, judge_all_changes, key, proven_text};
-use quorate::client::statement;
-use quorate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire::{self, List};
+use quorate_message::{
     Body, Checkpoint, Commit, Evidence, NewView, PrePrepare, Prepare, SavedEvidence, Signed,
     ViewChange,
 };
-use quorate::types::{Digest, ReplicaId, Seq, View};
-use quorate::wire::{self, List};
+use quorate_session::statement;
 
 const BY: ReplicaId = ReplicaId(1);
 const VIEW: View = View(5);

@@ -1,15 +1,16 @@
 //! Proofs. Their query is not signed, so some changed files are valid proofs of another range.
 
 use crate::support::{Cluster, hex, judge_all_changes, proven_text};
-use quorate::client::SavedProof;
-use quorate::client::statement::{self, Report};
-use quorate::replica::NextEpoch;
-use quorate::replica::executor::{Agreed, PROTOCOL};
-use quorate::service::kv::{KeyValue, KvOperation};
-use quorate::service::state::system_key;
-use quorate::service::{KeyRange, Limits, Moment, RequestRef, State};
-use quorate::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Timestamp};
-use quorate::wire::{self, Blob};
+use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_kv::{KeyValue, KvOperation};
+use quorate_message::epoch::PROTOCOL;
+use quorate_replica::NextEpoch;
+use quorate_replica::executor::Agreed;
+use quorate_session::SavedProof;
+use quorate_session::statement::{self, Report};
+use quorate_state::state::system_key;
+use quorate_state::{KeyRange, Limits, Moment, RequestRef, State};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

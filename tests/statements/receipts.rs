@@ -3,24 +3,25 @@
 use crate::support::{
     Cluster, SIGNERS, client_key, hex, judge_all_changes, key, one_line, proven_text,
 };
-use quorate::client::Receipt;
-use quorate::client::statement::{self, Report};
-use quorate::crypto::PublicKey;
-use quorate::message::{
-    self, Change, Command, CommandRefusal, CommandResult, Configuration, Overview,
-    ReceiptCertificate, Request, Signed, SignedCommand,
-};
-use quorate::service::kv::{
+use quorate_core::crypto::PublicKey;
+use quorate_core::model::ModelSigner;
+use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::wire::{self, Blob, List};
+use quorate_kv::{
     Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseOperation,
     Put, Range, Sort, Watch,
 };
-use quorate::service::{
+use quorate_message as message;
+use quorate_message::{
+    Change, Command, CommandRefusal, CommandResult, Configuration, Overview, ReceiptCertificate,
+    Request, Signed, SignedCommand,
+};
+use quorate_session::Receipt;
+use quorate_session::statement::{self, Report};
+use quorate_state::{
     ClientChange, ClientRecord, KeyRange, Limits, Moment, Outcome, RequestRef, Rights, State,
     clients,
 };
-use quorate::sim::model::ModelSigner;
-use quorate::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Span, Timestamp};
-use quorate::wire::{self, Blob, List};
 use std::sync::Arc;
 
 const SESSION: SessionId = SessionId(7);

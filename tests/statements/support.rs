@@ -1,17 +1,17 @@
 //! A cluster that signs files, and the changes of their bytes.
 
-use quorate::client::statement::Report;
-use quorate::crypto::PublicKey;
-use quorate::message::epoch::CONFIGURATION;
-use quorate::message::{
+use quorate_core::crypto::PublicKey;
+use quorate_core::model::{Model, ModelSigner, public_keys};
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::wire::{self, List};
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::{
     ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
     Signed, Verified, Verifier,
 };
-use quorate::service::state::system_key;
-use quorate::service::{KeyRange, Tree};
-use quorate::sim::model::{Model, ModelSigner, public_keys};
-use quorate::types::{Digest, ReplicaId, Seq};
-use quorate::wire::{self, List};
+use quorate_session::statement::Report;
+use quorate_state::state::system_key;
+use quorate_state::{KeyRange, Tree};
 use std::sync::Arc;
 
 /// The replicas that sign certificates.

@@ -3,23 +3,25 @@
 //! Keys follow from the ids, so every run signs the same bytes. Nothing here checks whether a
 //! message is allowed.
 
-use quorate::crypto::{
+use quorate_core::crypto::{
     Check, ClusterId, Ed25519, PublicKey, Scheme, SecretKey, Signer, SignerFactory, VotingSecret,
     ed25519_signer,
 };
-use quorate::message::epoch::CONFIGURATION;
-use quorate::message::{
+use quorate_core::model::{Model, ModelSigner};
+use quorate_core::types::{
+    ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, SessionId, View,
+};
+use quorate_core::wire::{self, Blob, List, Wire};
+use quorate_kv::KvOperation;
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::{
     ActiveEpoch, Author, Body, CheckedGenesis, Checkpoint, CheckpointCertificate, Commit,
     CommitCertificate, Configuration, Endorsement, Genesis, Link, NewView, NextKey, Parameters,
     PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Request, Signed,
     TimerReport, Verified, Verifier, ViewChange, new_view,
 };
-use quorate::service::kv::KvOperation;
-use quorate::service::state::system_key;
-use quorate::service::{KeyRange, Tree};
-use quorate::sim::model::{Model, ModelSigner};
-use quorate::types::{ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
-use quorate::wire::{self, Blob, List, Wire};
+use quorate_state::state::system_key;
+use quorate_state::{KeyRange, Tree};
 use std::sync::Arc;
 
 /// The session of all requests of [`Cluster::request`].
@@ -165,7 +167,7 @@ impl Cluster {
         let genesis = Genesis {
             name: List(b"a cluster for tests".to_vec()),
             identities: replicas.clone(),
-            admins: quorate::message::Admins {
+            admins: quorate_message::Admins {
                 keys: vec![client_key(99).public()].into(),
                 needed: 1,
             },

@@ -1,14 +1,15 @@
 //! One replica with its disk and its clock.
 
 use super::cluster::{Cluster, RANDOM, replica_key, voting_secret};
-use quorate::crypto::{PublicKey, Signer};
-use quorate::message::{ActiveEpoch, Author, Link};
-use quorate::replica::{
+use quorate_core::crypto::{PublicKey, Signer};
+use quorate_core::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
+use quorate_kv::KeyValue;
+use quorate_message::{ActiveEpoch, Author, Link};
+use quorate_replica::{
     Compaction, DiskContents, Durable, Effects, Input, Notice, Now, Outgoing, Participation,
     Record, Replica, Save, Settings, StartError, StartOptions, VerifiedRecord,
 };
-use quorate::service::{Service, Tree, kv::KeyValue};
-use quorate::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
+use quorate_state::{Service, Tree};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;

@@ -4,17 +4,18 @@ mod signing;
 
 use super::access::{CommonArgs, failure, print};
 use super::{Exit, Failure, files};
-use crate::client::{Client, Error};
-use crate::config::{self, keys};
-use crate::crypto::PublicKey;
-use crate::message::{
-    Admins, Change, Command as Signable, Contact, Learner, Overview, Parameters, SignedCommand,
-};
-use crate::net::Listed;
-use crate::types::{ReplicaId, Span};
-use crate::wire::{Blob, List};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
+use quorate_client::{Client, Error};
+use quorate_config as config;
+use quorate_config::keys;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ReplicaId, Span};
+use quorate_core::wire::{Blob, List};
+use quorate_message::{
+    Admins, Change, Command as Signable, Contact, Learner, Overview, Parameters, SignedCommand,
+};
+use quorate_net::Listed;
 use serde_json::json;
 pub(super) use signing::Signatures;
 use signing::Signing;

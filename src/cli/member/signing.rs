@@ -4,16 +4,16 @@ use super::super::access::{CommonArgs, failure, print, quote_full};
 use super::super::status::problem;
 use super::super::{Exit, Failure, files};
 use super::overview;
-use crate::client::{Client, Survey};
-use crate::config::{ClusterFile, keys};
-use crate::crypto::{ClusterId, PublicKey, Signature};
-use crate::message::{
+use clap::Args;
+use quorate_client::{Client, Survey};
+use quorate_config::{ClusterFile, keys};
+use quorate_core::crypto::{ClusterId, PublicKey, Signature};
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::wire;
+use quorate_message::{
     Admins, Change, Command, Contact, Learner, NextMember, Overview, SignedCommand,
 };
-use crate::node::Status;
-use crate::types::{Committee, ReplicaId};
-use crate::wire;
-use clap::Args;
+use quorate_net::status::Status;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -3,8 +3,8 @@
 
 use super::row::Row;
 use crate::cli::duration::span;
-use crate::node::Status;
-use crate::types::Committee;
+use quorate_core::types::Committee;
+use quorate_net::status::Status;
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(rows: &[Row], committee: Committee) -> Vec<String> {
@@ -45,7 +45,7 @@ fn pending_step<'a>(
         1 => "1 client request pending".to_owned(),
         count => format!("{count} client requests pending"),
     };
-    if status.run_state != crate::node::status::RUNNING {
+    if status.run_state != quorate_net::status::RUNNING {
         return format!("replica {id} processes nothing: {}", status.run_state);
     }
     if status.is_stalled() {
@@ -109,9 +109,9 @@ fn lost_connections(status: &Status, rows: &[Row]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::NoResponse;
-    use crate::node::status::tests::status_with;
-    use crate::types::ReplicaId;
+    use quorate_client::NoResponse;
+    use quorate_core::types::ReplicaId;
+    use quorate_net::status::status_with;
     use serde_json::{Value, json};
 
     const REPLICAS: u16 = 4;

@@ -3,14 +3,14 @@
 use super::diagnosis::diagnose;
 use super::row::Row;
 use crate::cli::duration::span;
-use crate::client::links::verifier_after;
-use crate::client::{NoResponse, Responses};
-use crate::crypto::Ed25519;
-use crate::message::{CheckpointCertificate, Link, Verifier};
-use crate::node::Status;
-use crate::node::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
-use crate::types::{Committee, ReplicaId};
-use crate::wire::{self, List, Wire};
+use quorate_client::{NoResponse, Responses};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::wire::{self, List, Wire};
+use quorate_message::{CheckpointCertificate, Link, Verifier};
+use quorate_net::status::Status;
+use quorate_net::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
+use quorate_session::links::verifier_after;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Problem of a replica that fetches the state because it is too far behind.
@@ -269,7 +269,7 @@ pub(in crate::cli) fn problem(
     if status.id != id.0 {
         return Some(format!("claims to be replica {}", status.id));
     }
-    if status.run_state != crate::node::status::RUNNING {
+    if status.run_state != quorate_net::status::RUNNING {
         return Some(status.run_state.clone());
     }
     if status.is_stalled() {
@@ -328,7 +328,7 @@ fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> 
                  whether its host is compromised"
             )
         }
-        Ok(status) if status.run_state != crate::node::status::RUNNING => {
+        Ok(status) if status.run_state != quorate_net::status::RUNNING => {
             format!("replica {id}: {}", disk_advice(&status.run_state))
         }
         Ok(_) if problem == STALLED => format!(
@@ -386,9 +386,9 @@ fn disk_advice(error: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::SecretKey;
-    use crate::message::{Genesis, Parameters};
-    use crate::node::status::tests::status_with;
+    use quorate_core::crypto::SecretKey;
+    use quorate_message::{Genesis, Parameters};
+    use quorate_net::status::status_with;
     use serde_json::{Value, json};
 
     /// Health of four replicas whose statuses differ from the default in these fields.

@@ -1,8 +1,8 @@
 //! The findings about one replica.
 
-use crate::client::NoResponse;
-use crate::node::Status;
-use crate::types::ReplicaId;
+use quorate_client::NoResponse;
+use quorate_core::types::ReplicaId;
+use quorate_net::status::Status;
 
 /// One replica in the report.
 pub(super) struct Row {

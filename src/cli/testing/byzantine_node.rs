@@ -1,13 +1,13 @@
 //! `quorate byzantine-node`: runs a replica that misbehaves on purpose.
 
-use crate::byzantine::{behaviours, find_behaviour};
 use crate::cli::access::print;
 use crate::cli::serve::ServeArgs;
 use crate::cli::{Exit, Failure};
-use crate::cluster::ByzantineInterceptor;
-use crate::node::Options;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
+use quorate_node::Options;
+use quorate_sim::byzantine::{behaviours, find_behaviour};
+use quorate_testkit::ByzantineInterceptor;
 use std::sync::Arc;
 
 /// Run a replica that misbehaves on purpose, for tests

@@ -7,8 +7,8 @@ mod simulate;
 
 use super::Failure;
 use super::access::Output;
-use crate::byzantine::find_behaviour;
 use clap::Subcommand;
+use quorate_sim::byzantine::find_behaviour;
 use std::process::ExitCode;
 
 #[derive(Subcommand)]

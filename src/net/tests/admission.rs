@@ -1,9 +1,9 @@
 //! Faults K6 and X5: limits on the number and the rate of connections.
 
 use super::support::*;
-use crate::net::admission::Admission;
-use crate::net::{FrameError, Limits, Refusal};
-use crate::types::{ClientId, ReplicaId};
+use crate::admission::Admission;
+use crate::{FrameError, Limits, Refusal};
+use quorate_core::types::{ClientId, ReplicaId};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

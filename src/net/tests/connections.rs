@@ -1,11 +1,11 @@
 //! Connections between members, and the reasons they get if their files differ.
 
 use super::support::*;
-use crate::message::genesis::Parameters;
-use crate::net::endpoint::BadEndpoint;
-use crate::net::{DialError, Endpoint, Identity, Refusal};
-use crate::types::ReplicaId;
+use crate::endpoint::BadEndpoint;
+use crate::{DialError, Endpoint, Identity, Refusal};
 use bytes::Bytes;
+use quorate_core::types::ReplicaId;
+use quorate_message::genesis::Parameters;
 
 #[tokio::test]
 async fn replicas_and_clients_connect_and_identify_each_other() {

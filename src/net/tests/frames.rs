@@ -1,10 +1,10 @@
 //! Faults D1 and X6: frames that are too large, incomplete, slow or not read.
 
 use super::support::*;
-use crate::net::frame::{FrameReader, FrameWriter};
-use crate::net::{FrameError, Limits};
-use crate::wire;
+use crate::frame::{FrameReader, FrameWriter};
+use crate::{FrameError, Limits};
 use bytes::Bytes;
+use quorate_core::wire;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};

@@ -1,13 +1,13 @@
 //! ID-5, and faults X2, X3 and X4: invalid TLS keys, seen from both sides.
 
 use super::support::*;
-use crate::crypto::SecretKey;
-use crate::message::{ActiveEpoch, Contact};
-use crate::net::tls::PROTOCOL;
-use crate::net::{DialError, Identity, Listed};
-use crate::types::{Epoch, ReplicaId};
+use crate::tls::PROTOCOL;
+use crate::{DialError, Identity, Listed};
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_message::{ActiveEpoch, Contact};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
@@ -120,12 +120,12 @@ async fn unlisted_member_learns_reason_of_refusal() {
     let mut cluster = TestCluster::default();
     let (listening, _acceptor) = cluster.listen().await;
     // The dialer's cluster file lists another key for the dialer.
-    let replica_0 = crate::net::Listed {
+    let replica_0 = crate::Listed {
         address: cluster.addresses[0].clone(),
         tls_key: secret(replica(0)).public(),
     };
     let own = SecretKey::from_seed(&[9; 32]);
-    let others = (1..4).map(|id| crate::net::Listed {
+    let others = (1..4).map(|id| crate::Listed {
         address: "127.0.0.1:1".into(),
         tls_key: match id {
             1 => own.public(),
@@ -133,13 +133,13 @@ async fn unlisted_member_learns_reason_of_refusal() {
         },
     });
     let directory = cluster.directory();
-    let mut genesis = crate::message::Genesis::clone(directory.genesis());
+    let mut genesis = quorate_message::Genesis::clone(directory.genesis());
     genesis.identities.0[1] = own.public();
     let listed = [replica_0].into_iter().chain(others).collect();
-    let directory = crate::net::Directory::new(genesis, listed);
+    let directory = crate::Directory::new(genesis, listed);
     let identity = Identity::new(replica(1), own);
     let directory = directory.expect("a valid directory");
-    let endpoint = crate::net::Endpoint::new(directory, identity, cluster.limits);
+    let endpoint = crate::Endpoint::new(directory, identity, cluster.limits);
     let error = endpoint
         .expect("the directory lists its key")
         .dial(ReplicaId(0))
@@ -175,7 +175,7 @@ fn tls_sessions_cannot_be_resumed() {
 /// Two replicas had the same number, one after the other.
 #[test]
 fn latest_replica_with_a_number_counts() {
-    let keys = [7, 8].map(|seed| crate::crypto::SecretKey::from_seed(&[seed; 32]).public());
+    let keys = [7, 8].map(|seed| quorate_core::crypto::SecretKey::from_seed(&[seed; 32]).public());
     let [file, epoch] = keys.map(|tls_key| Listed { address: "127.0.0.1:1".into(), tls_key });
     let directory = TestCluster::default().directory();
     let first = ActiveEpoch::first(Arc::clone(directory.genesis()));

@@ -1,12 +1,12 @@
 //! Keys and endpoints of a small cluster, and tools for hostile peers.
 
-use crate::crypto::{PublicKey, SecretKey};
-use crate::message::genesis::{Genesis, Parameters};
-use crate::net::tls::PROTOCOL;
-use crate::net::verifier::Verifier;
-use crate::net::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Listed, Party};
-use crate::types::{ClientId, ReplicaId};
+use crate::tls::PROTOCOL;
+use crate::verifier::Verifier;
+use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Listed, Party};
 use bytes::Bytes;
+use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::types::{ClientId, ReplicaId};
+use quorate_message::genesis::{Genesis, Parameters};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ResolvesServerCert};

@@ -1,13 +1,13 @@
 //! Faults D1, X1 and X4: data from strangers, and from members before the end of the handshake.
 
 use super::support::*;
-use crate::crypto::ClusterId;
-use crate::message::genesis::PROTOCOL_VERSIONS;
-use crate::net::hello::{Answer, Hello, MAX_HELLO_BYTES};
-use crate::net::tls::PROTOCOL;
-use crate::net::{Acceptor, Limits, Party};
-use crate::types::{Digest, ReplicaId};
-use crate::wire;
+use crate::hello::{Answer, Hello, MAX_HELLO_BYTES};
+use crate::tls::PROTOCOL;
+use crate::{Acceptor, Limits, Party};
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, ReplicaId};
+use quorate_core::wire;
+use quorate_message::genesis::PROTOCOL_VERSIONS;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

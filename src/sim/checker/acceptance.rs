@@ -6,11 +6,13 @@
 
 use super::Checker;
 use super::members::max_faulty;
-use crate::client::Done;
-use crate::message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
-use crate::service::Refusal;
-use crate::types::{ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span};
-use crate::wire::Blob;
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span,
+};
+use quorate_core::wire::Blob;
+use quorate_message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
+use quorate_session::Done;
+use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a confirmation is valid, counted from its query (EP-14).

@@ -5,11 +5,11 @@
 
 use super::ledger::{self, Claim, VoteKind};
 use super::{Checker, Invariant};
-use crate::message::batch::NULL;
-use crate::message::{NewView, PreparedCertificate, Signed, ViewChange};
-use crate::replica::effects::Record;
-use crate::types::{Digest, Epoch, ReplicaId};
-use crate::wire;
+use quorate_core::types::{Digest, Epoch, ReplicaId};
+use quorate_core::wire;
+use quorate_message::batch::NULL;
+use quorate_message::{NewView, PreparedCertificate, Signed, ViewChange};
+use quorate_replica::effects::Record;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Checker {

@@ -2,15 +2,15 @@
 //!
 //! In simulations, only hostile clients are changed.
 
-use super::store::{Caller, is_within};
-use crate::crypto::PublicKey;
-use crate::message::{Genesis, Request};
-use crate::service::kv::{Action, KvOperation};
-use crate::service::{
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_kv::model::{Caller, is_within};
+use quorate_kv::{Action, KvOperation};
+use quorate_message::{Genesis, Request};
+use quorate_state::{
     ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Rights,
 };
-use crate::types::{ClientId, Span, Timestamp};
-use crate::wire::Blob;
 use std::collections::BTreeMap;
 
 /// All clients that ever existed, by number.

@@ -7,7 +7,7 @@ use super::disk::OnDisk;
 use super::ledger::{Vote, VoteContent, VoteKind};
 use super::members::max_faulty;
 use super::{Checker, Invariant};
-use crate::types::{Digest, Epoch, ReplicaId, Seq};
+use quorate_core::types::{Digest, Epoch, ReplicaId, Seq};
 use std::collections::BTreeMap;
 
 /// Replicas that know a decision, with the epoch and view of the commits they counted.

@@ -1,10 +1,10 @@
 //! Checks that the data a vote depends on would survive a crash (ST-1).
 
 use super::ledger::{Vote, VoteKind, digest_of};
-use crate::message::batch::NULL;
-use crate::replica::effects::Record;
-use crate::service::Tree;
-use crate::types::{Digest, Epoch, Seq};
+use quorate_core::types::{Digest, Epoch, Seq};
+use quorate_message::batch::NULL;
+use quorate_replica::effects::Record;
+use quorate_state::Tree;
 use std::collections::BTreeMap;
 
 /// Contents of a replica's disk that would survive a crash now.

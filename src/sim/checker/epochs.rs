@@ -4,10 +4,10 @@ use super::disk::OnDisk;
 use super::ledger::{self, Vote, VoteKind};
 use super::members::{id_of, quorum};
 use super::{Checker, Invariant};
-use crate::crypto::{ClusterId, PublicKey};
-use crate::message::{ActiveEpoch, CheckedStartAnswer, Configuration, Held, PeerMessage};
-use crate::replica::{Record, Replica};
-use crate::types::{Epoch, ReplicaId, Seq};
+use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::types::{Epoch, ReplicaId, Seq};
+use quorate_message::{ActiveEpoch, CheckedStartAnswer, Configuration, Held, PeerMessage};
+use quorate_replica::{Record, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An epoch as replicas know it.

@@ -3,17 +3,20 @@
 use super::ledger::VoteContent;
 use super::replay::{self, StateSummary};
 use super::{Checker, Invariant, ledger};
-use crate::client::receipt::Receipt as Receipted;
-use crate::client::{
+use crate::history as clients;
+use crate::history::Judgement;
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId,
+};
+use quorate_core::wire::Blob;
+use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
+use quorate_message::{CheckedClient, Receipt, ReplyOutcome, Signed, ToClient};
+use quorate_replica::{Participation, Replica};
+use quorate_session::receipt::Receipt as Receipted;
+use quorate_session::{
     Answer, Answers, Done, OperationOutcome, Outcome, ReadFailure, ReadSource, Ticket,
 };
-use crate::message::{CheckedClient, Receipt, ReplyOutcome, Signed, ToClient};
-use crate::replica::{Participation, Replica};
-use crate::service::kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
-use crate::service::{KeyRange, Refusal, Service, View};
-use crate::sim::history::{self as clients, Judgement};
-use crate::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId};
-use crate::wire::Blob;
+use quorate_state::{KeyRange, Refusal, Service, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum waiting reads that a replica answers in one step.

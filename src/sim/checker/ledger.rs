@@ -3,11 +3,11 @@
 //! The checker counts quorums from these votes, not from certificates. This file must not call any
 //! rule of the protocol.
 
-use crate::message::{
+use quorate_core::types::{Digest, Epoch, ReplicaId};
+use quorate_core::wire;
+use quorate_message::{
     CheckpointCertificate, CommitCertificate, PeerMessage, PreparedCertificate, ViewChange,
 };
-use crate::types::{Digest, Epoch, ReplicaId};
-use crate::wire;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Kind of a signed message.

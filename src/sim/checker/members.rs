@@ -3,14 +3,14 @@
 //! The model shares encodings with the replicas, but no rule.
 
 use super::clients::Clients;
-use crate::crypto::{ClusterId, PublicKey};
-use crate::message::{
+use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
+use quorate_core::wire::{self, Blob};
+use quorate_message::{
     Admins, Change, CommandRefusal, CommandResult, Configuration, Genesis, Learner, Member,
     NextKey, NextMember as Summary, Overview, Parameters, SignedCommand,
 };
-use crate::service::Denial;
-use crate::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
-use crate::wire::{self, Blob};
+use quorate_state::Denial;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.

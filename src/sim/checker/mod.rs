@@ -17,7 +17,7 @@
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | backups leave a failed primary and keep a working one |
 //! | `replay` | executes the agreed history again, with a simple model |
-//! | `store`, `retention`, `clients` | model the store, the size of its history, and the clients |
+//! | `clients` | models the clients; [`quorate_kv::model`] models the store |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
 //! | `acceptance` | clients accept only what enough members have told them |
@@ -35,10 +35,8 @@ mod members;
 mod primaries;
 mod promises;
 mod replay;
-mod retention;
 mod risks;
 mod signatures;
-pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -49,22 +47,22 @@ pub use ledger::Vote;
 
 pub use self::risks::Risks;
 use super::history::Event;
-use crate::client::Ticket;
-use crate::crypto::{Check, ClusterId, PublicKey, Scheme};
-use crate::message::batch::NULL;
-use crate::message::{
-    ActiveEpoch, Batch, Body, Evidence, Genesis, Item, NextKey, Parameters, PeerMessage, Request,
-    Signed, ToClient, Verified,
-};
-use crate::replica::effects::{Record, ViewChangeReason};
-use crate::replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
-use crate::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp};
-use crate::wire::{self, Blob};
 use decisions::Deciders;
 use epochs::{EpochFacts, Epochs};
 use history::{MAX_ANSWERED, Question, Sessions, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
+use quorate_core::crypto::{Check, ClusterId, PublicKey, Scheme};
+use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_message::batch::NULL;
+use quorate_message::{
+    ActiveEpoch, Batch, Body, Evidence, Genesis, Item, NextKey, Parameters, PeerMessage, Request,
+    Signed, ToClient, Verified,
+};
+use quorate_replica::effects::{Record, ViewChangeReason};
+use quorate_replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
+use quorate_session::Ticket;
 use replay::{Replay, StateSummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -141,7 +139,7 @@ struct Observation {
     view: u64,
     stable: u64,
     executed: u64,
-    held: crate::replica::MemoryUsage,
+    held: quorate_replica::MemoryUsage,
     wall: Timestamp,
     instant: Instant,
     /// Whether the replica votes. While it starts, it may hold more votes of former views.
@@ -782,7 +780,7 @@ impl Checker {
                 is_signed && is_one_place && first.3 != second.3
             }};
         }
-        use crate::message::{Checkpoint, Commit, NewView, PrePrepare, Prepare, ViewChange};
+        use quorate_message::{Checkpoint, Commit, NewView, PrePrepare, Prepare, ViewChange};
         match evidence {
             Evidence::PrePrepare(first, second) => pair!(first, second, body => {
                 let body: &PrePrepare = body;

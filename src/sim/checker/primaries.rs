@@ -1,8 +1,8 @@
 //! Checks that backups leave a failed primary and keep a working one.
 
 use super::{Checker, Invariant, Observation};
-use crate::replica::effects::ViewChangeReason;
-use crate::types::{Epoch, Instant, ReplicaId};
+use quorate_core::types::{Epoch, Instant, ReplicaId};
+use quorate_replica::effects::ViewChangeReason;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Steps that a backup may take after its timeout before it leaves the view.

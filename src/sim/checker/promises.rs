@@ -4,7 +4,7 @@
 //! Without these checks, a log that forgets one is noticed only if a crash and an attack follow.
 
 use super::{Checker, Invariant, OnDisk, Vote};
-use crate::types::ReplicaId;
+use quorate_core::types::ReplicaId;
 
 /// What a replica's log must keep.
 #[derive(Default)]

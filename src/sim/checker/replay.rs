@@ -5,11 +5,11 @@
 
 use super::clients::Clients;
 use super::members::{Members, max_faulty};
-use super::store::Store;
-use crate::message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
-use crate::service::kv::{Action, KvOperation, KvRefusal, KvResult};
-use crate::types::{ClientId, Digest, Epoch, Seq, SessionId, Timestamp};
-use crate::wire::{self, Blob};
+use quorate_core::types::{ClientId, Digest, Epoch, Seq, SessionId, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_kv::model::Store;
+use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
+use quorate_message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Result of an operation.
@@ -119,7 +119,13 @@ impl Replay {
             if is_member {
                 let needed = max_faulty(present.members.len()) + 1;
                 let epoch = present.epoch;
-                self.store.report_timers(&report.body, epoch, needed, self.executed);
+                self.store.report_timers(
+                    report.body.replica,
+                    &report.body.ended,
+                    epoch,
+                    needed,
+                    self.executed,
+                );
             }
         }
         self.members.end_batch(self.executed, time.0);

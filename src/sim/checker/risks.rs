@@ -2,8 +2,8 @@
 
 use super::Checker;
 use super::ledger::VoteContent;
-use crate::replica::Replica;
-use crate::types::{ReplicaId, Seq};
+use quorate_core::types::{ReplicaId, Seq};
+use quorate_replica::Replica;
 
 /// Maximum commits that are looked at, the latest first.
 const MAX_COMMITS: usize = 24;

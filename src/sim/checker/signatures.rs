@@ -2,9 +2,9 @@
 
 use super::{Checker, Invariant, ledger};
 use crate::byzantine::signatures::{Role, Statement, Visit, Visitor};
-use crate::crypto::{Check, PublicKey, Signature};
-use crate::message::{Author, Command, Link, PeerMessage, Signed, ToClient};
-use crate::types::{ClientId, Epoch, ReplicaId};
+use quorate_core::crypto::{Check, PublicKey, Signature};
+use quorate_core::types::{ClientId, Epoch, ReplicaId};
+use quorate_message::{Author, Command, Link, PeerMessage, Signed, ToClient};
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
 struct Audit<'a> {

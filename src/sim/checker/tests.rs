@@ -3,21 +3,21 @@
 use super::ledger::{Claim, digest_of};
 use super::members::id_of;
 use super::*;
-use crate::client::{Done, Outcome};
-use crate::crypto::{PublicKey, SecretKey};
-use crate::message::{
+use crate::history::Action;
+use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::model::{Model, ModelSigner};
+use quorate_core::types::{Instant, Nonce, RequestNumber, SessionId, View};
+use quorate_core::wire::List;
+use quorate_kv::{KvOperation, KvResult, Outcome as Found};
+use quorate_message::{
     Admins, Change, CheckedClient, Checkpoint, CheckpointCertificate, Command, CommandRefusal,
     Commit, Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, Reply,
     ReplyOutcome, SignedCommand, ToClient, Verifier, ViewChange,
 };
-use crate::replica::To;
-use crate::replica::effects::Record;
-use crate::service::Tree;
-use crate::service::kv::{KvOperation, KvResult, Outcome as Found};
-use crate::sim::history::Action;
-use crate::sim::model::{Model, ModelSigner};
-use crate::types::{Instant, Nonce, RequestNumber, SessionId, View};
-use crate::wire::List;
+use quorate_replica::To;
+use quorate_replica::effects::Record;
+use quorate_session::{Done, Outcome};
+use quorate_state::Tree;
 
 const A: Digest = Digest([1; 32]);
 const B: Digest = Digest([2; 32]);
@@ -58,8 +58,8 @@ fn r(id: u16) -> ReplicaId {
 fn sign<T: Body>(body: T) -> Signed<T> {
     let genesis = genesis();
     let key = match body.author() {
-        crate::message::Author::Replica(id) => genesis.replicas[usize::from(id.0)],
-        crate::message::Author::Client(id) => genesis.clients[id.0 as usize],
+        quorate_message::Author::Replica(id) => genesis.replicas[usize::from(id.0)],
+        quorate_message::Author::Client(id) => genesis.clients[id.0 as usize],
     };
     Signed::sign(body, &genesis.cluster(), &ModelSigner(key))
 }
@@ -678,11 +678,11 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.judge_histories();
     }),
     ("too many slots", Invariant::Bounds, |checker| {
-        let held = crate::replica::MemoryUsage { slots: 9, ..Default::default() };
+        let held = quorate_replica::MemoryUsage { slots: 9, ..Default::default() };
         checker.record_observation(r(0), Observation { held, ..Observation::default() });
     }),
     ("too many vote guard entries", Invariant::Bounds, |checker| {
-        let held = crate::replica::MemoryUsage { signed_votes: 100, ..Default::default() };
+        let held = quorate_replica::MemoryUsage { signed_votes: 100, ..Default::default() };
         checker.record_observation(
             r(0),
             Observation { held, may_vote: true, ..Observation::default() },

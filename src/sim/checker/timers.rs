@@ -1,8 +1,8 @@
 //! Checks the agreed timers: a correct replica measures the whole time before it reports an end (TM-2, TM-4).
 
 use super::{Checker, Invariant};
-use crate::message::TimerReport;
-use crate::types::{Instant, ReplicaId, Span};
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_message::TimerReport;
 use std::collections::BTreeMap;
 
 /// Executed batches by replica, with the time that it could have measured until then, and new reports.

@@ -3,9 +3,9 @@
 use super::disk::OnDisk;
 use super::ledger::{VoteKind, votes_in};
 use super::{Checker, Invariant};
-use crate::replica::effects::Record;
-use crate::replica::{Notice, Outgoing, Replica, ViewChangeReason};
-use crate::types::{Epoch, ReplicaId, Seq, View};
+use quorate_core::types::{Epoch, ReplicaId, Seq, View};
+use quorate_replica::effects::Record;
+use quorate_replica::{Notice, Outgoing, Replica, ViewChangeReason};
 use std::collections::BTreeMap;
 
 impl Checker {

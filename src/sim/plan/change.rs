@@ -1,7 +1,7 @@
 //! Planned changes of the members and parameters (EP-10).
 
 use super::{ClientAttack, Instant, Plan, ReplicaId};
-use crate::sim::random::Random;
+use quorate_core::random::Random;
 use std::collections::BTreeSet;
 
 /// A change that the administrator commands.

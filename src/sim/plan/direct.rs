@@ -10,8 +10,8 @@ use super::{
     MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule, Trigger, Views,
 };
 use crate::byzantine::behaviours;
-use crate::sim::random::Random;
-use crate::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
 
 /// Maximum phases of a plan.
 const MAX_PHASES: usize = 10;

@@ -5,13 +5,13 @@ use super::{
     CLIENT_ATTACKS, CRASH_POINTS, ClientAttack, Control, Fault, GOOD_NETWORK, NetworkConditions,
     Plan, Stage,
 };
+use crate::Options;
 use crate::byzantine::behaviours;
-use crate::message::Parameters;
-use crate::replica::Settings;
-use crate::sim::Options;
-use crate::sim::model::Signatures;
-use crate::sim::random::Random;
-use crate::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_core::model::Signatures;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_message::Parameters;
+use quorate_replica::Settings;
 
 /// One in this many seeds uses real signatures.
 const REAL_SIGNATURES_EVERY: u64 = 100;

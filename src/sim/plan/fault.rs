@@ -1,6 +1,6 @@
 //! Faults that the simulator can inject, and their ends.
 
-use crate::types::{ClientId, ReplicaId, Span};
+use quorate_core::types::{ClientId, ReplicaId, Span};
 
 /// A fault, or the end of one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -16,11 +16,11 @@ pub use phase::{
 };
 
 use super::Options;
-use super::model::Signatures;
-use super::random::Random;
-use crate::message::Parameters;
-use crate::replica::Settings;
-use crate::types::{Instant, ReplicaId, Span};
+use quorate_core::model::Signatures;
+use quorate_core::random::Random;
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_message::Parameters;
+use quorate_replica::Settings;
 use std::collections::BTreeSet;
 
 /// Quality of the network.

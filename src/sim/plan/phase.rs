@@ -4,8 +4,8 @@
 //! break. Rules drop or hold messages by kind, link, view and number.
 
 use super::Fault;
-use crate::message::{ClientMessage, PeerMessage, ToClient};
-use crate::types::{ReplicaId, Seq, Span, View};
+use quorate_core::types::{ReplicaId, Seq, Span, View};
+use quorate_message::{ClientMessage, PeerMessage, ToClient};
 
 /// Part of a schedule between two events.
 #[derive(Clone, PartialEq, Eq, Debug)]

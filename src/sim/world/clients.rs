@@ -1,23 +1,24 @@
 //! Simulates correct clients: submits operations and checks their outcomes.
 
 use super::{Purpose, Task, World};
-use crate::client::{
-    self, Done, Freshness, OperationOutcome, Outcome, Query, ReadFailure, ReadSource, Recipient,
-    Session, Start, Ticket,
-};
-use crate::message::{ClientMessage, TimerReport, ToClient};
-use crate::service::KeyRange;
-use crate::service::kv::{
+use crate::history::{Action, Event};
+use crate::plan::Plan;
+use quorate_core::model::Signatures;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Seq, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::random_operations as operations;
+use quorate_kv::{
     Action as Read, KeyValue, KvOperation, KvRefusal, KvResult, LeaseOperation, Outcome as Found,
     Range, Watch,
 };
-use crate::sim::history::{Action, Event};
-use crate::sim::model::Signatures;
-use crate::sim::operations;
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
-use crate::types::{ClientId, Instant, Nonce, ReplicaId, Seq, Span};
-use crate::wire::Blob;
+use quorate_message::{ClientMessage, TimerReport, ToClient};
+use quorate_session as client;
+use quorate_session::{
+    Done, Freshness, OperationOutcome, Outcome, Query, ReadFailure, ReadSource, Recipient, Session,
+    Start, Ticket,
+};
+use quorate_state::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 
 use super::replicas::DiskStatus;
 use super::{Host, Task, World};
-use crate::replica::Input;
-use crate::sim::plan::CrashPoint;
-use crate::storage::StorageError;
-use crate::types::{Digest, Seq, Span, View};
+use crate::plan::CrashPoint;
+use quorate_core::types::{Digest, Seq, Span, View};
+use quorate_replica::Input;
+use quorate_storage::StorageError;
 
 /// Time after which a replica with a full disk tries again.
 const TRY_AGAIN: Span = Span::milliseconds(200);

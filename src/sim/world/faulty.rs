@@ -8,10 +8,10 @@
 use super::replicas::{DiskStatus, Membership, Node};
 use super::{Host, Task, World};
 use crate::byzantine::{AlternatingBehaviour, BehaviourKind, ByzantineReplica, behaviours};
-use crate::crypto::Signer;
-use crate::message::ActiveEpoch;
-use crate::sim::plan::{Event, Fault};
-use crate::types::{Instant, ReplicaId, Span};
+use crate::plan::{Event, Fault};
+use quorate_core::crypto::Signer;
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_message::ActiveEpoch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -5,15 +5,15 @@
 
 use super::members::ADMIN_KEYS;
 use super::{Task, World};
-use crate::crypto::Signer;
-use crate::message::{Change, ClientMessage, Command, Request, Signed};
-use crate::service::ClientChange;
-use crate::service::kv::KvOperation;
-use crate::sim::operations;
-use crate::sim::plan::{ClientAttack, ClientEdit};
-use crate::sim::random::Random;
-use crate::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Span};
-use crate::wire::Blob;
+use crate::plan::{ClientAttack, ClientEdit};
+use quorate_core::crypto::Signer;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::KvOperation;
+use quorate_kv::random_operations as operations;
+use quorate_message::{Change, ClientMessage, Command, Request, Signed};
+use quorate_state::ClientChange;
 use std::rc::Rc;
 
 /// Number of times that a hostile client attacks.

@@ -2,8 +2,8 @@
 
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
-use crate::sim::plan::{Fault, GOOD_NETWORK, Stage};
-use crate::types::{Epoch, Instant, ReplicaId, Span};
+use crate::plan::{Fault, GOOD_NETWORK, Stage};
+use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use std::collections::BTreeSet;
 
 /// Maximum time for which most runs simulate the wait for a missing voting key.

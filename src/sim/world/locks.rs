@@ -5,11 +5,11 @@
 //! for the lease's time and the queue are those of the client library.
 
 use super::{Purpose, Task, World};
-use crate::client::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
-use crate::service::kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome};
-use crate::sim::plan::Fault;
-use crate::types::{Instant, Span};
-use crate::wire::Blob;
+use crate::plan::Fault;
+use quorate_core::types::{Instant, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome};
+use quorate_session::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
 
 const NAME: &[u8] = b"lock";
 

@@ -5,15 +5,15 @@
 
 use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
-use crate::message::{
+use crate::plan::{ClientAttack, ClientEdit, MemberChange, Plan};
+use quorate_core::model::public_keys;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Span};
+use quorate_core::wire::{self, Blob, List};
+use quorate_message::{
     Admins, Change, Command, CommandRefusal, CommandResult, Learner, Parameters, SignedCommand,
 };
-use crate::service::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights};
-use crate::sim::model::public_keys;
-use crate::sim::plan::{ClientAttack, ClientEdit, MemberChange, Plan};
-use crate::sim::random::Random;
-use crate::types::{ClientId, Digest, Epoch, ReplicaId, Span};
-use crate::wire::{self, Blob, List};
+use quorate_state::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights};
 use std::collections::BTreeSet;
 
 /// Indexes of the keys of possible administrators. Three are listed, and at least two must sign.

@@ -40,13 +40,13 @@ pub use self::novelty::{ReachedStates, Situation};
 use self::phases::Phases;
 use self::replicas::Node;
 use crate::byzantine::Collusion;
-use crate::message::{CheckedGenesis, ClientMessage, Genesis, Reject, ToClient, Unchecked};
-use crate::sim::checker::Checker;
-use crate::sim::model::public_keys;
-use crate::sim::plan::{Fault, MemberChange, Plan};
-use crate::sim::random::Random;
-use crate::sim::{Coverage, Options, Report};
-use crate::types::{Digest, Epoch, Instant, ReplicaId, Span, View};
+use crate::checker::Checker;
+use crate::plan::{Fault, MemberChange, Plan};
+use crate::{Coverage, Options, Report};
+use quorate_core::model::public_keys;
+use quorate_core::random::Random;
+use quorate_core::types::{Digest, Epoch, Instant, ReplicaId, Span, View};
+use quorate_message::{CheckedGenesis, ClientMessage, Genesis, Reject, ToClient, Unchecked};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -97,8 +97,8 @@ enum Task {
     RunHostileClient { hostile: usize },
     FinishSync { host: Host, process: u64 },
     WriteStates { host: Host, process: u64 },
-    ReportSavedState { host: Host, process: u64, saved: Box<(crate::types::Seq, Digest)> },
-    ReportReservation { host: Host, process: u64, view: View, up_to: crate::types::Seq },
+    ReportSavedState { host: Host, process: u64, saved: Box<(quorate_core::types::Seq, Digest)> },
+    ReportReservation { host: Host, process: u64, view: View, up_to: quorate_core::types::Seq },
     FinishBatchCheck { host: Host, process: u64, batch: Box<Unchecked> },
     ApplyEffects { host: Host, process: u64 },
     RestartByOperator { host: Host, process: u64, recover: bool },

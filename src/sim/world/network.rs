@@ -2,14 +2,14 @@
 
 use super::{Host, Task, World};
 use crate::byzantine::{MAX_RECEIVED_REMEMBERED, MAX_SENT_REMEMBERED};
-use crate::message::batch::NULL;
-use crate::message::{CheckedPeer, ClientMessage, PeerMessage, Reject, ToClient, Verifier};
-use crate::replica::{Input, Notice, Outgoing, Participation, To};
-use crate::sim::checker::Vote;
-use crate::sim::model::Signatures;
-use crate::sim::plan::{Fate, MessageInfo, NetworkConditions, Plan};
-use crate::sim::random::Random;
-use crate::types::{ClientId, Epoch, Instant, ReplicaId, Span};
+use crate::checker::Vote;
+use crate::plan::{Fate, MessageInfo, NetworkConditions, Plan};
+use quorate_core::model::Signatures;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, Span};
+use quorate_message::batch::NULL;
+use quorate_message::{CheckedPeer, ClientMessage, PeerMessage, Reject, ToClient, Verifier};
+use quorate_replica::{Input, Notice, Outgoing, Participation, To};
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;

@@ -5,10 +5,10 @@
 
 use super::World;
 use super::replicas::{DiskStatus, Node};
-use crate::replica::{Participation, Replica};
-use crate::sim::checker::Risks;
-use crate::sim::plan::Event;
-use crate::types::{Seq, View};
+use crate::checker::Risks;
+use crate::plan::Event;
+use quorate_core::types::{Seq, View};
+use quorate_replica::{Participation, Replica};
 use std::collections::BTreeSet;
 
 /// The states that a run reached.

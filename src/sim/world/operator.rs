@@ -1,8 +1,8 @@
 //! Simulates the operator, who restarts replicas and replaces disks.
 
 use super::{Host, Task, World};
-use crate::storage::StorageError;
-use crate::types::Span;
+use quorate_core::types::Span;
+use quorate_storage::StorageError;
 
 impl World {
     pub(super) fn restart_after(&mut self, host: Host, span: Span) {

@@ -3,9 +3,9 @@
 use super::network::Held;
 use super::replicas::DiskStatus;
 use super::{Task, World};
-use crate::replica::{Notice, Replica};
-use crate::sim::plan::{ActiveRule, Event, Fate, MessageInfo, Phase, Rule};
-use crate::types::{ReplicaId, Seq};
+use crate::plan::{ActiveRule, Event, Fate, MessageInfo, Phase, Rule};
+use quorate_core::types::{ReplicaId, Seq};
+use quorate_replica::{Notice, Replica};
 
 /// Maximum held messages; further ones are delivered normally.
 const MAX_HELD: usize = 4_096;
@@ -67,7 +67,7 @@ impl World {
         }
         for fault in faults {
             self.schedule_after(
-                crate::types::Span(0),
+                quorate_core::types::Span(0),
                 Task::InjectFault { fault: Box::new(fault) },
             );
         }
@@ -127,7 +127,10 @@ impl World {
         self.record_state(event);
         let Some(present) = self.phases.begun.checked_sub(1) else { return };
         if self.plan.phases.get(present).is_some_and(|phase| phase.ends.matches(event, by)) {
-            self.schedule_after(crate::types::Span(0), Task::BeginPhase { phase: present + 1 });
+            self.schedule_after(
+                quorate_core::types::Span(0),
+                Task::BeginPhase { phase: present + 1 },
+            );
         }
     }
 

@@ -3,19 +3,19 @@
 use super::network::Packet;
 use super::{Host, Task, World};
 use crate::byzantine::{Behaviour, ByzantineReplica};
-use crate::crypto::VotingSecret;
-use crate::message::{Link, Unchecked, Verifier};
-use crate::replica::{
+use crate::clock::Clock;
+use crate::disk::{Disk, Found};
+use crate::plan::{CrashPoint, Fault, Stage};
+use quorate_core::crypto::VotingSecret;
+use quorate_core::model::{Signatures, seed};
+use quorate_core::random::Random;
+use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
+use quorate_kv::KeyValue;
+use quorate_message::{Link, Unchecked, Verifier};
+use quorate_replica::{
     DiskContents, Effects, Input, Notice, Now, Replica, StartOptions, Unsynced, VerifiedRecord,
 };
-use crate::service::kv::KeyValue;
-use crate::sim::clock::Clock;
-use crate::sim::disk::{Disk, Found};
-use crate::sim::model::{Signatures, seed};
-use crate::sim::plan::{CrashPoint, Fault, Stage};
-use crate::sim::random::Random;
-use crate::storage::{Identity, StorageError};
-use crate::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
+use quorate_storage::{Identity, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
 use std::rc::Rc;

@@ -2,11 +2,11 @@
 
 use super::World;
 use super::replicas::{DiskStatus, Membership, Node};
-use crate::replica::Participation;
-use crate::sim::Options;
-use crate::sim::Report;
-use crate::sim::checker::Invariant;
-use crate::types::{Digest, Epoch, Seq, Span};
+use crate::Options;
+use crate::Report;
+use crate::checker::Invariant;
+use quorate_core::types::{Digest, Epoch, Seq, Span};
+use quorate_replica::Participation;
 use std::collections::BTreeMap;
 
 impl World {

@@ -21,12 +21,12 @@ use super::error::{self, StorageError};
 use super::file_system::FileSystem;
 use super::panic_guard::catch_panic;
 use super::store;
-use crate::crypto::ClusterId;
-use crate::replica::Save;
-use crate::service::Tree;
-use crate::service::tree::{Difference, Stamps};
-use crate::types::{Digest, ReplicaId, Seq};
-use crate::wire;
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::wire;
+use quorate_replica::Save;
+use quorate_state::Tree;
+use quorate_state::tree::{Difference, Stamps};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,

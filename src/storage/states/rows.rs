@@ -1,6 +1,6 @@
 //! Packs many entries into one row of a table, because each row takes at least a page.
 
-use crate::service::tree::Entry;
+use quorate_state::tree::Entry;
 
 /// Maximum bytes of a row, if it has several entries. With the database's overhead, that is sixteen
 /// pages.

@@ -19,9 +19,9 @@
 
 use super::rows::{self, Row};
 use super::{DELTAS, PIECES, StoreError, delta_rows};
-use crate::service::Tree;
-use crate::service::tree::{Entry, KeyRange, Stamps};
-use crate::types::Seq;
+use quorate_core::types::Seq;
+use quorate_state::Tree;
+use quorate_state::tree::{Entry, KeyRange, Stamps};
 use redb::{ReadTransaction, ReadableTable, Table, WriteTransaction};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! The state database: compared with a model, after crashes, and with damaged files.
 
 use super::*;
-use crate::service::tree::{Entry, KeyRange};
-use crate::storage::states::Loaded;
+use crate::states::Loaded;
 use proptest::prelude::*;
+use quorate_state::tree::{Entry, KeyRange};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 const CACHE_BYTES: usize = 4 << 20;

@@ -1,6 +1,6 @@
-use quorate::client::{Error, KeyValueClient};
-use quorate::service::KeyRange;
-use quorate::wire::Blob;
+use quorate_client::{Error, KeyValueClient};
+use quorate_core::wire::Blob;
+use quorate_state::KeyRange;
 
 /// Calls `apply` for each setting, and then for each change. A deleted setting has no value.
 pub async fn follow_settings(

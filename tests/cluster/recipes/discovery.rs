@@ -1,4 +1,4 @@
-use quorate::client::{Error, KeyValueClient, Lease};
+use quorate_client::{Error, KeyValueClient, Lease};
 use std::time::Duration;
 
 /// Lists an address until the lease is dropped. After `Lease::lost`, announce the address again.

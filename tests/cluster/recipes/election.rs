@@ -1,6 +1,6 @@
-use quorate::client::{Error, KeyValueClient, Lock};
-use quorate::service::KeyRange;
-use quorate::service::kv::{Action, Compare, Relation, Target};
+use quorate_client::{Error, KeyValueClient, Lock};
+use quorate_kv::{Action, Compare, Relation, Target};
+use quorate_state::KeyRange;
 use std::time::Duration;
 
 /// Waits until this host leads. The host resigns by dropping the lock.

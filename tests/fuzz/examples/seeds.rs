@@ -7,11 +7,11 @@
 #[expect(dead_code, reason = "only the fuzzer runs the checks")]
 mod live;
 
-use quorate::config::{InitOptions, init};
-use quorate::message::ClientMessage;
-use quorate::service::kv::KvOperation;
-use quorate::types::{Nonce, RequestNumber};
-use quorate::wire;
+use quorate_config::{InitOptions, init};
+use quorate_message::ClientMessage;
+use quorate_kv::KvOperation;
+use quorate_core::types::{Nonce, RequestNumber};
+use quorate_core::wire;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate::config::{ClientConfig, ClusterFile, InitOptions, Layout, ReplicaConfig, init};
+use quorate_client::ClientConfig;
+use quorate_config::{ClusterFile, InitOptions, Layout, init};
+use quorate_node::ReplicaConfig;
 use std::path::Path;
 use std::sync::OnceLock;
 use tempfile::TempDir;

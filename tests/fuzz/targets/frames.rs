@@ -6,7 +6,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate::net::{FrameError, FrameReader, Limits};
+use quorate_net::{FrameError, FrameReader, Limits};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};

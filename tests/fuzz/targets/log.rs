@@ -6,10 +6,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate::crypto::ClusterId;
-use quorate::replica::Record;
-use quorate::storage::{Identity, Options, Storage, StorageError};
-use quorate::types::{Digest, Nonce, ReplicaId};
+use quorate_core::crypto::ClusterId;
+use quorate_replica::Record;
+use quorate_storage::{Identity, Options, Storage, StorageError};
+use quorate_core::types::{Digest, Nonce, ReplicaId};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;

@@ -2,13 +2,13 @@
 //! MS-4).
 
 use super::{clusters, refused};
-use crate::support::{CLIENTS, digest, endorsement, endorsements, parameters, receipt_body};
-use crate::world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
-use quorate::message::{
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View};
+use quorate_message::{
     Batch, Commit, CommitCertificate, Endorsement, Parameters, PeerMessage, Prepare,
     PreparedCertificate, Receipt, ReceiptCertificate, Reject, Signed, Verified,
 };
-use quorate::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View};
+use world::certificates::{CLIENTS, digest, endorsement, endorsements, parameters, receipt_body};
+use world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
 
 /// Verifies a certificate with the given content and members.
 type JudgeParts = fn(&Cluster, View, Seq, Digest, Vec<Endorsement>) -> Result<(), Reject>;
@@ -306,7 +306,7 @@ fn rejects_receipts_of_other_cluster() {
 /// `P4`
 #[test]
 fn rejects_batch_that_does_not_match_its_digest() {
-    use quorate::message::batch::NULL;
+    use quorate_message::batch::NULL;
     let cluster = Cluster::of(4);
     let (batch, other) = (cluster.batch(1), cluster.batch(2));
     let empty = Batch::new(Timestamp(1), vec![]);

@@ -2,12 +2,12 @@
 
 use super::{clusters, refused};
 use crate::samples::Samples;
-use crate::support::digest;
-use crate::world::Cluster;
-use quorate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::{
     Author, Checkpoint, Commit, Evidence, PeerMessage, PrePrepare, Prepare, Reject, Signed,
 };
-use quorate::types::{Digest, ReplicaId, Seq, View};
+use world::Cluster;
+use world::certificates::digest;
 
 #[test]
 fn conflicting_messages_are_evidence_against_their_author() {

@@ -1,12 +1,12 @@
 //! Tests of the links between epochs (EP-1, EP-8).
 
 use super::{clusters, refused};
-use crate::support::digest;
-use crate::world::Cluster;
-use quorate::message::verify::MAX_LINKS;
-use quorate::message::{Configuration, Link, PeerMessage, Reject};
-use quorate::types::{Epoch, ReplicaId};
-use quorate::wire::List;
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_core::wire::List;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{Configuration, Link, PeerMessage, Reject};
+use world::Cluster;
+use world::certificates::digest;
 
 fn judge(cluster: &Cluster, links: Vec<Link>) -> Result<(), Reject> {
     cluster.verifier.peer(PeerMessage::Links(List(links))).map(drop)

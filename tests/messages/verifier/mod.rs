@@ -8,11 +8,11 @@ mod together;
 mod views;
 
 use crate::samples::Samples;
-use crate::support::{digest, request_body};
-use crate::world::{Cluster, stable_of};
-use quorate::message::{Author, Fetch, PeerMessage, Reject, Status};
-use quorate::types::{ClientId, Nonce, ReplicaId, Seq, View};
-use quorate::wire::{self, List};
+use quorate_core::types::{ClientId, Nonce, ReplicaId, Seq, View};
+use quorate_core::wire::{self, List};
+use quorate_message::{Author, Fetch, PeerMessage, Reject, Status};
+use world::certificates::{digest, request_body};
+use world::{Cluster, stable_of};
 
 /// The cluster sizes of most tests.
 fn clusters() -> [Cluster; 2] {
@@ -115,14 +115,14 @@ fn rejects_impossible_numbers_and_views() {
             Fetch::Stable(Seq(number)),
             Fetch::Proposal(View(number), Seq(1)),
             Fetch::Proposal(View(1), Seq(number)),
-            Fetch::Part(Seq(number), quorate::service::tree::Path::root(), None, 1),
+            Fetch::Part(Seq(number), quorate_state::tree::Path::root(), None, 1),
         ];
         for fetch in fetches {
             assert_eq!(peer(PeerMessage::Fetch(fetch)), expected);
         }
         assert_eq!(peer(PeerMessage::NoState(Seq(number))), expected);
         let part = Samples::new().part();
-        let root = quorate::service::tree::Path::root();
+        let root = quorate_state::tree::Path::root();
         assert_eq!(peer(PeerMessage::Part(Seq(number), root, part)), expected);
         let statuses = [
             Status { view: View(number), ..status.clone() },
@@ -158,7 +158,7 @@ fn rejects_checkpoint_between_intervals() {
 
 #[test]
 fn rejects_status_with_too_many_slots_or_replicas() {
-    use quorate::message::SlotStatus::Empty;
+    use quorate_message::SlotStatus::Empty;
     let cluster = Cluster::of(4);
     let status = |slots: usize, ids: u16| {
         let view_changes = (0..ids).map(ReplicaId).collect();

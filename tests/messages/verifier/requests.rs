@@ -1,14 +1,14 @@
 //! Tests of requests and batches: limits, numbers, and invalid items (`P4`, `P5`, `P14`, `K4`).
 
 use super::refused;
-use crate::support::{CLIENTS, parameters, request_body};
-use crate::world::Cluster;
-use quorate::message::Proposed;
-use quorate::message::{
+use quorate_core::types::{ClientId, RequestNumber, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_message::Proposed;
+use quorate_message::{
     Author, Batch, CheckedPeer, ClientMessage, Item, Parameters, PeerMessage, Reject, Signed,
 };
-use quorate::types::{ClientId, RequestNumber, Timestamp};
-use quorate::wire::Blob;
+use world::Cluster;
+use world::certificates::{CLIENTS, parameters, request_body};
 
 fn judge(
     cluster: &Cluster,
@@ -62,7 +62,7 @@ fn rejects_requests_with_impossible_numbers() {
 #[test]
 fn request_is_valid_if_the_named_key_signed_it() {
     let cluster = Cluster::of(4);
-    let unknown = cluster.sign(request_body(crate::support::CLIENTS, 1, 0, &["a"]));
+    let unknown = cluster.sign(request_body(world::certificates::CLIENTS, 1, 0, &["a"]));
     assert!(cluster.verifier.request(unknown).is_ok());
     let body = request_body(0, 1, 0, &["a"]);
     let forged = cluster.sign_as(Author::Client(ClientId(1)), body.clone());
@@ -199,18 +199,18 @@ fn rejects_batch_with_one_invalid_item() {
 fn digest_of_batch_is_that_of_its_encoding() {
     let cluster = Cluster::of(4);
     let batch = cluster.batch(1);
-    let bytes = quorate::wire::encode(&batch);
-    let again: Batch = quorate::wire::decode(&bytes, 1 << 20).expect("a valid encoding");
+    let bytes = quorate_core::wire::encode(&batch);
+    let again: Batch = quorate_core::wire::decode(&bytes, 1 << 20).expect("a valid encoding");
     assert_eq!(again.digest(), batch.digest());
     assert_eq!(again.items(), batch.items());
     let mut longer = batch_content(&bytes).to_vec();
     longer.push(0);
-    let longer = quorate::wire::encode(&Blob::from(longer));
+    let longer = quorate_core::wire::encode(&Blob::from(longer));
     assert!(
-        quorate::wire::decode::<Batch>(&longer, 1 << 20).is_err(),
+        quorate_core::wire::decode::<Batch>(&longer, 1 << 20).is_err(),
         "the content has a trailing byte"
     );
-    assert_eq!(batch.digest(), quorate::types::Digest::of(batch_content(&bytes)));
+    assert_eq!(batch.digest(), quorate_core::types::Digest::of(batch_content(&bytes)));
 }
 
 fn batch_content(encoded: &[u8]) -> &[u8] {

@@ -1,13 +1,13 @@
 //! Tests that messages get the same verdict alone and together (`P6`; ID-3).
 
 use crate::samples::Samples;
-use crate::support::request_body;
 use bytes::Bytes;
-use quorate::message::{
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Timestamp, View};
+use quorate_core::wire;
+use quorate_message::{
     Author, Batch, Item, PeerMessage, PrePrepare, Received, Reject, UnverifiedMessage, Verifier,
 };
-use quorate::types::{ClientId, Epoch, ReplicaId, Seq, Timestamp, View};
-use quorate::wire;
+use world::certificates::request_body;
 
 /// The sender of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,11 @@ fn text(verdict: Result<Received, Reject>) -> String {
     format!("{verdict:?}")
 }
 
-fn alone<S: quorate::crypto::Scheme>(verifier: &Verifier<S>, from: From, frame: &[u8]) -> String {
+fn alone<S: quorate_core::crypto::Scheme>(
+    verifier: &Verifier<S>,
+    from: From,
+    frame: &[u8],
+) -> String {
     text(match from {
         From::Peer => {
             verifier.peer_frame(frame).map(|(epoch, peer)| Received::Peer(epoch, Box::new(peer)))
@@ -39,7 +43,7 @@ fn alone<S: quorate::crypto::Scheme>(verifier: &Verifier<S>, from: From, frame: 
 }
 
 /// Verifies all messages together. Messages that fail earlier checks are refused at once.
-fn together<S: quorate::crypto::Scheme>(
+fn together<S: quorate_core::crypto::Scheme>(
     verifier: &Verifier<S>,
     frames: &[(From, Bytes)],
 ) -> Vec<String> {

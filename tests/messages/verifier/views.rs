@@ -2,15 +2,15 @@
 //! (`V3` to `V7`).
 
 use super::clusters;
-use crate::support::{digest, endorsements};
-use crate::world::{Cluster, stable_of};
-use quorate::message::batch::NULL;
-use quorate::message::{
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire::List;
+use quorate_message::batch::NULL;
+use quorate_message::{
     Author, CheckpointCertificate, NewView, PeerMessage, PreparedCertificate, Reject, Signed,
     ViewChange,
 };
-use quorate::types::{Digest, ReplicaId, Seq, View};
-use quorate::wire::List;
+use world::certificates::{digest, endorsements};
+use world::{Cluster, stable_of};
 
 fn judge_view_change(cluster: &Cluster, view_change: Signed<ViewChange>) -> Result<(), Reject> {
     cluster.verifier.peer(PeerMessage::ViewChange(view_change)).map(drop)
@@ -110,7 +110,7 @@ fn rejects_view_change_with_forged_certificate() {
             let prepares = endorsements(&cluster.lowest_backups(0), |by| {
                 cluster.prepare(by, 0, 2, digest("b"))
             });
-            crate::world::prepared_of(cluster.pre_prepare(0, 2, digest("a")), prepares)
+            world::prepared_of(cluster.pre_prepare(0, 2, digest("a")), prepares)
         };
         let verdict = verdict_on(&cluster, 1, None, vec![good.clone(), forged]);
         assert_eq!(verdict, Err(Reject::BadSignature));
@@ -327,8 +327,8 @@ fn rejects_new_view_not_signed_by_its_primary() {
 /// It must fit twice, because evidence has two of them.
 #[test]
 fn largest_new_view_of_accepted_genesis_fits_in_message() {
-    use quorate::message::genesis::{BadGenesis, Genesis, Parameters};
-    use quorate::wire::{MAX_BYTES, encode};
+    use quorate_core::wire::{MAX_BYTES, encode};
+    use quorate_message::genesis::{BadGenesis, Genesis, Parameters};
     for cluster in clusters() {
         let (a, window) = (digest("a"), 8);
         let prepared: Vec<_> = (5..5 + window).map(|seq| cluster.any_prepared(0, seq, a)).collect();

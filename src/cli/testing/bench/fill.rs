@@ -1,7 +1,7 @@
 //! Writes all keys before the measurement.
 
 use super::work::{Work, send};
-use crate::client::{Error, KeyValueClient};
+use quorate_client::{Error, KeyValueClient};
 use tokio::task::JoinSet;
 
 /// Maximum clients that write. Each combines its concurrent writes into few requests.

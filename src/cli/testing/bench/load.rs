@@ -11,7 +11,7 @@ use super::target::Target;
 use super::work::{Settings, Work, send};
 use crate::cli::access::{failure, failure_to_connect};
 use crate::cli::{Exit, Failure};
-use crate::client::{Client, Error, KeyValueClient, ReadMode};
+use quorate_client::{Client, Error, KeyValueClient, ReadMode};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Collects latencies, pauses and errors.
 
-use crate::client::Error;
 use hdrhistogram::Histogram;
+use quorate_client::Error;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

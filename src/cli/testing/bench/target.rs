@@ -4,14 +4,16 @@ use super::traffic;
 use super::usage::Usages;
 use crate::cli::testing::parse_behaviour;
 use crate::cli::{Exit, Failure};
-use crate::client::Access;
-use crate::cluster::{self, Processes, processes};
-use crate::config::{
-    self, ClientConfig, ClusterFile, InitOptions, KeyFiles, Layout, Ports, ReplicaConfig,
-};
-use crate::net::Directory;
-use crate::types::{ClientId, Committee, MIN_REPLICAS};
 use clap::Args;
+use quorate_client::Access;
+use quorate_client::ClientConfig;
+use quorate_config as config;
+use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
+use quorate_core::types::{ClientId, Committee, MIN_REPLICAS};
+use quorate_net::Directory;
+use quorate_node::ReplicaConfig;
+use quorate_testkit as cluster;
+use quorate_testkit::{Processes, processes};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -104,7 +106,7 @@ impl Target {
             name: "bench".to_owned(),
             clients,
             replicas,
-            ports: Ports::Given(cluster::ports::free(usize::from(replicas))),
+            ports: Ports::Given(quorate_config::ports::free(usize::from(replicas))),
             ..InitOptions::default()
         };
         let layout = config::init(&options).map_err(Failure::local)?;
@@ -196,7 +198,7 @@ impl Target {
 
 /// Raises the connection limit of the replicas if the default is too low.
 fn allow_clients(layout: &Layout, clients: u32) -> Result<(), Failure> {
-    let default = crate::net::Limits::default().max_client_connections;
+    let default = quorate_net::Limits::default().max_client_connections;
     let needed = usize::try_from(clients).unwrap_or(usize::MAX).saturating_add(SPARE_CONNECTIONS);
     if needed <= default {
         return Ok(());

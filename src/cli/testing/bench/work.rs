@@ -1,8 +1,8 @@
 //! Generates and sends the requests: keys, values, reads and writes.
 
-use crate::client::{Error, KeyValueClient};
-use crate::random::Random;
 use clap::ValueEnum;
+use quorate_client::{Error, KeyValueClient};
+use quorate_core::random::Random;
 use serde::Serialize;
 
 /// Share of reads and writes.

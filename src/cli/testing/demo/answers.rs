@@ -1,9 +1,9 @@
 //! Records how each replica answers the latest request. Late answers to earlier requests are
 //! ignored.
 
-use crate::cluster::byzantine::describe_answer;
-use crate::message::ToClient;
-use crate::types::{ReplicaId, RequestNumber};
+use quorate_core::types::{ReplicaId, RequestNumber};
+use quorate_message::ToClient;
+use quorate_testkit::byzantine::describe_answer;
 use std::collections::BTreeMap;
 
 /// Requests and reads have separate numbers.
@@ -68,8 +68,8 @@ impl LatestAnswers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{Reply, ReplyOutcome};
-    use crate::types::{ClientId, Digest, Seq, View};
+    use quorate_core::types::{ClientId, Digest, Seq, View};
+    use quorate_message::{Reply, ReplyOutcome};
 
     fn reply(number: u64, seq: u64) -> ToClient {
         ToClient::Reply(Reply {

@@ -2,12 +2,12 @@
 
 use super::TIMEOUT;
 use super::scenario::{Scenario, ms, status, timed};
-use crate::byzantine::find_behaviour;
 use crate::cli::evidence;
 use crate::cli::{Exit, Failure};
-use crate::cluster::byzantine::DEVIATION;
-use crate::cluster::{Processes, admin};
-use crate::types::ReplicaId;
+use quorate_core::types::ReplicaId;
+use quorate_sim::byzantine::find_behaviour;
+use quorate_testkit::byzantine::DEVIATION;
+use quorate_testkit::{Processes, admin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};

@@ -4,8 +4,8 @@ use super::scenario::{Scenario, ms, status};
 use super::{TIMEOUT, failure as process_failure};
 use crate::cli::access::failure;
 use crate::cli::{Exit, Failure};
-use crate::client::{Error, KeyValueClient};
-use crate::cluster::Processes;
+use quorate_client::{Error, KeyValueClient};
+use quorate_testkit::Processes;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 

@@ -7,17 +7,19 @@ mod scenario;
 
 use crate::cli::signals::Stops;
 use crate::cli::{Exit, Failure};
-#[cfg(feature = "gateway")]
-use crate::client::{Access, Client, KeyValueClient};
-use crate::cluster::{self, ProcessError, Processes, processes};
-#[cfg(feature = "gateway")]
-use crate::config::ClientConfig;
-use crate::config::{self, InitOptions, Layout, Ports, ReplicaConfig};
-#[cfg(feature = "gateway")]
-use crate::gateway::{Gateway, Options, Security};
-use crate::message::genesis::Parameters;
-use crate::types::Committee;
 use clap::Args;
+#[cfg(feature = "gateway")]
+use quorate_client::ClientConfig;
+#[cfg(feature = "gateway")]
+use quorate_client::{Access, Client, KeyValueClient};
+use quorate_config as config;
+use quorate_config::{InitOptions, Layout, Ports};
+use quorate_core::types::Committee;
+#[cfg(feature = "gateway")]
+use quorate_gateway::{Gateway, Options, Security};
+use quorate_message::genesis::Parameters;
+use quorate_node::ReplicaConfig;
+use quorate_testkit::{ProcessError, Processes, processes};
 use scenario::Scenario;
 use std::fs;
 use std::net::TcpListener;
@@ -124,7 +126,7 @@ impl Demo {
                 _ => Ok((layout, false)),
             };
         }
-        let replicas = self.replicas.unwrap_or(crate::types::MIN_REPLICAS);
+        let replicas = self.replicas.unwrap_or(quorate_core::types::MIN_REPLICAS);
         // Frequent checkpoints, so that the demonstration soon has one.
         let parameters =
             Parameters { checkpoint_interval: 16, window: 64, ..Parameters::default() };
@@ -132,7 +134,7 @@ impl Demo {
             directory: self.dir.clone(),
             replicas,
             clients: 4,
-            ports: Ports::Given(cluster::ports::free(usize::from(replicas))),
+            ports: Ports::Given(quorate_config::ports::free(usize::from(replicas))),
             parameters,
             ..InitOptions::default()
         };

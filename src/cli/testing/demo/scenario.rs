@@ -4,17 +4,16 @@ use super::answers::LatestAnswers;
 use super::{TIMEOUT, failure as process_failure};
 use crate::cli::access::{RETRY, failure, failure_to_connect};
 use crate::cli::{Exit, Failure};
-use crate::client::receipt::{self, Receipt};
-use crate::client::{
-    Access, CasResult, Client, Error, Freshness, KeyValueClient, ReadMode, ReadSource,
-};
-use crate::cluster::{Processes, admin};
-use crate::config::ClientConfig;
-use crate::crypto::Ed25519;
-use crate::message::{ToClient, Verifier};
-use crate::node::Status;
-use crate::service::kv::KvOperation;
-use crate::types::{Committee, ReplicaId, Span};
+use quorate_client::ClientConfig;
+use quorate_client::{Access, CasResult, Client, Error, KeyValueClient, ReadMode};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_kv::KvOperation;
+use quorate_message::{ToClient, Verifier};
+use quorate_net::status::Status;
+use quorate_session::receipt::{self, Receipt};
+use quorate_session::{Freshness, ReadSource};
+use quorate_testkit::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};

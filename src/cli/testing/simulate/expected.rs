@@ -2,9 +2,9 @@
 //!
 //! If an item is missing, the generator no longer produces it, and the runs prove nothing about it.
 
-use crate::byzantine::behaviours;
-use crate::sim::Coverage;
-use crate::sim::plan::{CLIENT_ATTACKS, CRASH_POINTS};
+use quorate_sim::Coverage;
+use quorate_sim::byzantine::behaviours;
+use quorate_sim::plan::{CLIENT_ATTACKS, CRASH_POINTS};
 
 /// Number of seeds after which all items are expected.
 pub const ENOUGH_SEEDS: u64 = 10_000;

@@ -5,12 +5,12 @@ mod expected;
 mod runs;
 mod show;
 
-use crate::byzantine::find_behaviour;
 use crate::cli::Exit;
 use crate::cli::access::{OUTPUT_HELP, Output};
-use crate::sim::shrink::{Failing, Shrunk, shrink};
-use crate::sim::{Control, Invariant, Options, Plan, Report};
 use clap::{Args, ValueEnum};
+use quorate_sim::byzantine::find_behaviour;
+use quorate_sim::shrink::{Failing, Shrunk, shrink};
+use quorate_sim::{Control, Invariant, Options, Plan, Report};
 use runs::{Failure, How, Sum};
 use std::ops::Range;
 use std::process::ExitCode;

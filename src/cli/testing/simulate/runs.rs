@@ -1,8 +1,9 @@
 //! Runs seeds on all cores and reports the lowest seed that fails.
 
-use crate::sim::search::Search;
-use crate::sim::{self, Coverage, Options, Report};
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_sim as sim;
+use quorate_sim::search::Search;
+use quorate_sim::{Coverage, Options, Report};
 use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};

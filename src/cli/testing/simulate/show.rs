@@ -2,9 +2,9 @@
 
 use super::expected;
 use super::runs::{Failure, How, Sum};
-use crate::sim::Report;
-use crate::sim::shrink::Shrunk;
 use comfy_table::{CellAlignment, Table, presets};
+use quorate_sim::Report;
+use quorate_sim::shrink::Shrunk;
 use serde_json::{Value, json};
 
 /// Groups of the coverage, by the prefix of their names.

@@ -1,0 +1,306 @@
+//! Combines the operations of several callers into one bundle.
+//!
+//! Each bundle costs every replica one signature check and its messages, whatever its size. So
+//! operations that are submitted while a bundle is in progress wait, and go together when it
+//! ends. They wait a few milliseconds at most, because a slow network would otherwise delay them
+//! a lot, and not at all once they fill a bundle. A caller alone never waits.
+
+use super::callers::{AnswerSender, Caller, Callers};
+use quorate_core::types::{Instant, Span};
+use quorate_core::wire::Blob;
+use quorate_message::Parameters;
+use quorate_session::requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
+use std::collections::VecDeque;
+
+/// Maximum time that operations wait for a bundle in progress.
+const MAX_DELAY: Span = Span::milliseconds(5);
+
+/// Maximum time for which a write without a caller waits.
+const MAX_ABANDONED: Span = Span::seconds(1);
+
+/// Maximum bundles in progress. Further operations wait until one of them ends.
+const MAX_BUNDLES: usize = 4;
+
+/// The operations of one caller.
+struct Write {
+    operations: Vec<Blob>,
+    submitted: Instant,
+    /// When the write began to wait for the next bundle.
+    since: Instant,
+    deadline: Instant,
+    answer: AnswerSender,
+}
+
+/// Operations that wait for the next bundle (see the module's documentation).
+pub(super) struct Bundler {
+    writes: VecDeque<Write>,
+    /// Operations in `writes`.
+    operations: u64,
+    /// Bytes in `writes`.
+    bytes: u64,
+    /// Maximum operations in a bundle.
+    max_operations: u64,
+    /// Maximum bytes in a bundle.
+    max_bytes: u64,
+}
+
+impl Write {
+    /// Whether the caller has gone, and the write has waited for long, as in an outage. Then it would surprise
+    /// everyone. A write that was submitted just before its process ended is sent.
+    fn is_abandoned(&self, now: Instant) -> bool {
+        self.answer.is_closed() && self.submitted.plus(MAX_ABANDONED) <= now
+    }
+
+    fn count(&self) -> u64 {
+        self.operations.len() as u64
+    }
+
+    fn bytes(&self) -> u64 {
+        self.operations.iter().map(|operation| operation.len() as u64).sum()
+    }
+}
+
+impl Bundler {
+    pub(super) fn new(parameters: &Parameters) -> Bundler {
+        let Parameters { bundle_operations, bundle_bytes, .. } = *parameters;
+        Bundler {
+            writes: VecDeque::new(),
+            operations: 0,
+            bytes: 0,
+            max_operations: bundle_operations,
+            max_bytes: bundle_bytes,
+        }
+    }
+
+    /// Adopts the limits of a new epoch.
+    pub(super) fn begin_epoch(&mut self, parameters: &Parameters) {
+        self.max_operations = parameters.bundle_operations;
+        self.max_bytes = parameters.bundle_bytes;
+    }
+
+    /// Adds the operations of a caller.
+    pub(super) fn push(
+        &mut self,
+        now: Instant,
+        operations: Vec<Blob>,
+        deadline: Instant,
+        answer: AnswerSender,
+    ) {
+        let write = Write { operations, submitted: now, since: now, deadline, answer };
+        self.add_size(&write);
+        self.writes.push_back(write);
+    }
+
+    fn add_size(&mut self, write: &Write) {
+        self.operations += write.count();
+        self.bytes += write.bytes();
+    }
+
+    /// Whether more operations may wait here. The limits are those of the session's queue.
+    pub(super) fn has_room(&self) -> bool {
+        (self.writes.len() as u64) < MAX_WAITING_OPERATIONS
+            && self.operations < MAX_WAITING_OPERATIONS
+            && self.bytes < MAX_WAITING_BYTES
+    }
+
+    /// Removes the first caller, if its deadline has passed.
+    pub(super) fn take_late(&mut self, now: Instant) -> Option<AnswerSender> {
+        let late = self.pop_if(|first| first.deadline <= now)?;
+        Some(late.answer)
+    }
+
+    fn pop_if(&mut self, condition: impl FnOnce(&Write) -> bool) -> Option<Write> {
+        self.writes.front().filter(|first| condition(first))?;
+        let first = self.writes.pop_front()?;
+        self.operations -= first.count();
+        self.bytes -= first.bytes();
+        Some(first)
+    }
+
+    /// Takes the next bundle and its callers, if it need not wait any longer.
+    pub(super) fn take_bundle(
+        &mut self,
+        now: Instant,
+        in_progress: usize,
+    ) -> Option<(Vec<Blob>, Callers)> {
+        while self.pop_if(|first| first.is_abandoned(now)).is_some() {}
+        let first = self.writes.front()?;
+        let waited_enough = first.since.plus(MAX_DELAY) <= now || self.fills_bundle();
+        let is_due = in_progress == 0 || in_progress < MAX_BUNDLES && waited_enough;
+        is_due.then(|| self.bundle(now))
+    }
+
+    /// When a bundle is due or a caller's deadline passes, if no bundle ends before that.
+    pub(super) fn due(&self, in_progress: usize) -> Option<Instant> {
+        let first = self.writes.front()?;
+        let is_timed = (1..MAX_BUNDLES).contains(&in_progress);
+        let due = is_timed.then(|| first.since.plus(MAX_DELAY));
+        due.into_iter().chain([first.deadline]).min()
+    }
+
+    /// Puts callers back to the front, in their order.
+    pub(super) fn put_back(&mut self, now: Instant, callers: Callers) {
+        for Caller { answer, operations, submitted, deadline } in callers.into_iter().rev() {
+            let write = Write { operations, submitted, since: now, deadline, answer };
+            self.add_size(&write);
+            self.writes.push_front(write);
+        }
+    }
+
+    /// Removes all callers. Their operations will not be sent.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = AnswerSender> + use<> {
+        (self.operations, self.bytes) = (0, 0);
+        std::mem::take(&mut self.writes).into_iter().map(|write| write.answer)
+    }
+
+    /// Whether enough operations wait to fill about one bundle.
+    fn fills_bundle(&self) -> bool {
+        self.operations >= self.max_operations || self.bytes >= self.max_bytes / 2
+    }
+
+    fn bundle(&mut self, now: Instant) -> (Vec<Blob>, Callers) {
+        let (mut all, mut callers, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (max_operations, max_bytes) = (self.max_operations, self.max_bytes);
+        while let Some(next) = self.pop_if(|next| {
+            let fits = all.len() as u64 + next.count() <= max_operations
+                && bytes + next.bytes() <= max_bytes;
+            // Empty and oversized writes go alone, so that their refusal concerns only them.
+            callers.is_empty() || !all.is_empty() && next.count() > 0 && fits
+        }) {
+            if next.is_abandoned(now) {
+                continue;
+            }
+            bytes += next.bytes();
+            let Write { operations, submitted, deadline, answer, .. } = next;
+            all.extend_from_slice(&operations);
+            callers.push(Caller { answer, operations, submitted, deadline });
+        }
+        (all, callers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Error;
+    use quorate_session::Outcome;
+    use tokio::sync::oneshot;
+
+    const DEADLINE: Instant = Instant(1_000_000);
+
+    fn bundler() -> Bundler {
+        Bundler::new(&Parameters {
+            bundle_operations: 4,
+            bundle_bytes: 40,
+            ..Parameters::default()
+        })
+    }
+
+    fn push(bundler: &mut Bundler, now: Instant, operations: &[&str]) {
+        // Each caller waits for ever.
+        std::mem::forget(push_caller(bundler, now, operations));
+    }
+
+    fn push_caller(
+        bundler: &mut Bundler,
+        now: Instant,
+        operations: &[&str],
+    ) -> oneshot::Receiver<Result<Outcome, Error>> {
+        let (answer, receiver) = oneshot::channel();
+        let operations = operations.iter().map(|operation| Blob::from(*operation)).collect();
+        bundler.push(now, operations, DEADLINE, answer);
+        receiver
+    }
+
+    /// The number of operations in a bundle, and those of each caller.
+    fn sizes(bundle: Option<(Vec<Blob>, Callers)>) -> Option<(usize, Vec<usize>)> {
+        let (operations, callers) = bundle?;
+        Some((operations.len(), callers.iter().map(|caller| caller.operations.len()).collect()))
+    }
+
+    #[test]
+    fn operations_submitted_during_a_bundle_form_the_next_one() {
+        let (mut bundler, now) = (bundler(), Instant(0));
+        push(&mut bundler, now, &["a"]);
+        assert_eq!(sizes(bundler.take_bundle(now, 0)), Some((1, vec![1])));
+        push(&mut bundler, now, &["b", "c"]);
+        push(&mut bundler, now, &["d"]);
+        assert_eq!(sizes(bundler.take_bundle(now, 1)), None);
+        assert_eq!(sizes(bundler.take_bundle(now, 0)), Some((3, vec![2, 1])));
+        assert_eq!(bundler.due(0), None);
+    }
+
+    #[test]
+    fn operations_wait_for_max_delay_unless_max_bundles_are_in_progress() {
+        let (mut bundler, now) = (bundler(), Instant(7));
+        push(&mut bundler, now, &["a"]);
+        let due = now.plus(MAX_DELAY);
+        assert_eq!(bundler.due(1), Some(due));
+        assert_eq!(bundler.due(MAX_BUNDLES), Some(DEADLINE));
+        assert_eq!(sizes(bundler.take_bundle(Instant(due.0 - 1), 1)), None);
+        assert_eq!(sizes(bundler.take_bundle(due, MAX_BUNDLES)), None);
+        assert_eq!(sizes(bundler.take_bundle(due, MAX_BUNDLES - 1)), Some((1, vec![1])));
+    }
+
+    #[test]
+    fn full_bundle_is_sent_without_delay() {
+        for operations in [&["a", "b", "c", "d"][..], &["half of a bundle's bytes"]] {
+            let (mut bundler, now) = (bundler(), Instant(0));
+            push(&mut bundler, now, operations);
+            assert_eq!(sizes(bundler.take_bundle(now, MAX_BUNDLES)), None);
+            let expected = Some((operations.len(), vec![operations.len()]));
+            assert_eq!(sizes(bundler.take_bundle(now, 1)), expected);
+        }
+    }
+
+    #[test]
+    fn bundles_keep_limits_and_invalid_writes_go_alone() {
+        let (mut bundler, now) = (bundler(), Instant(0));
+        let long = "a value with more bytes than a whole bundle may have";
+        for operations in [&["a", "b", "c"][..], &["d", "e"], &[], &[long], &["f"]] {
+            push(&mut bundler, now, operations);
+        }
+        let taken: Vec<Vec<usize>> =
+            std::iter::from_fn(|| sizes(bundler.take_bundle(now, 0))).map(|(_, all)| all).collect();
+        assert_eq!(taken, [vec![3], vec![2], vec![0], vec![1], vec![1]]);
+    }
+
+    #[test]
+    fn callers_put_back_keep_their_order() {
+        let (mut bundler, now) = (bundler(), Instant(0));
+        push(&mut bundler, now, &["a", "b"]);
+        push(&mut bundler, now, &["c"]);
+        let (operations, callers) = bundler.take_bundle(now, 0).expect("nothing is in progress");
+        bundler.put_back(now, callers);
+        push(&mut bundler, now, &["d"]);
+        let (again, callers) = bundler.take_bundle(now, 0).expect("nothing is in progress");
+        assert_eq!(again[..3], operations);
+        assert_eq!(callers.len(), 3);
+    }
+
+    #[test]
+    fn writes_without_caller_are_sent_soon_or_never() {
+        let (mut bundler, now) = (bundler(), Instant(0));
+        drop(push_caller(&mut bundler, now, &["a"]));
+        drop(push_caller(&mut bundler, now, &["b"]));
+        push(&mut bundler, now, &["c"]);
+        assert_eq!(sizes(bundler.take_bundle(now, 0)), Some((3, vec![1, 1, 1])));
+        drop(push_caller(&mut bundler, now, &["d"]));
+        push(&mut bundler, now, &["e"]);
+        drop(push_caller(&mut bundler, now, &["f"]));
+        let (_, callers) = bundler.take_bundle(now, 0).expect("three writes");
+        let later = now.plus(MAX_ABANDONED);
+        bundler.put_back(later, callers);
+        assert_eq!(sizes(bundler.take_bundle(later, 0)), Some((1, vec![1])));
+        assert_eq!(sizes(bundler.take_bundle(later, 0)), None);
+    }
+
+    #[test]
+    fn caller_is_removed_at_its_deadline() {
+        let mut bundler = bundler();
+        push(&mut bundler, Instant(0), &["a"]);
+        assert!(bundler.take_late(Instant(DEADLINE.0 - 1)).is_none());
+        assert!(bundler.take_late(DEADLINE).is_some());
+        assert_eq!(bundler.due(0), None);
+    }
+}

@@ -1,0 +1,98 @@
+//! `client-N.toml`: the configuration of one client.
+
+use quorate_config::keys::{KeyError, KeyFiles, Keys};
+use quorate_config::parse::{Kind, parse};
+use quorate_config::text::{Time, table};
+use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
+use quorate_core::types::ClientId;
+use quorate_net::Directory;
+use quorate_session::Settings;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The configuration of a client, with that of its cluster.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// Path of the file.
+    pub path: PathBuf,
+    /// Configuration of the cluster.
+    pub cluster: ClusterFile,
+    /// Addresses and keys of the replicas and clients.
+    pub directory: Arc<Directory>,
+    /// Number of the client.
+    pub id: ClientId,
+    /// Paths of its private keys.
+    pub key_files: KeyFiles,
+    /// Path of its session file, with the request numbers that it has used.
+    pub session: PathBuf,
+    /// Settings of the client.
+    pub settings: Settings,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawClient {
+    cluster: PathBuf,
+    id: u32,
+    key: PathBuf,
+    tls_key: PathBuf,
+    #[serde(default)]
+    insecure_key_permissions: bool,
+    session: PathBuf,
+    #[serde(default)]
+    settings: RawSettings,
+}
+
+table!(RawSettings of Settings {
+    retry_interval: Time,
+    max_retry_interval: Time,
+    timeout: Time,
+    read_timeout: Time,
+    proof_timeout: Time,
+});
+
+impl ClientConfig {
+    /// Loads the client's file and the cluster's, and checks them. [`ClientConfig::keys`] loads the
+    /// keys.
+    pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
+        let raw: RawClient = parse(Kind::Client, path, &read(path)?)?;
+        let cluster_path = beside(path, &raw.cluster);
+        let cluster = ClusterFile::load(&cluster_path)?;
+        let directory = Arc::new(cluster.directory_of(&cluster_path)?);
+        let id = ClientId(raw.id);
+        let settings: Settings = raw.settings.into();
+        let times = [
+            ("retry_interval", settings.retry_interval),
+            ("timeout", settings.timeout),
+            ("read_timeout", settings.read_timeout),
+            ("proof_timeout", settings.proof_timeout),
+        ];
+        if let Some((name, _)) = times.iter().find(|(_, time)| time.0 == 0) {
+            let what = format!("settings.{name} must be greater than 0, e.g. 500ms or 5s");
+            return Err(wrong(path, what));
+        }
+        if settings.max_retry_interval < settings.retry_interval {
+            let what = "settings.max_retry_interval must not be less than settings.retry_interval";
+            return Err(wrong(path, what.to_string()));
+        }
+        Ok(ClientConfig {
+            path: path.to_path_buf(),
+            cluster,
+            directory,
+            id,
+            key_files: KeyFiles {
+                key: beside(path, &raw.key),
+                tls_key: beside(path, &raw.tls_key),
+                skip_permission_check: raw.insecure_key_permissions,
+            },
+            session: beside(path, &raw.session),
+            settings,
+        })
+    }
+
+    /// Loads the private keys.
+    pub fn keys(&self) -> Result<Keys, KeyError> {
+        self.key_files.load(self.id)
+    }
+}

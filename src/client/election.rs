@@ -1,0 +1,113 @@
+//! Leader election, built on locks.
+
+use super::{Error, KeyValueClient, Lock, ReadMode, Watch};
+use quorate_kv::{Item, KvRefusal, Range};
+use quorate_session::lease::{is_in_queue, queue};
+use std::time::Duration;
+
+/// An election. Its leader is the client that holds the [`Lock`] of the same name.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let election = client.election(b"scheduler");
+/// let leadership = election.campaign(b"host-1", std::time::Duration::from_secs(15)).await?;
+/// println!("leading with token {}", leadership.token());
+/// leadership.unlock().await?;
+/// println!("the successor: {:?}", election.leader().await?);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Election {
+    client: KeyValueClient,
+    name: Vec<u8>,
+}
+
+impl KeyValueClient {
+    /// The election with this name.
+    pub fn election(&self, name: &[u8]) -> Election {
+        Election { client: self.clone(), name: name.to_vec() }
+    }
+}
+
+impl Election {
+    /// Waits until this client leads. Other clients then see `value`. To resign, release the lock.
+    ///
+    /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it waits.
+    pub async fn campaign(&self, value: &[u8], ttl: Duration) -> Result<Lock, Error> {
+        self.client.lock(&self.name, value, ttl).await
+    }
+
+    /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
+    pub async fn leader(&self) -> Result<Option<Item>, Error> {
+        let Election { client, name } = self;
+        // Other keys may have the same beginning.
+        for range in [Range { limit: 1, ..queue(name) }, queue(name)] {
+            let items = client.range(range, ReadMode::Quorum).await?.found.items;
+            let is_empty = items.is_empty();
+            let leader = items.into_iter().find(|item| is_in_queue(name, item));
+            if leader.is_some() || is_empty {
+                return Ok(leader);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Follows the leaders, beginning with the present one.
+    pub async fn observe(&self) -> Result<Leaders, Error> {
+        let changes = self.client.watch(queue(&self.name).keys).await?;
+        Ok(Leaders { election: self.clone(), changes, must_read: true, last: None })
+    }
+}
+
+/// The successive leaders of an [`Election`]. A leader that resigns quickly may be skipped.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let mut leaders = client.election(b"scheduler").observe().await?;
+/// loop {
+///     println!("{:?}", leaders.next().await?.map(|leader| leader.value));
+/// }
+/// # }
+/// ```
+pub struct Leaders {
+    election: Election,
+    changes: Watch,
+    /// Whether the candidates may have changed since the last read.
+    must_read: bool,
+    /// The token that was returned last; 0 for no leader.
+    last: Option<u64>,
+}
+
+impl Leaders {
+    /// Waits for the next leader; `None` means that no client leads.
+    ///
+    /// Also waits during an outage of the cluster. If this future is dropped, no change is lost.
+    pub async fn next(&mut self) -> Result<Option<Item>, Error> {
+        loop {
+            let leader = match self.read_after_change().await {
+                Err(error) if error.is_outage() => continue,
+                found => found?,
+            };
+            let token = leader.as_ref().map_or(0, |leader| leader.created);
+            if self.last.replace(token) != Some(token) {
+                return Ok(leader);
+            }
+        }
+    }
+
+    async fn read_after_change(&mut self) -> Result<Option<Item>, Error> {
+        if !self.must_read {
+            match self.changes.next().await {
+                // The history is not needed.
+                Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
+                    self.changes = self.election.observe().await?.changes;
+                }
+                change => drop(change?),
+            }
+            self.must_read = true;
+        }
+        let leader = self.election.leader().await?;
+        self.must_read = false;
+        Ok(leader)
+    }
+}

@@ -1,0 +1,195 @@
+//! Errors of a client. Each says whether the operation may have been executed.
+
+use super::session_file::SessionFileError;
+use quorate_core::types::ReplicaId;
+use quorate_kv::KvRefusal;
+use quorate_net::endpoint::BadEndpoint;
+use quorate_session::{OperationOutcome, ReadFailure, SubmitError};
+use quorate_state::Refusal;
+use std::fmt;
+
+/// The replicas without a connection, and why.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct DisconnectedReplicas(pub Vec<(ReplicaId, String)>);
+
+impl fmt::Display for DisconnectedReplicas {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() {
+            return write!(out, "all replicas are connected, but too few answer");
+        }
+        write!(out, "not connected: ")?;
+        let mut written: Vec<Vec<&str>> = Vec::new();
+        let mut separator = "";
+        for (replica, why) in &self.0 {
+            if written.contains(&without_numbers(why)) {
+                continue;
+            }
+            // Most reasons name the replica already.
+            if why.contains(&format!("replica {replica}")) {
+                write!(out, "{separator}{why}")?;
+            } else {
+                write!(out, "{separator}replica {replica}: {why}")?;
+            }
+            let is_same = |(other, reason): &&(ReplicaId, String)| {
+                other != replica && without_numbers(reason) == without_numbers(why)
+            };
+            let others = self.0.iter().filter(is_same);
+            let others: Vec<String> = others.map(|(other, _)| other.to_string()).collect();
+            match others.as_slice() {
+                [] => {}
+                [other] => write!(out, " (same for replica {other})")?,
+                [first @ .., last] => {
+                    write!(out, " (same for replicas {} and {last})", first.join(", "))?
+                }
+            }
+            written.push(without_numbers(why));
+            separator = "; ";
+        }
+        Ok(())
+    }
+}
+
+/// The words of a reason without numbers and addresses, to find replicas with the same reason.
+fn without_numbers(why: &str) -> Vec<&str> {
+    let has_digit = |word: &&str| word.contains(|letter: char| letter.is_ascii_digit());
+    why.split(' ').filter(|word| !has_digit(word)).collect()
+}
+
+/// Why a request or read failed, or why its outcome is unknown.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Error {
+    /// The service refused the operation. It had no effect.
+    #[error("the service refused the operation: {0}")]
+    Service(KvRefusal),
+    /// The cluster ordered and refused the request. It had no effect.
+    #[error("the cluster refused the request: {0}")]
+    Refused(Refusal),
+    /// The operation may have been executed, or may still be. Do not treat this as a failure.
+    ///
+    /// See [the module's documentation](crate) for how to find out.
+    #[error(
+        "the outcome is unknown: {}; the operation may have been executed, or may still be; to \
+         find out, send two ordered reads, one after the other (a quorum read can be too early)",
+        why_unknown(*declined, missing)
+    )]
+    Unknown {
+        /// Why `W` or more replicas last refused it; `None` if only the timeout passed.
+        declined: Option<Refusal>,
+        /// The replicas without a connection.
+        missing: DisconnectedReplicas,
+    },
+    /// The request was never sent. The operation will never be executed.
+    #[error("nothing was sent before the timeout, so the operation had no effect: {missing}")]
+    NotSent {
+        /// The replicas without a connection.
+        missing: DisconnectedReplicas,
+    },
+    /// Too few replicas answered a read.
+    #[error("too few replicas answered in time: {missing}")]
+    NoQuorum {
+        /// The replicas without a connection.
+        missing: DisconnectedReplicas,
+    },
+    /// The replicas refuse connections or requests of this client.
+    #[error("the replicas do not accept this client: {0}")]
+    NotAuthorised(String),
+    /// Only some operations of a bundle were executed. The others never will be.
+    #[error(
+        "{} of {} operations were executed; the others never will be, because another session \
+         with this client's key used their numbers, or because the cluster refused them",
+        count_executed(outcomes),
+        outcomes.len()
+    )]
+    PartlyExecuted {
+        /// The outcome of each operation, in order.
+        outcomes: Vec<OperationOutcome>,
+    },
+    /// The read failed.
+    #[error(transparent)]
+    ReadFailure(ReadFailure),
+    /// The request exceeds a limit. Nothing was sent.
+    #[error(transparent)]
+    InvalidRequest(SubmitError),
+    /// The result cannot be decoded.
+    #[error(
+        "the answer cannot be decoded: the cluster replicates another service, or runs another \
+         version"
+    )]
+    Unreadable,
+    /// The session file cannot be written. Nothing was sent.
+    #[error("nothing was sent, so the operation had no effect: {0}")]
+    SessionFile(String),
+    /// The client was closed, or its task failed.
+    #[error(
+        "the client was closed or failed: operations in progress may have been executed, or may \
+         still be"
+    )]
+    Closed,
+}
+
+impl Error {
+    /// Whether too few replicas have served the request in time. Repeat it if that is harmless.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),
+            Error::NotSent { .. } | Error::NoQuorum { .. } => true,
+            _ => false,
+        }
+    }
+}
+
+pub(super) fn count_executed(outcomes: &[OperationOutcome]) -> usize {
+    outcomes.iter().filter(|outcome| matches!(outcome, OperationOutcome::Done(_))).count()
+}
+
+fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> String {
+    match declined {
+        None => format!("too few replicas answered in time ({missing})"),
+        Some(Refusal::Acknowledged) => "another session with this client's key used later request \
+            numbers; the key is in use on another machine, or an old session file was restored \
+            (the next command asks the replicas for new numbers)"
+            .to_owned(),
+        Some(refusal @ (Refusal::BeyondWindow { .. } | Refusal::AcknowledgesTooFar { .. })) => {
+            format!(
+                "the replicas refused it ({refusal}); if the session file belongs to an earlier \
+                 cluster with the same genesis, only 'quorate client rotate' voids the request"
+            )
+        }
+        Some(refusal) => format!("the replicas refused it ({refusal})"),
+    }
+}
+
+/// Why a client cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The TLS key or certificate is invalid.
+    #[error(transparent)]
+    Endpoint(#[from] BadEndpoint),
+    /// The session file is in use or cannot be read.
+    #[error(transparent)]
+    SessionFile(#[from] SessionFileError),
+    /// The operating system provides no random numbers.
+    #[error("the operating system provides no random numbers: {0}")]
+    Randomness(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_reason_of_several_replicas_is_written_once() {
+        let refused = |id: u16| {
+            let why = format!("replica {id} cannot be reached at 10.0.0.{id}:7100 (refused): why?");
+            (ReplicaId(id), why)
+        };
+        let text = |replicas: Vec<(ReplicaId, String)>| DisconnectedReplicas(replicas).to_string();
+        let first = "not connected: replica 0 cannot be reached at 10.0.0.0:7100 (refused): why?";
+        assert_eq!(text(vec![refused(0)]), first);
+        assert_eq!(text(vec![refused(0), refused(1)]), format!("{first} (same for replica 1)"));
+        let silent = (ReplicaId(3), "no answer".to_owned());
+        let all = vec![refused(0), refused(1), silent, refused(5), refused(6)];
+        let expected = format!("{first} (same for replicas 1, 5 and 6); replica 3: no answer");
+        assert_eq!(text(all), expected);
+    }
+}

@@ -1,0 +1,92 @@
+//! Long ranges of keys, read in parts.
+
+use super::KeyValueClient;
+use super::error::Error;
+use super::key_value::{ListResult, ReadMode};
+use futures_core::Stream;
+use quorate_kv::{Item, Range};
+use quorate_state::KeyRange;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+/// A part, with its revision.
+type Part = Result<(u64, ListResult), Error>;
+
+/// The keys of a range with their values, in order and at one revision. See [`KeyValueClient::items`].
+///
+/// It ends with its first error. [`KvRefusal::Compacted`](quorate_kv::KvRefusal::Compacted) means that
+/// the revision was deleted meanwhile.
+///
+/// This is also a [`Stream`], for use with crates such as `futures`.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let mut users = client.items(quorate_state::KeyRange::prefix(b"users/"));
+/// while let Some(user) = users.next().await? {
+///     println!("{:?}: {:?}", user.key, user.value);
+/// }
+/// # Ok(()) }
+/// ```
+pub struct Items {
+    client: KeyValueClient,
+    /// The keys that were not read yet; none after the last part.
+    rest: Option<KeyRange>,
+    /// The revision of all parts; 0 before the first one.
+    revision: u64,
+    /// The items that were read and not returned yet.
+    items: VecDeque<Item>,
+    /// The open request for a part. It stays open if the caller drops the future that waits for it.
+    open: Option<Pin<Box<dyn Future<Output = Part> + Send>>>,
+}
+
+impl Items {
+    pub(super) fn new(client: KeyValueClient, keys: KeyRange) -> Items {
+        Items { client, rest: Some(keys), revision: 0, items: VecDeque::new(), open: None }
+    }
+
+    /// The next key with its value; none after the last one.
+    pub async fn next(&mut self) -> Result<Option<Item>, Error> {
+        poll_fn(|context| self.poll_item(context)).await
+    }
+
+    /// The revision at which the keys are read. To follow their changes,
+    /// [watch](KeyValueClient::watch_after) them after it. 0 until the first item is returned, or the end.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn poll_item(&mut self, context: &mut Context) -> Poll<Result<Option<Item>, Error>> {
+        loop {
+            if let Some(item) = self.items.pop_front() {
+                return Poll::Ready(Ok(Some(item)));
+            }
+            let Some(rest) = &self.rest else { return Poll::Ready(Ok(None)) };
+            let open = self.open.get_or_insert_with(|| {
+                let (client, keys, known) = (self.client.clone(), rest.clone(), self.revision);
+                Box::pin(async move {
+                    let revision = if known > 0 { known } else { client.revision().await? };
+                    let range = Range { revision, ..Range::of(keys) };
+                    let read = client.range(range, ReadMode::Quorum).await?;
+                    Ok((revision, read.found))
+                })
+            });
+            let part = ready!(open.as_mut().poll(context));
+            self.open = None;
+            let rest = self.rest.take();
+            let (revision, ListResult { items, next, .. }) = part?;
+            self.rest = rest.zip(next).map(|(rest, from)| KeyRange { from, ..rest });
+            self.revision = revision;
+            self.items.extend(items);
+        }
+    }
+}
+
+impl Stream for Items {
+    type Item = Result<Item, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context) -> Poll<Option<Self::Item>> {
+        self.poll_item(context).map(Result::transpose)
+    }
+}

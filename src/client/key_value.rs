@@ -1,0 +1,548 @@
+//! The client of the key-value service.
+
+use super::Client;
+use super::error::Error;
+use super::{Items, Lease, Lock, Watch};
+use quorate_core::types::{Seq, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::{
+    Action, Block, Compare, Item, KvOperation, KvRefusal, KvResult, LeaseOperation, Outcome, Put,
+    Range,
+};
+use quorate_session::outcome::{Answer, Answers, Done, Freshness, ReadSource, ReceiptFailure};
+use quorate_session::receipt::Receipt;
+use quorate_state::KeyRange;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Time in which watches usually learn of a change.
+const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
+
+/// How to read.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// use quorate_session::Freshness;
+/// use quorate_client::ReadMode;
+///
+/// let latest = client.get_as(b"motd", ReadMode::Quorum).await?;
+/// let recent = client.get_as(b"motd", ReadMode::Proved(Freshness::default())).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum ReadMode {
+    /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice.
+    #[default]
+    Quorum,
+    /// Returns the latest value, by ordering the read like a write (RD-1). Slower.
+    Ordered,
+    /// Returns the value at a recent checkpoint, with a proof from one replica (RD-6).
+    Proved(Freshness),
+}
+
+/// When an operation was executed.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let written = client.put(b"motd", b"hello").await?;
+/// // Later writes do not change this answer.
+/// let item = client.get_at(b"motd", written.revision).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Written {
+    /// The revision of the store after the operation.
+    pub revision: u64,
+    /// The sequence number of the operation.
+    pub seq: Seq,
+}
+
+/// The result of a compare-and-set.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// use quorate_client::CasResult;
+///
+/// match client.compare_and_set(b"owner", None, b"mary").await? {
+///     CasResult::Set(at) => println!("set at revision {}", at.revision),
+///     CasResult::Mismatch { found, .. } => println!("another owner: {found:?}"),
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CasResult {
+    /// The key had the expected value, and has the new one now.
+    Set(Written),
+    /// The key had another value, and was not changed.
+    Mismatch {
+        /// The key with its value; `None` if it does not exist.
+        found: Option<Item>,
+        /// When the values were compared.
+        at: Written,
+    },
+}
+
+/// The result of a transaction.
+///
+/// [`Txn`] has an example.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnResult {
+    /// Whether all comparisons were successful.
+    pub has_matched: bool,
+    /// The outcomes of the executed actions, in order.
+    pub outcomes: Vec<Outcome>,
+    /// When the transaction was executed.
+    pub at: Written,
+}
+
+/// The result of a read.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// let read = client.get(b"motd").await?;
+/// if let Some(item) = read.found {
+///     println!("{:?}, read as {:?}", item.value, read.how);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, PartialEq, Debug)]
+pub struct ReadResult<T> {
+    /// The data.
+    pub found: T,
+    /// How it was read, and how recent it is.
+    pub how: ReadSource,
+}
+
+/// A key with its value; `None` if it does not exist.
+pub type GetResult = ReadResult<Option<Item>>;
+
+/// Part of a list of keys, in order.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// use quorate_client::ReadMode;
+///
+/// let first = client.list(b"users/", None, 100, ReadMode::Quorum).await?.found;
+/// println!("{:?}", first.items);
+/// if let Some(next) = first.next {
+///     let second = client.list(b"users/", Some(&next[..]), 100, ReadMode::Quorum).await?.found;
+///     println!("{:?}", second.items);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListResult {
+    /// The keys and their values.
+    pub items: Vec<Item>,
+    /// The number of keys that were found.
+    pub count: u64,
+    /// The next key; `None` if the list is complete.
+    pub next: Option<Blob>,
+}
+
+/// A receipt, or why there is none.
+type MaybeReceipt = Result<Receipt, ReceiptFailure>;
+
+/// A client of a cluster that replicates the key-value service.
+///
+/// A write fails with [`Error::Unknown`] if its outcome is unknown: it may have been
+/// executed, or may still be.
+///
+/// ```no_run
+/// use quorate_client::{CasResult, Error, KeyValueClient};
+///
+/// /// Takes a lock. False if another client holds it.
+/// async fn lock(client: &KeyValueClient, owner: &[u8]) -> Result<bool, Error> {
+///     let result = client.compare_and_set(b"lock", None, owner).await?;
+///     Ok(matches!(result, CasResult::Set(_)))
+/// }
+/// ```
+#[derive(Clone)]
+pub struct KeyValueClient {
+    client: Client,
+    receipts: Option<Arc<Mutex<Vec<MaybeReceipt>>>>,
+}
+
+impl KeyValueClient {
+    /// Wraps a connected client.
+    pub fn new(client: Client) -> KeyValueClient {
+        KeyValueClient { client, receipts: None }
+    }
+
+    /// Collects a receipt for each later write and ordered read.
+    /// [`KeyValueClient::take_receipts`] returns them.
+    pub fn with_receipts(self) -> KeyValueClient {
+        KeyValueClient { receipts: Some(Arc::default()), ..self }
+    }
+
+    /// Takes the receipts since the last call, in order. An error means that the operation was
+    /// executed without a receipt.
+    pub fn take_receipts(&self) -> Vec<Result<Receipt, ReceiptFailure>> {
+        let taken = self.receipts.as_ref().map(|receipts| std::mem::take(&mut *locked(receipts)));
+        taken.unwrap_or_default()
+    }
+
+    /// The wrapped client.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the wrapped client, for example to close it.
+    pub fn into_client(self) -> Client {
+        self.client
+    }
+
+    /// Writes a value, whether or not the key has one.
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Written, Error> {
+        self.put_with_lease(key, value, 0).await
+    }
+
+    /// Writes a value, and attaches the key to a lease; 0 for none.
+    pub async fn put_with_lease(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        lease: u64,
+    ) -> Result<Written, Error> {
+        let (key, value, lease) = (key.into(), Some(value.into()), Some(lease));
+        let put = Put { key, value, lease, returns_previous: false };
+        self.execute(KvOperation::Do(Action::Put(put))).await.map(|(at, _)| at)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn delete(&self, key: &[u8]) -> Result<(Written, bool), Error> {
+        match self.execute(KvOperation::delete(key)).await? {
+            (at, Outcome::Deleted { count, .. }) => Ok((at, count > 0)),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Writes a value if the key has the expected one. `None` expects that the key does not exist.
+    pub async fn compare_and_set(
+        &self,
+        key: &[u8],
+        expected: Option<&[u8]>,
+        value: &[u8],
+    ) -> Result<CasResult, Error> {
+        let operation = KvOperation::compare_and_set(key, expected, value);
+        let TxnResult { has_matched, outcomes, at } = self.transaction(operation).await?;
+        match outcomes.into_iter().next() {
+            Some(Outcome::Put { .. }) if has_matched => Ok(CasResult::Set(at)),
+            Some(Outcome::Range { items, .. }) => {
+                Ok(CasResult::Mismatch { found: items.into_iter().next(), at })
+            }
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Builds a transaction: several actions that take effect together, or not at all.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Error, KeyValueClient};
+    /// use quorate_kv::{Action, Compare};
+    ///
+    /// /// Moves a task from one queue to another, unless another client was faster.
+    /// async fn take(client: &KeyValueClient) -> Result<bool, Error> {
+    ///     let taken = client
+    ///         .txn()
+    ///         .when(Compare::exists(b"open/7"))
+    ///         .then(Action::delete(b"open/7"))
+    ///         .then(Action::put(b"active/7", b"host-1"))
+    ///         .commit()
+    ///         .await?;
+    ///     Ok(taken.has_matched)
+    /// }
+    /// ```
+    pub fn txn(&self) -> Txn<'_> {
+        Txn { client: self, block: Block::default() }
+    }
+
+    /// Watches keys: returns each change from now on.
+    pub async fn watch(&self, keys: KeyRange) -> Result<Watch, Error> {
+        Ok(self.watch_after(keys, self.revision().await?))
+    }
+
+    /// Watches keys: returns each change after a revision, also those of the past.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Error, KeyValueClient};
+    /// use quorate_state::KeyRange;
+    ///
+    /// /// Prints all settings, and then each change of them.
+    /// async fn follow(client: &KeyValueClient) -> Result<(), Error> {
+    ///     let keys = KeyRange::prefix(b"settings/");
+    ///     let mut settings = client.items(keys.clone());
+    ///     while let Some(item) = settings.next().await? {
+    ///         println!("{item:?}");
+    ///     }
+    ///     let mut changes = client.watch_after(keys, settings.revision());
+    ///     loop {
+    ///         println!("{:?}", changes.next().await?);
+    ///     }
+    /// }
+    /// ```
+    pub fn watch_after(&self, keys: KeyRange, after: u64) -> Watch {
+        Watch::new(self.clone(), keys, after)
+    }
+
+    /// Creates a lease, and renews it in the background. It ends this time after the last renewal, or up to
+    /// some seconds later. The time is at least 2 seconds; 10 or more survive the failure of a replica.
+    pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
+        Lease::grant(self, ttl).await
+    }
+
+    /// Waits for a lock, and holds it as long as its lease lives. Clients that use the same name exclude
+    /// each other. `value` tells others who holds it.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Error, KeyValueClient};
+    /// use std::time::Duration;
+    ///
+    /// async fn lead(client: &KeyValueClient) -> Result<(), Error> {
+    ///     let lock = client.lock(b"leader", b"host-1", Duration::from_secs(10)).await?;
+    ///     tokio::select! {
+    ///         () = lock.lost() => println!("another host may lead now"),
+    ///         () = work(lock.token()) => lock.unlock().await?,
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # async fn work(_: u64) {}
+    /// ```
+    pub async fn lock(&self, name: &[u8], value: &[u8], ttl: Duration) -> Result<Lock, Error> {
+        Lock::acquire(self.grant(ttl).await?, name, value).await
+    }
+
+    /// Executes an operation on leases. Returns the time to live, the remaining time and the keys.
+    pub async fn lease(&self, operation: LeaseOperation) -> Result<(Span, Span, Vec<Blob>), Error> {
+        match self.execute(KvOperation::Lease(operation)).await? {
+            (_, Outcome::Lease { ttl, remaining, keys }) => {
+                Ok((ttl, remaining, keys.into_iter().collect()))
+            }
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// The numbers of this client's leases, or of all leases if it has all rights.
+    pub async fn leases(&self) -> Result<Vec<u64>, Error> {
+        match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
+            (_, Outcome::Leases(all)) => Ok(all.into_iter().collect()),
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Deletes the history before a revision. Earlier revisions cannot be read any more.
+    ///
+    /// Waits a moment first, so that watches learn of the latest changes.
+    pub async fn compact(&self, revision: u64) -> Result<Written, Error> {
+        tokio::time::sleep(PAUSE_BEFORE_COMPACTION).await;
+        self.execute(KvOperation::Compact(revision)).await.map(|(at, _)| at)
+    }
+
+    /// The latest revision.
+    pub async fn revision(&self) -> Result<u64, Error> {
+        self.revision_by(Answers::latest).await
+    }
+
+    /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered operation while
+    /// others write, so it does not count against the client's rate.
+    pub(super) async fn recent_revision(&self) -> Result<u64, Error> {
+        self.revision_by(Answers::reached).await
+    }
+
+    /// Chooses among the revisions that the replicas report, or else orders the query (RD-10).
+    async fn revision_by(
+        &self,
+        choose: fn(&Answers, Vec<u64>) -> Option<u64>,
+    ) -> Result<u64, Error> {
+        if let Ok(answers) = self.client.read_each(KvOperation::Revision.to_bytes().into()).await {
+            let revisions = answers.results.iter().filter_map(|result| decode(result).ok());
+            let revisions = revisions.map(|(revision, _)| revision).collect();
+            if let Some(chosen) = choose(&answers, revisions) {
+                return Ok(chosen);
+            }
+        }
+        self.execute(KvOperation::Revision).await.map(|(at, _)| at.revision)
+    }
+
+    /// Reads the latest value of a key.
+    pub async fn get(&self, key: &[u8]) -> Result<GetResult, Error> {
+        self.get_as(key, ReadMode::Quorum).await
+    }
+
+    /// Reads a key as it was at an earlier revision.
+    pub async fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Item>, Error> {
+        let range = Range { revision, ..Range::of(KeyRange::single(key)) };
+        let read = self.range(range, ReadMode::Quorum).await?;
+        Ok(read.found.items.into_iter().next())
+    }
+
+    /// Reads a key in the given mode.
+    pub async fn get_as(&self, key: &[u8], how: ReadMode) -> Result<GetResult, Error> {
+        let read = self.range(Range::of(KeyRange::single(key)), how).await?;
+        Ok(ReadResult { found: read.found.items.into_iter().next(), how: read.how })
+    }
+
+    /// Lists keys with a prefix and their values, in order; `limit` 0 for as many as fit into an answer.
+    ///
+    /// To read a long list, call this again with `from` set to [`ListResult::next`].
+    pub async fn list(
+        &self,
+        prefix: &[u8],
+        from: Option<&[u8]>,
+        limit: u32,
+        how: ReadMode,
+    ) -> Result<ReadResult<ListResult>, Error> {
+        let KeyRange { from: first, until } = KeyRange::prefix(prefix);
+        let keys = KeyRange { from: from.map_or(first, Blob::from), until };
+        self.range(Range { limit, ..Range::of(keys) }, how).await
+    }
+
+    /// Reads all keys of a range, however many, at the latest revision.
+    pub fn items(&self, keys: KeyRange) -> Items {
+        Items::new(self.clone(), keys)
+    }
+
+    /// Reads a range of keys. At an earlier revision, fewer replicas must agree than for the latest data.
+    pub async fn range(
+        &self,
+        range: Range,
+        how: ReadMode,
+    ) -> Result<ReadResult<ListResult>, Error> {
+        match self.read(KvOperation::Do(Action::Range(range)), how).await? {
+            (how, Outcome::Range { items, count, next }) => {
+                let items = items.into_iter().collect();
+                Ok(ReadResult { found: ListResult { items, count, next }, how })
+            }
+            _ => Err(Error::Unreadable),
+        }
+    }
+
+    /// Executes any operation. Returns its outcome, and when it was executed.
+    pub async fn execute(&self, operation: KvOperation) -> Result<(Written, Outcome), Error> {
+        operation.check().map_err(Error::Service)?;
+        let Done { seq, result } = self.order(operation.to_bytes().into()).await?;
+        let (revision, outcome) = decode(&result)?;
+        Ok((Written { revision, seq }, outcome))
+    }
+
+    async fn transaction(&self, operation: KvOperation) -> Result<TxnResult, Error> {
+        let (at, Outcome::Txn(blocks)) = self.execute(operation).await? else {
+            return Err(Error::Unreadable);
+        };
+        let first = blocks.into_iter().next().ok_or(Error::Unreadable)?;
+        let outcomes = first.outcomes.into_iter().collect();
+        Ok(TxnResult { has_matched: first.has_matched, outcomes, at })
+    }
+
+    /// Submits one operation, and collects its receipt if receipts are enabled.
+    async fn order(&self, operation: Blob) -> Result<Done, Error> {
+        let Some(collected) = &self.receipts else {
+            return self.client.read_ordered(operation).await;
+        };
+        let (done, receipts) = self.client.submit_with_receipts(vec![operation]).await?;
+        let mut collected = locked(collected);
+        match receipts {
+            Ok(receipts) => collected.extend(receipts.into_iter().map(Ok)),
+            Err(failure) => collected.push(Err(failure)),
+        }
+        done.into_iter().next().ok_or(Error::Unreadable)
+    }
+
+    /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may repeat that.
+    async fn read_past(&self, operation: Blob) -> Result<Answer, Error> {
+        let answer = self.client.read_past(operation.clone()).await?;
+        match KvResult::from_bytes(&answer.result) {
+            Ok(KvResult::Refused(KvRefusal::Compacted)) | Ok(KvResult::Done { .. }) => Ok(answer),
+            Ok(KvResult::Refused(_)) | Err(_) => self.client.read(operation).await,
+        }
+    }
+
+    async fn read(
+        &self,
+        operation: KvOperation,
+        how: ReadMode,
+    ) -> Result<(ReadSource, Outcome), Error> {
+        operation.check().map_err(Error::Service)?;
+        let bytes = Blob::from(operation.to_bytes());
+        let is_past =
+            matches!(&operation, KvOperation::Do(Action::Range(range)) if range.revision > 0);
+        let answer = match how {
+            ReadMode::Quorum if is_past => self.read_past(bytes).await?,
+            ReadMode::Quorum => self.client.read(bytes).await?,
+            ReadMode::Proved(freshness) => self.client.read_proved(bytes, freshness).await?,
+            ReadMode::Ordered => {
+                let ordered = self.order(bytes).await.map_err(error_of_read);
+                let Done { seq, result } = ordered?;
+                return Ok((ReadSource::Ordered { seq }, decode(&result)?.1));
+            }
+        };
+        Ok((answer.how, decode(&answer.result)?.1))
+    }
+}
+
+/// Replaces an unknown outcome by a plain failure, because a read has no effect.
+fn error_of_read(error: Error) -> Error {
+    match error {
+        Error::Unknown { missing, .. } | Error::NotSent { missing } => Error::NoQuorum { missing },
+        other => other,
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The revision and the outcome in a result.
+fn decode(result: &[u8]) -> Result<(u64, Outcome), Error> {
+    match KvResult::from_bytes(result).map_err(|_| Error::Unreadable)? {
+        KvResult::Done { revision, outcome } => Ok((revision, outcome)),
+        KvResult::Refused(refusal) => Err(Error::Service(refusal)),
+    }
+}
+
+/// A transaction that is being built. See [`KeyValueClient::txn`].
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
+/// use quorate_kv::{Action, Compare};
+///
+/// let create = client.txn().when(Compare::absent(b"owner")).then(Action::put(b"owner", b"mary"));
+/// let result = create.otherwise(Action::get(b"owner")).commit().await?;
+/// println!("created: {}, {:?}", result.has_matched, result.outcomes);
+/// # Ok(()) }
+/// ```
+#[must_use = "a transaction has no effect before it is committed"]
+pub struct Txn<'a> {
+    client: &'a KeyValueClient,
+    block: Block,
+}
+
+impl Txn<'_> {
+    /// Replaces the comparisons and actions.
+    pub fn with(self, block: Block) -> Self {
+        Txn { block, ..self }
+    }
+
+    /// Adds a comparison. All of them must be successful.
+    pub fn when(mut self, compare: Compare) -> Self {
+        self.block.compares.0.push(compare);
+        self
+    }
+
+    /// Adds an action that is executed if all comparisons are successful.
+    pub fn then(mut self, action: Action) -> Self {
+        self.block.then.0.push(action);
+        self
+    }
+
+    /// Adds an action that is executed otherwise.
+    pub fn otherwise(mut self, action: Action) -> Self {
+        self.block.otherwise.0.push(action);
+        self
+    }
+
+    /// Executes the transaction.
+    pub async fn commit(self) -> Result<TxnResult, Error> {
+        self.client.transaction(KvOperation::Txn(vec![self.block].into())).await
+    }
+}

@@ -1,0 +1,170 @@
+//! Asks every replica for its status or its evidence.
+//!
+//! Each replica is asked over a connection of its own. So a survey works with any number of
+//! replicas, does not disturb other processes with the same client identity, and uses no request
+//! numbers. Each response is the claim of a single replica.
+
+use super::Access;
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_message::{ActiveEpoch, Member, Verifier};
+use quorate_net::client_query::{ClientQuery, decode_response};
+use quorate_net::endpoint::BadEndpoint;
+use quorate_net::link::link_state_after;
+use quorate_net::status::EvidenceRecord;
+use quorate_net::status::Status;
+use quorate_net::{Connection, Endpoint, LinkState};
+use quorate_session::links::verifier_after;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// The response of each replica, or why it gave none.
+pub type Responses<T> = BTreeMap<ReplicaId, Result<T, NoResponse>>;
+
+/// Why a replica gave no response.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NoResponse {
+    /// The reason, for people.
+    pub why: String,
+    /// Whether the client or the replica refused the connection, because the other side is not
+    /// in its genesis. Retrying does not help then.
+    pub is_refusal: bool,
+}
+
+impl NoResponse {
+    fn new(why: impl Display) -> NoResponse {
+        NoResponse { why: why.to_string(), is_refusal: false }
+    }
+}
+
+impl Display for NoResponse {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.why)
+    }
+}
+
+/// Whether the cluster refuses this client: its genesis or its key does not belong to the cluster.
+///
+/// This is so if no replica responds and `W` refuse. One of these is correct.
+pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
+    let refusals = responses
+        .values()
+        .filter(|response| response.as_ref().is_err_and(|failure| failure.is_refusal));
+    responses.values().all(Result::is_err) && refusals.count() >= committee.weak_quorum()
+}
+
+/// Asks every replica for its status or its evidence.
+///
+/// ```no_run
+/// use quorate_client::{Access, Survey};
+/// use std::time::Duration;
+///
+/// # async fn example(access: Access) -> Result<(), Box<dyn std::error::Error>> {
+/// let survey = Survey::new(access, Duration::from_secs(2))?;
+/// for (replica, response) in survey.statuses().await {
+///     match response {
+///         Ok(_) => println!("replica {replica} responds"),
+///         Err(failure) => println!("replica {replica}: {failure}"),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub struct Survey {
+    endpoint: Endpoint,
+    first: Verifier<Ed25519>,
+    epoch: Mutex<Arc<ActiveEpoch>>,
+    timeout: Duration,
+}
+
+impl Survey {
+    /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
+    pub fn new(access: Access, timeout: Duration) -> Result<Survey, BadEndpoint> {
+        let first = Verifier::new(Arc::clone(access.directory.genesis()), Ed25519);
+        let epoch = Mutex::new(Arc::clone(first.epoch()));
+        let endpoint = Endpoint::new(access.directory, access.identity, access.limits)?;
+        Ok(Survey { endpoint, first, epoch, timeout })
+    }
+
+    /// The latest epoch that a replica has proved.
+    pub fn epoch(&self) -> Arc<ActiveEpoch> {
+        Arc::clone(&self.epoch.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Asks each member of the latest epoch for its status.
+    pub async fn statuses(&self) -> Responses<Status> {
+        loop {
+            let mut answers: Responses<Status> = self.ask(ClientQuery::Status).await;
+            let links = answers.values().flatten().filter_map(Status::links);
+            let proved = links.filter_map(|links| verifier_after(&self.first, &links).ok());
+            let latest = proved.map(|verifier| Arc::clone(verifier.epoch()));
+            let latest = latest.max_by_key(|epoch| epoch.number());
+            match latest.filter(|latest| latest.number() > self.epoch().number()) {
+                Some(latest) => {
+                    let directory = self.endpoint.directory();
+                    directory.set_replicas(latest.members.iter().map(Member::contact), &latest);
+                    *self.epoch.lock().unwrap_or_else(PoisonError::into_inner) = latest;
+                }
+                None => {
+                    let committee = self.epoch().committee();
+                    answers.retain(|id, _| committee.has(*id));
+                    return answers;
+                }
+            }
+        }
+    }
+
+    /// Asks each replica for its evidence of misbehaviour (EV-1).
+    pub async fn evidence(&self) -> Responses<Vec<EvidenceRecord>> {
+        self.ask(ClientQuery::Evidence).await
+    }
+
+    async fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        inquiry: ClientQuery,
+    ) -> Responses<T> {
+        let mut questions = JoinSet::new();
+        for replica in self.endpoint.directory().replicas().into_keys() {
+            let (endpoint, timeout) = (self.endpoint.clone(), self.timeout);
+            questions.spawn(async move {
+                let answer = tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry));
+                let late = || {
+                    NoResponse::new(format_args!(
+                        "replica {replica} does not respond within {timeout:?}: it is stopped or \
+                         overloaded"
+                    ))
+                };
+                (replica, answer.await.unwrap_or_else(|_| Err(late())))
+            });
+        }
+        questions.join_all().await.into_iter().collect()
+    }
+}
+
+async fn ask_one<T: DeserializeOwned>(
+    endpoint: &Endpoint,
+    replica: ReplicaId,
+    inquiry: ClientQuery,
+) -> Result<T, NoResponse> {
+    let connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
+        why: error.to_string(),
+        is_refusal: matches!(
+            link_state_after(&error),
+            LinkState::Refused(_) | LinkState::KeyRefused(_)
+        ),
+    })?;
+    let Connection { mut reader, mut writer, .. } = connection;
+    let failed = |why: &dyn Display| {
+        NoResponse::new(format_args!("replica {replica} does not respond: {why}"))
+    };
+    writer.write(&[inquiry.frame()]).await.map_err(|error| failed(&error))?;
+    match reader.next().await {
+        Ok(Some(frame)) => decode_response(&frame).map_err(|error| failed(&error)),
+        Ok(None) => Err(failed(&"it closed the connection")),
+        Err(error) => Err(failed(&error)),
+    }
+}

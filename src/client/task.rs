@@ -1,0 +1,823 @@
+//! The task that drives a session: passes it the time, messages and requests, and sends what it
+//! returns. The session alone decides which answers to accept.
+
+use super::bundling::Bundler;
+use super::callers::{AnswerSender, Caller, Callers, answer_each};
+use super::error::{DisconnectedReplicas, Error};
+use super::session_file::SessionFile;
+use super::{AnswerObserver, micros};
+use bytes::Bytes;
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Epoch, Instant, Span};
+use quorate_core::wire::{self, Blob};
+use quorate_message::{ActiveEpoch, CheckedGenesis, Member, ToClient};
+use quorate_net::{Alarm, Endpoint, LinkState, Links, Received};
+use quorate_session::outcome::{Freshness, Outcome, ReadFailure, Recipient, SubmitError, Ticket};
+use quorate_session::{Query, Session};
+use quorate_state::Refusal;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinError;
+
+/// How often a client without any connection checks whether the replicas refuse it.
+const REFUSAL_CHECK: Span = Span::milliseconds(50);
+
+/// Maximum difference between the clocks that does not count as sleep, in milliseconds.
+const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
+
+/// How far the wall clock is ahead of the clock of the deadlines, in milliseconds.
+fn clock_offset(began: tokio::time::Instant) -> i128 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let signed = |time: Duration| i128::try_from(time.as_millis()).unwrap_or(i128::MAX);
+    signed(wall) - signed(began.elapsed())
+}
+
+/// Maximum commands or frames handled before other events get a turn.
+const MAX_AT_ONCE: usize = 256;
+
+/// A request of a caller.
+#[derive(Clone)]
+pub(super) enum Request {
+    Submit(Vec<Blob>),
+    SubmitWithReceipts(Vec<Blob>),
+    Read(Query, Blob),
+    ReadProved(Blob, Freshness),
+}
+
+/// A message from a [`Client`](super::Client) to its driver.
+pub(super) enum Command {
+    Send { request: Request, deadline: Instant, answer: AnswerSender },
+    Close(oneshot::Sender<()>),
+}
+
+/// A request that the session has no room for yet.
+struct Waiting {
+    request: Request,
+    deadline: Instant,
+    answer: AnswerSender,
+}
+
+/// The connections of a client to the replicas.
+pub(super) struct Connections {
+    pub(super) links: Links,
+    pub(super) endpoint: Endpoint,
+    /// Receives the frames of all replicas.
+    pub(super) frames: mpsc::Sender<Received>,
+}
+
+impl Connections {
+    /// Connects to the members of an epoch, and disconnects from all others. Until they have confirmed
+    /// it, the replicas that the cluster file lists as joined help to find them.
+    fn follow(&self, epoch: &ActiveEpoch, is_confirmed: bool) {
+        if is_confirmed {
+            self.endpoint.directory().forget_joined();
+        }
+        self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
+        self.links.follow(&self.endpoint, Some(&self.frames));
+    }
+}
+
+/// The state of the driver task.
+pub(super) struct Driver {
+    session: Session<Ed25519>,
+    file: Option<SessionFile>,
+    connections: Connections,
+    /// The epoch whose members this client has followed, and whether any epoch was confirmed.
+    followed: (Epoch, bool),
+    began: tokio::time::Instant,
+    clock_offset: i128,
+    observer: Option<AnswerObserver>,
+    waiting: VecDeque<Waiting>,
+    bundler: Bundler,
+    in_progress: BTreeMap<Ticket, Callers>,
+    /// The tickets in progress that came from the bundler.
+    bundles: BTreeSet<Ticket>,
+    /// The tickets in progress of which no message has left yet.
+    unsent: BTreeSet<Ticket>,
+    refusal_check_due: Instant,
+}
+
+impl Driver {
+    pub(super) fn new(
+        session: Session<Ed25519>,
+        file: Option<SessionFile>,
+        connections: Connections,
+        genesis: &CheckedGenesis,
+        began: tokio::time::Instant,
+        observer: Option<AnswerObserver>,
+    ) -> Driver {
+        Driver {
+            session,
+            file,
+            connections,
+            followed: (Epoch::FIRST, false),
+            began,
+            clock_offset: clock_offset(began),
+            observer,
+            waiting: VecDeque::new(),
+            bundler: Bundler::new(&genesis.parameters),
+            in_progress: BTreeMap::new(),
+            bundles: BTreeSet::new(),
+            unsent: BTreeSet::new(),
+            refusal_check_due: Instant(0),
+        }
+    }
+
+    /// Runs until the client is closed or its last handle is dropped.
+    pub(super) async fn run(
+        mut self,
+        mut commands: mpsc::Receiver<Command>,
+        mut frames: mpsc::Receiver<Received>,
+    ) {
+        let mut closed = None;
+        let mut taken = Vec::new();
+        let mut alarm = Alarm::default();
+        'until_closed: loop {
+            self.advance().await;
+            let due = self.deadline().and_then(|due| self.moment(due));
+            tokio::select! {
+                count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room() => {
+                    for command in taken.drain(..) {
+                        match command {
+                            Command::Send { request, deadline, answer } => {
+                                self.enqueue(request, deadline, answer);
+                            }
+                            Command::Close(done) => {
+                                closed = Some(done);
+                                break 'until_closed;
+                            }
+                        }
+                    }
+                    if count == 0 {
+                        break;
+                    }
+                }
+                Some(frame) = frames.recv() => {
+                    self.notice_sleep();
+                    self.on_frame(frame);
+                    for _ in 1..MAX_AT_ONCE {
+                        let Ok(frame) = frames.try_recv() else { break };
+                        self.on_frame(frame);
+                    }
+                }
+                () = alarm.until(due) => {
+                    let now = self.now();
+                    self.session.on_tick(now);
+                    if self.refusal_check_due <= now && !self.was_connected() {
+                        self.check_refusals(now);
+                    }
+                }
+            }
+        }
+        self.save_numbers().await;
+        if let Some(done) = closed {
+            // An error means that the caller no longer waits for the end.
+            let _ = done.send(());
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant(micros(self.began.elapsed()))
+    }
+
+    fn moment(&self, due: Instant) -> Option<tokio::time::Instant> {
+        self.began.checked_add(Duration::from_micros(due.0))
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let waiting = self.waiting.iter().map(|waiting| waiting.deadline).min();
+        let bundle = self.bundler.due(self.bundles.len());
+        let is_idle = waiting.is_none() && bundle.is_none() && self.in_progress.is_empty();
+        let check = (!is_idle && !self.was_connected()).then_some(self.refusal_check_due);
+        [self.session.next_deadline(), waiting, bundle, check].into_iter().flatten().min()
+    }
+
+    /// Whether the driver accepts more requests.
+    fn has_room(&self) -> bool {
+        self.waiting.is_empty() && self.bundler.has_room()
+    }
+
+    fn enqueue(&mut self, request: Request, deadline: Instant, answer: AnswerSender) {
+        match request {
+            Request::Submit(operations) => {
+                self.bundler.push(self.now(), operations, deadline, answer);
+            }
+            request => self.waiting.push_back(Waiting { request, deadline, answer }),
+        }
+    }
+
+    fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
+        let Ok(message) = wire::decode::<ToClient>(&frame, wire::MAX_BYTES) else {
+            tracing::debug!(%from, "the replica sent a malformed message");
+            return;
+        };
+        let epoch = self.session.epoch();
+        let is_other = epoch.member(from).is_some_and(|member| member.identity != tls_key);
+        // A later replica may have this number. It tells its epoch, and proves it by links.
+        let is_later = match &message {
+            ToClient::Links(_) => true,
+            ToClient::Confirmed(other, _)
+            | ToClient::Refused(other, ..)
+            | ToClient::ReadAnswer { epoch: other, .. }
+            | ToClient::Session { epoch: other, .. } => *other > epoch.number(),
+            _ => false,
+        };
+        if is_other && !is_later {
+            tracing::debug!(%from, "dropped a message of another replica with this number");
+            return;
+        }
+        if let Some(observer) = &self.observer {
+            observer(from, &message);
+        }
+        let now = self.now();
+        if let Err(reject) = self.session.on_message(now, from, message) {
+            tracing::trace!(%from, ?reject, "rejected a message");
+        }
+    }
+
+    /// Passes requests to the session, answers callers, and sends the session's messages.
+    async fn advance(&mut self) {
+        self.notice_sleep();
+        self.follow_members();
+        self.submit_waiting();
+        // A finished bundle makes room for the next one.
+        loop {
+            let outcomes = self.session.take_outcomes();
+            if outcomes.is_empty() {
+                break;
+            }
+            outcomes.into_iter().for_each(|(ticket, outcome)| self.on_outcome(ticket, outcome));
+            self.submit_waiting();
+        }
+        if let Err(error) = self.reserve_numbers().await {
+            self.refuse_unsent(&error);
+            return;
+        }
+        self.unsent.clear();
+        for (to, message) in self.session.take_outgoing() {
+            let frame = Bytes::from(wire::encode(&message));
+            match to {
+                Recipient::All => {
+                    self.connections.links.for_each(|link| link.outbox().push(frame.clone()));
+                }
+                Recipient::One(id) => {
+                    if let Some(link) = self.connections.links.to(id) {
+                        link.outbox().push(frame);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Notices if the clock of the deadlines stood still, as it does while the machine sleeps. The
+    /// members may have changed meanwhile, and the former ones may have turned faulty.
+    fn notice_sleep(&mut self) {
+        let offset = clock_offset(self.began);
+        if offset.abs_diff(self.clock_offset) > MAX_CLOCK_DRIFT_MS {
+            self.session.forget_confirmation();
+            self.clock_offset = offset;
+        }
+    }
+
+    /// Connects to the members of a new epoch.
+    fn follow_members(&mut self) {
+        let epoch = self.session.epoch();
+        let is_confirmed = self.followed.1 || self.session.is_confirmed(self.now());
+        if self.followed != (epoch.number(), is_confirmed) {
+            self.followed = (epoch.number(), is_confirmed);
+            self.bundler.begin_epoch(&epoch.parameters);
+            self.connections.follow(epoch, is_confirmed);
+        }
+    }
+
+    fn submit_waiting(&mut self) {
+        let now = self.now();
+        while let Some(Waiting { request, deadline, answer }) = self.waiting.pop_front() {
+            if deadline <= now {
+                let _ = answer.send(Err(match request {
+                    Request::Submit(_) | Request::SubmitWithReceipts(_) => self.error_of_unsent(),
+                    Request::Read(..) | Request::ReadProved(..) => self.error_of_unanswered_read(),
+                }));
+                continue;
+            }
+            let mut submitted = self.submit_request(now, request.clone());
+            if matches!(submitted, Err(SubmitError::TooManyWatches(_))) {
+                self.forget_abandoned_reads(now);
+                submitted = self.submit_request(now, request.clone());
+            }
+            if submitted.is_err_and(is_temporary) {
+                self.waiting.push_front(Waiting { request, deadline, answer });
+                break;
+            }
+            // Only callers of a common bundle need their operations.
+            let operations = Vec::new();
+            self.on_submitted(
+                submitted,
+                vec![Caller { answer, operations, submitted: now, deadline }],
+            );
+        }
+        self.submit_bundles(now);
+    }
+
+    fn submit_request(&mut self, now: Instant, request: Request) -> Result<Ticket, SubmitError> {
+        match request {
+            Request::Submit(operations) => self.session.submit(now, operations),
+            Request::SubmitWithReceipts(operations) => {
+                self.session.submit_with_receipts(now, operations)
+            }
+            Request::Read(query, operation) => self.session.ask(now, query, operation),
+            Request::ReadProved(operation, freshness) => {
+                self.session.read_proved(now, operation, freshness)
+            }
+        }
+    }
+
+    /// Ends the reads whose callers no longer wait, to make room for others.
+    fn forget_abandoned_reads(&mut self, now: Instant) {
+        let is_abandoned = |callers: &Callers| callers.iter().all(|it| it.answer.is_closed());
+        let reads = self.in_progress.iter().filter(|(ticket, _)| matches!(ticket, Ticket::Read(_)));
+        let abandoned = reads.filter(|(_, callers)| is_abandoned(callers));
+        let abandoned: Vec<Ticket> = abandoned.map(|(ticket, _)| *ticket).collect();
+        for ticket in abandoned {
+            self.in_progress.remove(&ticket);
+            self.session.abandon(now, ticket);
+        }
+    }
+
+    fn submit_bundles(&mut self, now: Instant) {
+        while let Some(answer) = self.bundler.take_late(now) {
+            let _ = answer.send(Err(self.error_of_unsent()));
+        }
+        while let Some((operations, callers)) = self.bundler.take_bundle(now, self.bundles.len()) {
+            let submitted = self.session.submit(now, operations);
+            if submitted.is_err_and(is_temporary) {
+                self.bundler.put_back(now, callers);
+                return;
+            }
+            self.bundles.extend(submitted);
+            self.on_submitted(submitted, callers);
+        }
+    }
+
+    /// Remembers the callers of an accepted request, or sends them the error.
+    fn on_submitted(&mut self, submitted: Result<Ticket, SubmitError>, callers: Callers) {
+        match submitted {
+            Ok(ticket) => {
+                self.in_progress.insert(ticket, callers);
+                self.unsent.insert(ticket);
+            }
+            Err(error) => {
+                let error = || Err(Error::InvalidRequest(error));
+                callers.into_iter().for_each(|caller| caller.answer(error()));
+            }
+        }
+    }
+
+    /// Removes a finished request, and returns its callers.
+    fn take_callers(&mut self, ticket: Ticket) -> Option<Callers> {
+        self.bundles.remove(&ticket);
+        self.in_progress.remove(&ticket)
+    }
+
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome) {
+        let answer = match outcome {
+            Outcome::Unknown { declined } => {
+                let now = self.now();
+                self.session.abandon(now, ticket);
+                Err(self.error_of_unknown(declined))
+            }
+            Outcome::NotSent => Err(self.error_of_unsent()),
+            Outcome::ReadFailure(ReadFailure::TimedOut) => Err(self.error_of_unanswered_read()),
+            Outcome::ReadFailure(ReadFailure::Declined(refusal)) => Err(error_of_refusal(refusal)),
+            other => Ok(other),
+        };
+        if let Some(callers) = self.take_callers(ticket) {
+            let resubmit = answer_each(callers, answer);
+            self.bundler.put_back(self.now(), resubmit);
+        }
+    }
+
+    /// The error for an unknown outcome. If the client never had a connection, nothing was sent.
+    fn error_of_unknown(&mut self, declined: Option<Refusal>) -> Error {
+        if self.discard_if_never_connected() {
+            return self.error_of_unsent();
+        }
+        let declined = self.revocation().map(|_| Refusal::Unlisted).or(declined);
+        Error::Unknown { declined, missing: self.missing() }
+    }
+
+    /// Returns whether the client never had a connection. If so, discards all queued messages.
+    ///
+    /// A caller can then rely on the error that nothing was sent, also when a connection opens
+    /// later. The session repeats the requests whose callers still wait.
+    fn discard_if_never_connected(&mut self) -> bool {
+        if !self.was_connected() {
+            drop(self.session.take_outgoing());
+            self.connections.links.for_each(|link| link.outbox().clear());
+        }
+        !self.was_connected()
+    }
+
+    /// Whether there ever was a connection to any replica.
+    fn was_connected(&self) -> bool {
+        self.connections.links.were_connected()
+    }
+
+    /// The reasons of the replicas that refuse this client.
+    fn refusals(&self) -> Vec<Arc<str>> {
+        let links = self.connections.links.all();
+        links
+            .iter()
+            .filter_map(|link| match link.state() {
+                LinkState::Refused(why) | LinkState::KeyRefused(why) => Some(why),
+                LinkState::Dialing | LinkState::Connected | LinkState::Unreachable(_) => None,
+            })
+            .collect()
+    }
+
+    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
+    fn revocation(&self) -> Option<Error> {
+        // Before the first connection, the known members may have been replaced.
+        if !self.was_connected() && self.is_quorum_left() {
+            return None;
+        }
+        let committee = self.session.epoch().committee();
+        let links = committee.replicas().filter_map(|member| self.connections.links.to(member));
+        let mut reasons = links.filter_map(|link| {
+            let LinkState::KeyRefused(why) = link.state() else { return None };
+            Some(why)
+        });
+        let why = reasons.nth(committee.quorum() - 1)?;
+        Some(Error::NotAuthorised(why.to_string()))
+    }
+
+    /// Whether the replicas that have not refused this client could form a quorum.
+    fn is_quorum_left(&self) -> bool {
+        let left = self.connections.links.all().len().saturating_sub(self.refusals().len());
+        left >= self.session.epoch().committee().quorum()
+    }
+
+    fn error_of_unanswered_read(&self) -> Error {
+        self.revocation().unwrap_or_else(|| Error::NoQuorum { missing: self.missing() })
+    }
+
+    fn error_of_unsent(&self) -> Error {
+        self.revocation().unwrap_or_else(|| Error::NotSent { missing: self.missing() })
+    }
+
+    /// Fails all requests at once if a quorum refuses this client, and no other quorum is left.
+    ///
+    /// Fewer replicas may be behind or faulty. The links also lead to replicas that were replaced, so the
+    /// first attempt of each link must have ended: one member is enough to learn the others.
+    fn check_refusals(&mut self, now: Instant) {
+        self.refusal_check_due = now.plus(REFUSAL_CHECK);
+        let reasons = self.refusals();
+        let quorum = self.session.epoch().committee().quorum();
+        let links = self.connections.links.all();
+        if reasons.len() >= quorum
+            && !self.is_quorum_left()
+            && links.iter().all(|link| link.state() != LinkState::Dialing)
+            && self.discard_if_never_connected()
+            && let Some(why) = reasons.first()
+        {
+            self.refuse_all(&Error::NotAuthorised(why.to_string()));
+        }
+    }
+
+    /// Fails all requests.
+    fn refuse_all(&mut self, error: &Error) {
+        self.unsent = self.in_progress.keys().copied().collect();
+        self.refuse_unsent(error);
+    }
+
+    /// Fails all requests that were not sent yet. Requests that were sent stay in progress.
+    fn refuse_unsent(&mut self, error: &Error) {
+        let now = self.now();
+        for ticket in std::mem::take(&mut self.unsent) {
+            self.session.abandon(now, ticket);
+            if let Some(callers) = self.take_callers(ticket) {
+                answer_each(callers, Err(error.clone()));
+            }
+        }
+        let waiting = std::mem::take(&mut self.waiting).into_iter().map(|waiting| waiting.answer);
+        for answer in waiting.chain(self.bundler.take_all()) {
+            let _ = answer.send(Err(error.clone()));
+        }
+        // The session repeats messages of the requests that stay in progress.
+        drop(self.session.take_outgoing());
+    }
+
+    fn missing(&self) -> DisconnectedReplicas {
+        let links = self.connections.links.all();
+        let missing = links.iter().filter_map(|link| {
+            let why = match link.state() {
+                LinkState::Connected => return None,
+                LinkState::Dialing => "no answer yet".to_owned(),
+                LinkState::Unreachable(why)
+                | LinkState::Refused(why)
+                | LinkState::KeyRefused(why) => why.to_string(),
+            };
+            Some((link.to(), why))
+        });
+        DisconnectedReplicas(missing.collect())
+    }
+
+    /// Saves the numbers of new requests to disk, before they are sent.
+    async fn reserve_numbers(&mut self) -> Result<(), Error> {
+        let start = self.session.resume_point();
+        let Some(mut file) = self.file.take_if(|file| !file.covers(start)) else { return Ok(()) };
+        let (reserved, file) = on_blocking_thread(move || (file.reserve(start), file)).await;
+        self.file = Some(file);
+        reserved.map_err(|error| Error::SessionFile(error.to_string()))
+    }
+
+    /// Saves the numbers for the next session, at the end of this one.
+    async fn save_numbers(&mut self) {
+        let Some(mut file) = self.file.take() else { return };
+        let start = self.session.resume_point();
+        if let Err(error) = on_blocking_thread(move || file.save(start)).await {
+            tracing::warn!(%error, "cannot save the request numbers; the next session skips some");
+        }
+    }
+}
+
+/// Runs disk I/O outside the runtime's workers. One blocked worker can stop all timers of the
+/// runtime, including the one that reports a lost lease (TM-5).
+async fn on_blocking_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// Whether the session may accept the same request later.
+fn is_temporary(error: SubmitError) -> bool {
+    match error {
+        SubmitError::QueueFull { .. }
+        | SubmitError::QueueTooLarge { .. }
+        | SubmitError::TooManyReads(_)
+        | SubmitError::OutcomesNotTaken(_)
+        | SubmitError::Resuming => true,
+        SubmitError::Empty
+        | SubmitError::TooManyWatches(_)
+        | SubmitError::TooManyOperations { .. }
+        | SubmitError::TooManyBytes { .. }
+        | SubmitError::NoSuchProof
+        | SubmitError::NumbersEnd => false,
+    }
+}
+
+fn error_of_refusal(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::Unlisted => Error::NotAuthorised(refusal.to_string()),
+        other => Error::Refused(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
+    use quorate_core::types::{ClientId, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View};
+    use quorate_core::wire::List;
+    use quorate_kv::KeyValue;
+    use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
+    use quorate_net::{Directory, Identity, Limits, Link, Listed, Party};
+    use quorate_session::{Settings, Setup, Start};
+
+    fn key(seed: u8) -> SecretKey {
+        SecretKey::from_seed(&[seed; 32])
+    }
+
+    fn genesis() -> Arc<CheckedGenesis> {
+        let replicas: List<PublicKey> = (0..4).map(|replica| key(replica).public()).collect();
+        let genesis = Genesis {
+            name: b"test".to_vec().into(),
+            replicas,
+            identities: (20..24).map(|replica| key(replica).public()).collect(),
+            admins: Default::default(),
+            clients: vec![key(9).public()].into(),
+            client_identities: vec![key(30).public()].into(),
+            parameters: Parameters::default(),
+        };
+        genesis.checked().expect("a valid genesis")
+    }
+
+    fn session(genesis: &Arc<CheckedGenesis>) -> Session<Ed25519> {
+        let setup = Setup {
+            client: ClientId(0),
+            signer: Box::new(key(9)),
+            genesis: Arc::clone(genesis),
+            service: Arc::new(KeyValue),
+            scheme: Ed25519,
+        };
+        Session::new(Instant(0), setup, Settings::default(), Start::New, Nonce(7))
+    }
+
+    /// Links to four replicas, without connections.
+    fn connections() -> Connections {
+        let listed = |replica: u8| Listed {
+            address: "127.0.0.1:1".to_owned(),
+            tls_key: key(20 + replica).public(),
+        };
+        let tls_key = key(30);
+        let directory = Directory::new(Genesis::clone(&genesis()), (0..4).map(listed).collect());
+        let identity = Identity::new(Party::Client(ClientId(0)), tls_key);
+        let endpoint =
+            Endpoint::new(directory.expect("valid members"), identity, Limits::default());
+        Connections {
+            links: Links::idle((0..4).map(ReplicaId)),
+            endpoint: endpoint.expect("a listed key"),
+            frames: mpsc::channel(1).0,
+        }
+    }
+
+    fn driver(file: Option<SessionFile>, connections: Connections) -> Driver {
+        let genesis = genesis();
+        let began = tokio::time::Instant::now();
+        Driver::new(session(&genesis), file, connections, &genesis, began, None)
+    }
+
+    fn connected_driver(file: Option<SessionFile>) -> Driver {
+        let connections = connections();
+        connections.links.for_each(Link::set_connected);
+        driver(file, connections)
+    }
+
+    /// K9: the retry and the deadline are due in one step, as after a suspended machine wakes up.
+    #[tokio::test]
+    async fn request_reported_as_not_sent_is_never_sent() {
+        let mut driver = driver(None, connections());
+        let mut answer = send(&mut driver, Request::Submit).await;
+        driver.session.on_tick(Instant(60_000_000));
+        driver.advance().await;
+        let received = answer.try_recv();
+        assert!(matches!(received, Ok(Err(Error::NotSent { .. }))), "{received:?}");
+        driver.session.on_tick(Instant(120_000_000));
+        driver.advance().await;
+        for link in driver.connections.links.all() {
+            assert_eq!(link.outbox().depth().0, 0, "a message waits for a connection");
+        }
+    }
+
+    #[tokio::test]
+    async fn refusals_fail_a_request_only_if_no_quorum_is_left() {
+        assert!(is_failed_by_refusals(3, 1, 0).await);
+        assert!(!is_failed_by_refusals(2, 2, 0).await, "one may be faulty, and one behind");
+        assert!(!is_failed_by_refusals(3, 0, 1).await, "three may have been replaced");
+        assert!(
+            !is_failed_by_refusals(3, 3, 0).await,
+            "a quorum of later members may be restarting"
+        );
+        assert!(is_failed_by_refusals(4, 2, 0).await);
+    }
+
+    #[tokio::test]
+    async fn refusals_of_replaced_replicas_do_not_turn_an_outage_into_a_revocation() {
+        let error_at_deadline = |unreachable| {
+            let links = links_in_states(3, unreachable, 0);
+            driver(None, Connections { links, ..connections() }).error_of_unknown(None)
+        };
+        assert!(matches!(error_at_deadline(3), Error::NotSent { .. }));
+        assert!(matches!(error_at_deadline(1), Error::NotAuthorised(_)));
+    }
+
+    /// So many links in each state.
+    fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> Links {
+        let links = Links::idle((0..refused + unreachable + dialing).map(ReplicaId));
+        links.for_each(|link| {
+            if link.to().0 < refused {
+                link.set_disconnected(LinkState::KeyRefused("not listed".into()));
+            } else if link.to().0 < refused + unreachable {
+                link.set_disconnected(LinkState::Unreachable("no route".into()));
+            }
+        });
+        links
+    }
+
+    /// Whether a request fails at once, with so many links in each state.
+    async fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
+        let mut driver = driver(None, connections());
+        let mut answer = send(&mut driver, Request::Submit).await;
+        driver.connections.links = links_in_states(refused, unreachable, dialing);
+        driver.check_refusals(driver.now());
+        matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
+    }
+
+    type AnswerReceiver = oneshot::Receiver<Result<Outcome, Error>>;
+
+    /// A time so late that the maximum delay of a bundle never ends in a test.
+    const LATER: Instant = Instant(u64::MAX / 2);
+
+    async fn send(driver: &mut Driver, request: fn(Vec<Blob>) -> Request) -> AnswerReceiver {
+        let (answer, receiver) = oneshot::channel();
+        match request(vec![Blob::from("x")]) {
+            Request::Submit(operations) => {
+                driver.bundler.push(LATER, operations, Instant(u64::MAX), answer);
+            }
+            request => driver.enqueue(request, Instant(u64::MAX), answer),
+        }
+        driver.advance().await;
+        receiver
+    }
+
+    /// Delivers the replies of `W` replicas about a number.
+    async fn deliver_replies(driver: &mut Driver, number: u64) {
+        for replica in (0..2).map(ReplicaId) {
+            let reply = Reply {
+                client: ClientId(0),
+                number: RequestNumber(number),
+                view: View(0),
+                seq: Seq(number),
+                operation: SessionId(7).digest_of(b"x"),
+                outcome: ReplyOutcome::Executed(Blob::from("fine")),
+            };
+            let taken = driver.session.on_message(driver.now(), replica, ToClient::Reply(reply));
+            taken.expect("the operation is open");
+        }
+        driver.advance().await;
+    }
+
+    fn sent_to_primary(driver: &Driver) -> usize {
+        driver.connections.links.to(ReplicaId(0)).expect("a member").outbox().depth().0
+    }
+
+    #[tokio::test]
+    async fn waiting_operations_are_sent_when_the_bundle_in_progress_ends() {
+        let mut driver = connected_driver(None);
+        let mut first = send(&mut driver, Request::Submit).await;
+        let mut others =
+            [send(&mut driver, Request::Submit).await, send(&mut driver, Request::Submit).await];
+        assert_eq!(sent_to_primary(&driver), 1, "the others wait");
+        deliver_replies(&mut driver, 1).await;
+        assert!(matches!(first.try_recv(), Ok(Ok(Outcome::Done(_)))));
+        assert_eq!(sent_to_primary(&driver), 2, "the others form one bundle");
+        deliver_replies(&mut driver, 2).await;
+        deliver_replies(&mut driver, 3).await;
+        others.iter_mut().for_each(|other| {
+            assert!(matches!(other.try_recv(), Ok(Ok(Outcome::Done(_)))));
+        });
+        assert_eq!(driver.deadline(), None);
+    }
+
+    #[tokio::test]
+    async fn requests_with_receipts_are_not_bundled_and_delay_no_others() {
+        let mut driver = connected_driver(None);
+        for _ in 0..8 {
+            drop(send(&mut driver, Request::SubmitWithReceipts).await);
+        }
+        assert_eq!(sent_to_primary(&driver), 8);
+        drop(send(&mut driver, Request::Submit).await);
+        assert_eq!(sent_to_primary(&driver), 9);
+    }
+
+    fn driver_with_file(directory: &std::path::Path) -> Driver {
+        let (path, cluster) =
+            (directory.join("session"), ClusterId(quorate_core::types::Digest([7; 32])));
+        let opened = SessionFile::open(&path, cluster, ClientId(0), Duration::ZERO);
+        connected_driver(Some(opened.expect("the file is unlocked").0))
+    }
+
+    /// TM-5: the write stalls because the runtime's only blocking thread is busy.
+    #[test]
+    fn stalled_write_of_session_file_delays_the_request_but_no_timer() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.max_blocking_threads(1).enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            let directory = tempfile::tempdir().expect("a directory");
+            let mut driver = driver_with_file(directory.path());
+            // The first step replaces the links.
+            driver.advance().await;
+            let link = driver.connections.links.to(ReplicaId(0)).expect("a member");
+            let (resume, stalled) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || stalled.recv());
+
+            let mut sending = std::pin::pin!(send(&mut driver, Request::Submit));
+            let waited = tokio::time::timeout(Duration::from_millis(1), &mut sending).await;
+            assert!(waited.is_err(), "the file was written on the thread of the timers");
+            assert_eq!(link.outbox().depth().0, 0, "the number is not on disk yet");
+            drop(resume);
+            drop(sending.await);
+            assert_eq!(link.outbox().depth().0, 1);
+        });
+    }
+
+    /// K9
+    #[tokio::test]
+    async fn failed_write_of_session_file_fails_only_unsent_requests() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut driver = driver_with_file(folder.path());
+
+        let mut sent = send(&mut driver, Request::Submit).await;
+        assert_eq!(sent_to_primary(&driver), 1);
+        driver.file.as_mut().expect("the driver has a file").make_read_only();
+        let mut unsent = send(&mut driver, Request::SubmitWithReceipts).await;
+        assert!(matches!(unsent.try_recv(), Ok(Err(Error::SessionFile(_)))));
+        assert!(sent.try_recv().is_err(), "the first request is still in progress");
+        assert_eq!(sent_to_primary(&driver), 1, "the second request was not sent");
+    }
+}

@@ -1,0 +1,9 @@
+//! The vocabulary of all other crates: numbers and times, the wire encoding, keys and signatures.
+
+pub mod crypto;
+#[cfg(feature = "testing")]
+pub mod model;
+#[cfg(feature = "testing")]
+pub mod random;
+pub mod types;
+pub mod wire;

@@ -1,0 +1,434 @@
+//! The keys and their history, as entries of the state.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `00` | [`Summary`] |
+//! | `01 key` | the [`Record`] of a key |
+//! | `02 key` | the record of a deleted key, while the history has its deletion |
+//! | `03 revision(8) index(4) key` | a change: the record that it replaced; empty if there was none |
+//! | `04`, `05` | leases: see `lease` |
+//! | `06 client(4)` | the [`Usage`](super::records::Usage) of a client |
+//! | `07` | the [`Marks`] of the history |
+//!
+//! Numbers in keys are big-endian. A record names the place of its key's last change in the history. So
+//! the records of a key form a chain, from the latest to the oldest.
+
+use super::lease;
+use super::operation::{Event, Item, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Outcome, Watch};
+use super::records::{Record, SUMMARY, Summary, add_usage};
+use bincode::{Decode, Encode};
+use quorate_core::types::ClientId;
+use quorate_core::wire::{self, Blob};
+use quorate_state::data::{Data, View, data_key};
+use quorate_state::namespace::key_in;
+use quorate_state::tree::KeyRange;
+use quorate_state::{Context, Entry};
+use std::collections::BTreeMap;
+
+const PRESENT: u8 = 0x01;
+const DELETED: u8 = 0x02;
+const CHANGES: u8 = 0x03;
+const MARKS: u8 = 0x07;
+
+/// Bytes that an entry of the state takes besides its key and value.
+const ENTRY_BYTES: u64 = 200;
+
+/// Changes that each operation removes from the history, if they are not needed any more.
+const MIN_REMOVED: usize = 16;
+
+/// Maximum changes that an operation removes from the history.
+const MAX_REMOVED: usize = 10_000;
+
+/// Maximum entries of the state that a range at an earlier revision reads.
+pub(super) const MAX_WORK: u64 = 200_000;
+
+/// Maximum changes of a key between the latest revision and the one that is read.
+const MAX_CHAIN: usize = 10_000;
+
+/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+struct Marks {
+    earlier: u64,
+    latest: u64,
+}
+
+impl Marks {
+    fn of(view: &View<'_>) -> Marks {
+        let stored = view.get(&[MARKS]);
+        stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
+    }
+}
+
+/// The key of the state's tree for a present key. Proofs show its entry.
+pub fn entry_key(key: &[u8]) -> Vec<u8> {
+    data_key(&key_in(PRESENT, &[key]))
+}
+
+/// The entries of the present keys in a range.
+pub(super) fn present_range(keys: &KeyRange) -> KeyRange {
+    region_range(PRESENT, keys)
+}
+
+fn region_range(region: u8, keys: &KeyRange) -> KeyRange {
+    let from = key_in(region, &[&keys.from]);
+    let until = keys.until.as_ref().map_or(vec![region + 1], |until| key_in(region, &[until]));
+    KeyRange::between(&from, &until)
+}
+
+fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
+    key_in(CHANGES, &[&record.modified.to_be_bytes(), &record.index.to_be_bytes(), key])
+}
+
+/// The present record of a key.
+pub(super) fn latest<'a>(view: &View<'a>, key: &[u8]) -> Option<Record<'a>> {
+    view.get(&key_in(PRESENT, &[key])).map(|entry| Record::from_bytes(&entry.value))
+}
+
+/// The record of a deleted key.
+fn deleted<'a>(view: &View<'a>, key: &[u8]) -> Option<Record<'a>> {
+    view.get(&key_in(DELETED, &[key])).map(|entry| Record::from_bytes(&entry.value))
+}
+
+/// The present records of a range, in the order of their keys.
+pub(super) fn latest_in<'v, 'a>(
+    view: &'v View<'a>,
+    keys: &KeyRange,
+) -> impl Iterator<Item = (&'a [u8], Record<'a>)> + use<'v, 'a> {
+    view.range(&present_range(keys)).map(record_of)
+}
+
+fn record_of<'a>((key, entry): (&'a [u8], &'a Entry)) -> (&'a [u8], Record<'a>) {
+    (&key[1..], Record::from_bytes(&entry.value))
+}
+
+/// Why a range ends early.
+pub(super) enum Stop<'a> {
+    /// It has read many entries. The rest begins at this key.
+    At(&'a [u8]),
+    /// The range cannot be read.
+    Refused(KvRefusal),
+}
+
+/// The records of a range at an earlier revision, in the order of their keys.
+pub(super) fn earlier_in<'v, 'a>(
+    view: &'v View<'a>,
+    keys: &KeyRange,
+    revision: u64,
+) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), Stop<'a>>> + use<'v, 'a> {
+    let mut present = latest_in(view, keys).peekable();
+    let mut deleted = view.range(&region_range(DELETED, keys)).map(record_of).peekable();
+    let next = move || match (present.peek(), deleted.peek()) {
+        (Some((one, _)), Some((other, _))) if other < one => deleted.next(),
+        (None, _) => deleted.next(),
+        _ => present.next(),
+    };
+    std::iter::from_fn(next).filter_map(move |(key, record)| {
+        if view.work() > MAX_WORK {
+            return Some(Err(Stop::At(key)));
+        }
+        let found = earlier(view, key, record, revision).transpose()?;
+        Some(found.map(|record| (key, record)).map_err(Stop::Refused))
+    })
+}
+
+/// Follows the chain of a key's records back to a revision. None if the key did not exist then.
+fn earlier<'a>(
+    view: &View<'a>,
+    key: &[u8],
+    mut record: Record<'a>,
+    revision: u64,
+) -> Result<Option<Record<'a>>, KvRefusal> {
+    for _ in 0..MAX_CHAIN {
+        if record.modified <= revision {
+            return Ok(Some(record).filter(|record| record.version > 0));
+        }
+        match view.get(&change_key(&record, key)) {
+            Some(entry) if !entry.value.is_empty() => record = Record::from_bytes(&entry.value),
+            _ => return Ok(None),
+        }
+    }
+    // The caller recovers as after a compaction: it reads the latest revision.
+    Err(KvRefusal::Compacted)
+}
+
+/// Whether a key is as it was at a revision, with a value of at most so many bytes. Revision 0 is the latest.
+pub(super) fn is_latest(view: &View<'_>, key: &[u8], revision: u64, max_bytes: usize) -> bool {
+    let record = latest(view, key).or_else(|| deleted(view, key));
+    record.is_none_or(|record| {
+        record.value.len() <= max_bytes && (revision == 0 || record.modified <= revision)
+    })
+}
+
+/// The keys of the service's data that change with the next revision, if a read must wait for it. Replicas
+/// that lag a little answer a read at the latest revision like the others.
+pub(super) fn next_revision(view: &View<'_>, revision: u64) -> Option<Vec<KeyRange>> {
+    if revision == 0 {
+        return None;
+    }
+    let latest = Summary::of(view).revision;
+    let must_wait = latest < revision && revision <= latest.saturating_add(MAX_SKIPPED);
+    must_wait.then(|| vec![KeyRange::single(&[SUMMARY])])
+}
+
+/// Keys of the service's data that change when a waiting watch may have an answer: with one of its keys and
+/// the marks, or with each revision if it waits for a certain one.
+pub(super) fn awaited(watch: &Watch) -> Vec<KeyRange> {
+    match watch.until {
+        0 => vec![present_range(&watch.keys), KeyRange::single(&[MARKS])],
+        _ => vec![KeyRange::single(&[SUMMARY])],
+    }
+}
+
+/// Maximum changes that a watch returns or skips at once, except for those of a single revision.
+const MAX_EVENTS: usize = 1_000;
+
+/// The changes after a revision that are in the history: revision, key and replaced record.
+fn changes_after<'v, 'a>(
+    view: &'v View<'a>,
+    after: u64,
+    end: u64,
+) -> impl Iterator<Item = (u64, &'a [u8], &'a [u8])> + use<'v, 'a> {
+    let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
+    let range = KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]));
+    view.range(&range).map(|(key, entry)| {
+        let (place, key) = key[1..].split_at_checked(12).unwrap_or((&[0; 12], &[]));
+        (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, &*entry.value)
+    })
+}
+
+/// The last revision that an answer to a watch can cover.
+fn end_of(watch: &Watch) -> u64 {
+    if watch.until == 0 { watch.after.saturating_add(MAX_SKIPPED) } else { watch.until }
+}
+
+/// Tells which changes a watch does not know yet. It may know some of the first revision that has changes.
+struct Unknown {
+    known: u32,
+    first: Option<u64>,
+}
+
+impl Unknown {
+    fn new(watch: &Watch) -> Unknown {
+        Unknown { known: watch.skip, first: None }
+    }
+
+    fn includes(&mut self, revision: u64) -> bool {
+        if *self.first.get_or_insert(revision) != revision {
+            self.known = 0;
+        }
+        let is_known = self.known > 0;
+        self.known = self.known.saturating_sub(1);
+        !is_known
+    }
+}
+
+/// Whether a watch has to wait for a change.
+pub(super) fn must_wait(view: &View<'_>, watch: &Watch) -> bool {
+    let summary = Summary::of(view);
+    if end_of(watch) <= summary.revision || watch.after.saturating_add(1) < summary.first {
+        return false;
+    }
+    if watch.until > 0 {
+        return true;
+    }
+    // The history that it needs may be deleted soon. So it learns that it must catch up.
+    if watch.after < Marks::of(view).earlier {
+        return false;
+    }
+    let changes = changes_after(view, watch.after, end_of(watch)).take(MAX_EVENTS);
+    let mut unknown = Unknown::new(watch);
+    let (mut scanned, mut is_new) = (0, false);
+    for (revision, key, _) in changes {
+        scanned += 1;
+        is_new |= watch.keys.contains(key) && unknown.includes(revision);
+    }
+    scanned < MAX_EVENTS && !is_new
+}
+
+/// Finds the changes that a watch asks for. The answer depends only on the history after the known
+/// revision. Refused if it would read more entries than `max_work`, or if the watch must catch up.
+pub(super) fn events(view: &View<'_>, watch: &Watch, max_work: u64) -> Result<Outcome, KvRefusal> {
+    let summary = Summary::of(view);
+    if watch.after.saturating_add(1) < summary.first {
+        return Err(KvRefusal::Compacted);
+    }
+    let (mut last, mut scanned, mut unknown) = (watch.after, 0, Unknown::new(watch));
+    let (mut found, mut is_cut) = (Vec::new(), false);
+    for (revision, key, before) in changes_after(view, watch.after, end_of(watch)) {
+        let is_enough = watch.until == 0 && !found.is_empty() || scanned >= MAX_EVENTS;
+        if is_enough && revision != last {
+            is_cut = true;
+            break;
+        }
+        (last, scanned) = (revision, scanned + 1);
+        if watch.keys.contains(key) && unknown.includes(revision) {
+            found.push((revision, key, before));
+        }
+    }
+    // The next revision would end the answer here, too.
+    is_cut |= scanned >= MAX_EVENTS;
+    let is_found = watch.until == 0 && !found.is_empty();
+    if !is_cut && !is_found && end_of(watch) > summary.revision {
+        return Err(KvRefusal::Future);
+    }
+    let through = if is_cut || is_found { last } else { end_of(watch) };
+    let mut later: BTreeMap<&[u8], Option<Record<'_>>> = BTreeMap::new();
+    let mut events = Vec::with_capacity(found.len());
+    for (revision, key, before) in found.into_iter().rev() {
+        let before = (!before.is_empty()).then(|| Record::from_bytes(before));
+        let before = before.filter(|before| before.version > 0);
+        let after = match later.insert(key, before) {
+            Some(after) => after,
+            None if view.work() > max_work => return Err(KvRefusal::TooMuch),
+            None => at(view, key, revision)?,
+        };
+        events.push((revision, key, after, before));
+    }
+    Ok(first_events(events.into_iter().rev(), through))
+}
+
+/// The key after a change and before it, with the revision.
+type Change<'a> = (u64, &'a [u8], Option<Record<'a>>, Option<Record<'a>>);
+
+/// As many events as fit into an answer, and at least one.
+fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> Outcome {
+    let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
+    for (revision, key, after, before) in changes {
+        let size = |record: &Option<Record<'_>>| record.map_or(0, |record| record.value.len());
+        let has_previous = size(&after) + size(&before) <= MAX_PAGE_BYTES;
+        bytes += 200 + 3 * key.len() + size(&after) + if has_previous { size(&before) } else { 0 };
+        if bytes > MAX_PAGE_BYTES && !events.is_empty() {
+            return Outcome::Events { events: events.into(), through: revision - 1 };
+        }
+        let item = after.map(|after| after.item(key, true));
+        let previous = before.map(|before| {
+            let item = before.item(key, has_previous);
+            Item { version: if has_previous { item.version } else { 0 }, ..item }
+        });
+        events.push(Event { revision, key: key.into(), item, previous });
+    }
+    Outcome::Events { events: events.into(), through }
+}
+
+/// The record of a key at an earlier revision.
+fn at<'a>(view: &View<'a>, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, KvRefusal> {
+    let record = latest(view, key).or_else(|| deleted(view, key));
+    let Some(record) = record else { return Ok(None) };
+    earlier(view, key, record, revision)
+}
+
+/// The bytes that an entry of the state takes.
+fn data_bytes(key: &[u8], value: &[u8]) -> u64 {
+    ENTRY_BYTES + (key.len() + value.len()) as u64
+}
+
+/// The bytes that a present key takes. A lease has another entry for it.
+pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> u64 {
+    let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, &[]) };
+    data_bytes(key, record.value) + of_lease
+}
+
+/// Changes a key, and keeps the previous record in the history.
+fn change(data: &mut Data<'_>, summary: &mut Summary, key: &[u8], next: &Record<'_>) {
+    let is_written = next.version > 0;
+    let bytes = next.to_bytes();
+    let present = key_in(PRESENT, &[key]);
+    let before = if is_written {
+        data.put(&present, bytes.clone()).map(|entry| entry.value)
+    } else {
+        data.remove(&present)
+    };
+    let replaced = before.as_ref().map(|before| Record::from_bytes(before));
+    lease::follow_key(data, key, replaced.as_ref(), next);
+    let deleted = key_in(DELETED, &[key]);
+    let before = before.or_else(|| {
+        let before = data.remove(&deleted)?;
+        summary.history_bytes = summary.history_bytes.saturating_sub(data_bytes(key, &before));
+        Some(before)
+    });
+    if !is_written {
+        summary.add_history(data_bytes(key, &bytes));
+        data.put(&deleted, bytes);
+    }
+    let before = before.unwrap_or_default();
+    summary.add_history(data_bytes(key, &before));
+    data.put(&change_key(next, key), before);
+}
+
+/// Writes the changes of an operation. All have the next revision. Returns the bytes of the new records.
+pub(super) fn write(
+    data: &mut Data<'_>,
+    summary: &mut Summary,
+    changes: &[(Blob, Blob)],
+    bytes_of_clients: &BTreeMap<ClientId, i64>,
+) -> u64 {
+    let mut written = 0;
+    for (key, next) in changes {
+        change(data, summary, key, &Record::from_bytes(next));
+        written += data_bytes(key, next);
+    }
+    summary.revision += u64::from(!changes.is_empty());
+    for (client, added) in bytes_of_clients.iter().filter(|(_, added)| **added != 0) {
+        summary.data_bytes = summary.data_bytes.saturating_add_signed(*added);
+        add_usage(data, *client, *added, 0);
+    }
+    written
+}
+
+/// Stores the summary, if it has changed.
+pub(super) fn save(data: &mut Data<'_>, before: &Summary, summary: &Summary) {
+    if before != summary {
+        data.put(&[SUMMARY], wire::encode(summary));
+    }
+}
+
+/// Removes the oldest changes that are not needed any more: more bytes than the operation has added. While
+/// the history is too large, it gives up the oldest revisions.
+pub(super) fn remove_old_changes(
+    data: &mut Data<'_>,
+    summary: &mut Summary,
+    context: &Context,
+    added_bytes: u64,
+) {
+    // Without a first mark, each change would wake all watches: they wait for a change of that entry.
+    let has_none = || data.get(&[MARKS]).is_none();
+    if summary.unmarked_bytes > context.space.history / 4 || summary.revision == 2 && has_none() {
+        let marks = Marks { earlier: Marks::of(&data.view()).latest, latest: summary.revision };
+        data.put(&[MARKS], wire::encode(&marks));
+        summary.unmarked_bytes = 0;
+    }
+    let all = region_range(CHANGES, &KeyRange::all());
+    let revision_of = |key: &[u8]| u64::from_be_bytes(key[1..9].try_into().expect("8 bytes"));
+    let (mut freed, mut removed) = (0, 0);
+    while removed < MIN_REMOVED || freed < 2 * added_bytes && removed < MAX_REMOVED {
+        if summary.history_bytes > context.space.history
+            && let Some((oldest, _)) = data.range(&all).next()
+        {
+            let next = revision_of(oldest) + 1;
+            summary.first = summary.first.max(next.min(summary.revision));
+        }
+        if summary.first == 0 {
+            return;
+        }
+        let oldest = data.range(&all).take(MIN_REMOVED).map(|(key, _)| key.to_vec());
+        let is_old = |key: &Vec<u8>| revision_of(key) < summary.first;
+        let old: Vec<Vec<u8>> = oldest.take_while(is_old).collect();
+        if old.is_empty() {
+            return;
+        }
+        let bytes: u64 = old.iter().map(|change| remove_change(data, change)).sum();
+        summary.history_bytes = summary.history_bytes.saturating_sub(bytes);
+        (freed, removed) = (freed + bytes, removed + old.len());
+    }
+}
+
+/// Removes a change. If it deleted the key, also removes the record of the deleted key. Returns their bytes.
+fn remove_change(data: &mut Data<'_>, change: &[u8]) -> u64 {
+    let key = &change[13..];
+    let before = data.remove(change).unwrap_or_default();
+    let deleted = key_in(DELETED, &[key]);
+    let is_same = |entry: &Entry| change_key(&Record::from_bytes(&entry.value), key) == change;
+    let tombstone =
+        data.get(&deleted).is_some_and(is_same).then(|| data.remove(&deleted)).flatten();
+    data_bytes(key, &before) + tombstone.map_or(0, |record| data_bytes(key, &record))
+}

@@ -1,0 +1,230 @@
+//! Leases: keys that are deleted when their client does not renew the lease in time.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `04 lease(8)` | the [`Lease`] |
+//! | `05 lease(8) key` | nothing: the key belongs to the lease |
+//!
+//! A lease is an agreed timer with the same number.
+
+use super::operation::{KvRefusal, LeaseOperation, MAX_PAGE_BYTES, Outcome};
+use super::records::{self, Record, Summary};
+use bincode::{Decode, Encode};
+use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_state::Context;
+use quorate_state::data::{Data, View};
+use quorate_state::namespace::key_in;
+use quorate_state::tree::KeyRange;
+
+const LEASES: u8 = 0x04;
+const KEYS: u8 = 0x05;
+
+/// The shortest time to live.
+pub const MIN_TTL: Span = Span::seconds(2);
+
+/// The longest time to live. Replicas measure it again after a restart.
+const MAX_TTL: Span = Span::seconds(24 * 3_600);
+
+/// Maximum leases.
+const MAX_LEASES: u64 = 100_000;
+
+/// Maximum leases of a client.
+const MAX_LEASES_EACH: u64 = 10_000;
+
+/// Maximum keys of a lease.
+const MAX_KEYS: u64 = 10_000;
+
+/// Maximum KiB of the values of a lease. All are written to the history at once when it ends.
+const MAX_KIB: u64 = 64 << 10;
+
+/// A lease, as encoded in the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct Lease {
+    /// The client that was granted the lease.
+    client: ClientId,
+    /// Whether clients with all rights share it: the client had them, too.
+    is_shared: bool,
+    /// How long the lease lives after each renewal.
+    ttl: Span,
+    /// The agreed time of the last renewal.
+    renewed: Timestamp,
+    /// The number of its keys.
+    keys: u64,
+    /// The KiB of their values, each rounded down.
+    kib: u64,
+}
+
+fn kib_of(value: &[u8]) -> u64 {
+    (value.len() >> 10) as u64
+}
+
+fn find(view: &View<'_>, lease: u64) -> Option<Lease> {
+    let entry = view.get(&key_in(LEASES, &[&lease.to_be_bytes()]))?;
+    wire::decode(&entry.value, wire::MAX_BYTES).ok()
+}
+
+fn store(data: &mut Data<'_>, lease: u64, record: &Lease) {
+    data.put(&key_in(LEASES, &[&lease.to_be_bytes()]), wire::encode(record));
+}
+
+/// Whether the client may see and revoke a lease: its own, or any if it has all rights.
+fn is_visible(lease: &Lease, context: &Context) -> bool {
+    lease.client == context.client || context.may_do_everything
+}
+
+fn require_visible(view: &View<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+    let found = find(view, lease).ok_or(KvRefusal::NoLease { lease })?;
+    if is_visible(&found, context) {
+        return Ok(found);
+    }
+    Err(KvRefusal::OtherLease { lease })
+}
+
+/// Requires a lease that the client may renew, and to which it may add keys.
+///
+/// A client with few rights can take the number of a lease that has ended. Clients with all rights must
+/// not take that lease for their own: it could end at any time, with their keys.
+fn require_usable(view: &View<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+    let found = require_visible(view, lease, context)?;
+    if found.client == context.client || found.is_shared {
+        return Ok(found);
+    }
+    Err(KvRefusal::OtherLease { lease })
+}
+
+/// Requires a lease to which the client may add keys.
+pub(super) fn require(view: &View<'_>, lease: u64, context: &Context) -> Result<(), KvRefusal> {
+    require_usable(view, lease, context).map(drop)
+}
+
+/// Requires that the lease of a record has room for it.
+pub(super) fn require_room(
+    view: &View<'_>,
+    before: Option<&Record<'_>>,
+    next: &Record<'_>,
+) -> Result<(), KvRefusal> {
+    let before = before.filter(|before| before.lease == next.lease);
+    let is_larger = before.is_none_or(|before| kib_of(before.value) < kib_of(next.value));
+    let Some(lease) = find(view, next.lease).filter(|_| is_larger) else { return Ok(()) };
+    let has_room = lease.kib < MAX_KIB && (before.is_some() || lease.keys < MAX_KEYS);
+    if has_room { Ok(()) } else { Err(KvRefusal::TooMuch) }
+}
+
+/// Updates the leases of a key after it has changed.
+pub(super) fn follow_key(
+    data: &mut Data<'_>,
+    key: &[u8],
+    before: Option<&Record<'_>>,
+    next: &Record<'_>,
+) {
+    let size_of = |record: &Record<'_>| (record.lease, kib_of(record.value));
+    let (before, next) = (before.map(size_of).unwrap_or_default(), size_of(next));
+    if before == next {
+        return;
+    }
+    let has_moved = before.0 != next.0;
+    for ((lease, kib), sign) in [(before, -1), (next, 1)] {
+        if lease == 0 {
+            continue;
+        }
+        let entry = key_in(KEYS, &[&lease.to_be_bytes(), key]);
+        if has_moved && sign > 0 {
+            data.put(&entry, Blob::default());
+        } else if has_moved {
+            data.remove(&entry);
+        }
+        let found = find(&data.view(), lease);
+        if let Some(found) = found {
+            let keys = found.keys.saturating_add_signed(if has_moved { sign } else { 0 });
+            let kib = found.kib.saturating_add_signed(sign * kib.cast_signed());
+            store(data, lease, &Lease { keys, kib, ..found });
+        }
+    }
+}
+
+/// The keys of a lease, in order.
+pub(super) fn keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
+    let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.to_be_bytes()]));
+    view.range(&keys).map(|(key, _)| key[9..].into()).collect()
+}
+
+/// The first keys of a lease, as many as a result can hold.
+fn first_keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
+    let mut keys = keys_of(view, lease);
+    let mut bytes = 0;
+    let fits = |key: &&Blob| {
+        bytes += key.len() + 8;
+        bytes <= MAX_PAGE_BYTES
+    };
+    let count = keys.iter().take_while(fits).count();
+    keys.truncate(count);
+    keys
+}
+
+/// Deletes a lease that has no keys any more.
+pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
+    summary.leases = summary.leases.saturating_sub(1);
+    if let Some(Lease { client, .. }) = find(&data.view(), lease) {
+        records::add_usage(data, client, 0, -1);
+    }
+    data.remove(&key_in(LEASES, &[&lease.to_be_bytes()]));
+    data.stop_timer(lease);
+}
+
+/// Executes an operation on leases. The caller deletes a revoked lease, with its keys.
+pub(super) fn execute(
+    operation: &LeaseOperation,
+    summary: &mut Summary,
+    context: &Context,
+    data: &mut Data<'_>,
+) -> Result<Outcome, KvRefusal> {
+    let (id, lease) = match *operation {
+        LeaseOperation::Grant(id, ttl) => {
+            if !context.may_write {
+                return Err(KvRefusal::ReadOnly);
+            }
+            if id == 0 || find(&data.view(), id).is_some() {
+                return Err(KvRefusal::LeaseExists { lease: id });
+            }
+            let usage = records::usage(&data.view(), context.client);
+            if let Some(limit) = context.space.client {
+                usage.require_room(records::LEASE_BYTES, limit)?;
+            }
+            // So a few clients cannot use up all leases.
+            let free = MAX_LEASES.saturating_sub(summary.leases);
+            if usage.leases >= free.min(MAX_LEASES_EACH) {
+                return Err(KvRefusal::TooMuch);
+            }
+            records::add_usage(data, context.client, 0, 1);
+            summary.leases += 1;
+            let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
+            let (client, is_shared) = (context.client, context.may_do_everything);
+            (id, Lease { client, is_shared, ttl, renewed: context.time, keys: 0, kib: 0 })
+        }
+        LeaseOperation::KeepAlive(id) => {
+            (id, Lease { renewed: context.time, ..require_usable(&data.view(), id, context)? })
+        }
+        LeaseOperation::Info(id) | LeaseOperation::Revoke(id) => {
+            let view = data.view();
+            let Lease { ttl, renewed, .. } = require_visible(&view, id, context)?;
+            let age = context.time.0.saturating_sub(renewed.0);
+            let remaining = Span(ttl.0.saturating_sub(age));
+            return Ok(Outcome::Lease { ttl, remaining, keys: first_keys_of(&view, id).into() });
+        }
+        LeaseOperation::List => {
+            let view = data.view();
+            let all = view.range(&KeyRange::prefix(&[LEASES]));
+            let visible = all.filter(|(_, entry)| {
+                let lease = wire::decode(&entry.value, wire::MAX_BYTES);
+                lease.is_ok_and(|lease| is_visible(&lease, context))
+            });
+            let ids =
+                visible.filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes));
+            return Ok(Outcome::Leases(ids.collect()));
+        }
+    };
+    store(data, id, &lease);
+    data.start_timer(id, lease.ttl);
+    Ok(Outcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
+}

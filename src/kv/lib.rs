@@ -1,0 +1,257 @@
+//! The key-value store: transactions over several keys, and their history.
+//!
+//! Each operation that changes keys raises the **revision** of the store by one. A client can read the
+//! keys as they were at an earlier revision, until the history before it is deleted.
+//!
+//! # Rules
+//!
+//! - A transaction takes effect as a whole, or has no effect. Its comparisons see the state before it, and
+//!   decide which actions are executed. Later actions see the changes of earlier ones.
+//! - A transaction changes a key at most once. Deletions may overlap: the second one finds nothing.
+//! - A range returns as many items as fit into 1 MiB, and then names the key at which the next one begins.
+//! - Refused operations have no effect.
+//!
+//! # Encoding
+//!
+//! Operations and results are the types of this module, in the encoding of [`quorate_core::wire`]. Integers are
+//! little-endian. A [`Blob`](quorate_core::wire::Blob) or list is its length in 8 bytes, followed by its bytes or elements. An
+//! optional field is the byte 0, or the byte 1 followed by the field. An enum is the number of its variant
+//! in 4 bytes, from 0, followed by the fields. A `bool` is one byte. Trailing bytes are an error.
+
+mod evaluate;
+mod history;
+mod lease;
+#[cfg(any(test, feature = "testing"))]
+pub mod model;
+mod operation;
+#[cfg(any(test, feature = "testing"))]
+pub mod random_operations;
+mod records;
+
+pub use history::entry_key;
+pub use lease::MIN_TTL;
+pub use operation::{
+    Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
+    KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES, MAX_LIST,
+    MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_SKIPPED, MAX_VALUE_BYTES, Outcome, Put, Range,
+    Relation, Sort, Target, Watch,
+};
+pub use records::Summary;
+
+use evaluate::{Changes, Evaluation};
+use quorate_core::types::ClientId;
+use quorate_state::rights::Touched;
+use quorate_state::tree::KeyRange;
+use quorate_state::{Context, Data, Denial, Service, View};
+
+/// The key-value store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyValue;
+
+impl Service for KeyValue {
+    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
+        let bytes = operation.len() as u64;
+        let result = checked(operation).map(|operation| apply(&operation, bytes, context, data));
+        result.unwrap_or_else(KvResult::Refused).to_bytes()
+    }
+
+    fn query(&self, _client: ClientId, operation: &[u8], data: &View<'_>) -> Vec<u8> {
+        let result = checked(operation).and_then(|operation| query(&operation, data));
+        let done = |(revision, outcome)| KvResult::Done { revision, outcome };
+        result.map_or_else(KvResult::Refused, done).to_bytes()
+    }
+
+    fn is_cheap(&self, operation: &[u8], data: &View<'_>, max_bytes: usize) -> bool {
+        match checked(operation) {
+            Ok(KvOperation::Revision | KvOperation::Size) => true,
+            Ok(KvOperation::Do(Action::Range(range))) if range.keys.is_single() => {
+                history::is_latest(data, &range.keys.from, range.revision, max_bytes)
+            }
+            _ => false,
+        }
+    }
+
+    fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
+        match checked(operation).ok()? {
+            KvOperation::Do(Action::Range(range)) if range.is_provable() => {
+                Some(history::present_range(&range.keys))
+            }
+            _ => None,
+        }
+    }
+
+    fn proved_range(&self, operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
+        proved_keys(operation, data).map(|keys| history::present_range(&keys))
+    }
+
+    fn touches(&self, operation: &[u8]) -> Vec<Touched> {
+        checked(operation).map_or_else(|_| Vec::new(), |operation| operation.touches())
+    }
+
+    fn is_renewal(&self, operation: &[u8]) -> bool {
+        matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))
+    }
+
+    fn statistics(&self, data: &View<'_>) -> Vec<(&'static str, u64)> {
+        let Summary { revision, first, data_bytes, history_bytes, leases, .. } = Summary::of(data);
+        vec![
+            ("revision", revision),
+            ("first_revision", first),
+            ("data_bytes", data_bytes),
+            ("history_bytes", history_bytes),
+            ("leases", leases),
+        ]
+    }
+
+    fn awaits(&self, operation: &[u8], data: &View<'_>) -> Option<Vec<KeyRange>> {
+        match checked(operation).ok()? {
+            KvOperation::Watch(watch) => {
+                history::must_wait(data, &watch).then(|| history::awaited(&watch))
+            }
+            KvOperation::Do(Action::Range(range)) => history::next_revision(data, range.revision),
+            _ => None,
+        }
+    }
+
+    /// The timers are those of the leases.
+    fn timer_ended(&self, context: &Context, timer: u64, data: &mut Data<'_>) {
+        let before = Summary::of(&data.view());
+        let mut summary = before;
+        let written = end_lease(timer, &mut summary, context, data);
+        history::remove_old_changes(data, &mut summary, context, written);
+        history::save(data, &before, &summary);
+    }
+
+    fn refusal(&self, denial: Denial) -> Vec<u8> {
+        KvResult::Refused(KvRefusal::Denied(denial)).to_bytes()
+    }
+}
+
+/// The keys for which the proof of a query is complete. None if the query cannot be proved.
+fn proved_keys(operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
+    let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
+    let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
+    let keys = evaluate::proved_keys(&range, outcome.ok()?);
+    range.is_provable().then_some(keys)
+}
+
+/// The keys for which the proof of a query is complete, and all their items, whatever the query returns
+/// of them.
+pub fn proved_items(operation: &[u8], data: &View<'_>) -> Option<(KeyRange, Vec<Item>)> {
+    let keys = proved_keys(operation, data)?;
+    let items = history::latest_in(data, &keys).map(|(key, record)| record.item(key, true));
+    let items = items.collect();
+    Some((keys, items))
+}
+
+fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
+    let operation = KvOperation::from_bytes(operation).map_err(|_| KvRefusal::Unreadable)?;
+    operation.check()?;
+    Ok(operation)
+}
+
+/// Answers a query, with the latest revision if it asks for that.
+fn query(operation: &KvOperation, data: &View<'_>) -> Result<(u64, Outcome), KvRefusal> {
+    if !operation.is_read() {
+        return Err(KvRefusal::WriteAsQuery);
+    }
+    let mut evaluation = Evaluation::new(data, None, 0);
+    let outcome = match operation {
+        KvOperation::Do(action @ Action::Range(range)) if range.revision > 0 => {
+            let outcome = evaluation.act(action);
+            data.ignore_changes();
+            outcome
+        }
+        KvOperation::Do(action) => evaluation.act(action),
+        KvOperation::Txn(blocks) => evaluation.transaction(blocks),
+        KvOperation::Watch(watch) => {
+            let found = history::events(data, watch, u64::MAX);
+            data.ignore_changes();
+            found
+        }
+        KvOperation::Revision | KvOperation::Size => {
+            let summary = Summary::of(data);
+            data.ignore_changes();
+            let is_size = *operation == KvOperation::Size;
+            let outcome = if is_size { summary.size() } else { Outcome::Revision };
+            return Ok((summary.revision, outcome));
+        }
+        KvOperation::Compact(_) | KvOperation::Lease(_) => Err(KvRefusal::WriteAsQuery),
+    };
+    outcome.map(|outcome| (0, outcome))
+}
+
+/// Executes an operation. A refused one only removes history that is not needed any more.
+fn apply(
+    operation: &KvOperation,
+    mut bytes: u64,
+    context: &Context,
+    data: &mut Data<'_>,
+) -> KvResult {
+    let before = Summary::of(&data.view());
+    let mut summary = before;
+    let outcome = match operation {
+        KvOperation::Lease(operation) => {
+            let outcome = lease::execute(operation, &mut summary, context, data);
+            if let (LeaseOperation::Revoke(id), Ok(_)) = (operation, &outcome) {
+                bytes = bytes.max(end_lease(*id, &mut summary, context, data));
+            }
+            outcome
+        }
+        operation => {
+            let evaluated = evaluate(operation, &mut summary, context, &data.view());
+            evaluated.map(|(outcome, changes)| {
+                let written = history::write(data, &mut summary, &changes.records, &changes.bytes);
+                bytes = bytes.max(written);
+                outcome
+            })
+        }
+    };
+    // Others may have made these changes. So this client does not pay for their removal.
+    data.without_charge(|data| history::remove_old_changes(data, &mut summary, context, bytes));
+    history::save(data, &before, &summary);
+    let done = |outcome| KvResult::Done { revision: summary.revision, outcome };
+    outcome.map_or_else(KvResult::Refused, done)
+}
+
+/// Deletes a lease and its keys, in one revision. Returns the bytes that this adds to the history.
+fn end_lease(id: u64, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
+    let view = data.view();
+    let mut evaluation = Evaluation::new(&view, Some(context), summary.revision + 1);
+    for key in lease::keys_of(&view, id) {
+        // The limits of an operation must not keep a lease alive.
+        let _ = evaluation.act(&Action::delete(&key));
+    }
+    let changes = evaluation.into_changes();
+    let written = history::write(data, summary, &changes.records, &changes.bytes);
+    lease::remove(data, summary, id);
+    written
+}
+
+fn evaluate(
+    operation: &KvOperation,
+    summary: &mut Summary,
+    context: &Context,
+    view: &View<'_>,
+) -> Result<(Outcome, Changes), KvRefusal> {
+    let mut evaluation = Evaluation::new(view, Some(context), summary.revision + 1);
+    let outcome = match operation {
+        KvOperation::Do(action) => evaluation.act(action)?,
+        KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
+        KvOperation::Revision | KvOperation::Lease(_) => Outcome::Revision,
+        KvOperation::Size => summary.size(),
+        KvOperation::Watch(watch) => history::events(view, watch, history::MAX_WORK)?,
+        KvOperation::Compact(revision) => {
+            if *revision <= summary.first {
+                return Err(KvRefusal::Compacted);
+            }
+            summary.require(*revision)?;
+            summary.first = *revision;
+            Outcome::Revision
+        }
+    };
+    Ok((outcome, evaluation.finish(summary, context)?))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,498 @@
+//! Model of the key-value store: its whole content at each revision.
+//!
+//! It shares types and the checks of malformed operations with the store, but no other code.
+
+mod retention;
+
+use self::retention::{Retention, present_bytes};
+use crate::{
+    Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
+    KvRefusal, KvResult, LeaseOperation, MAX_SKIPPED, Outcome, Put, Range, Relation, Target, Watch,
+};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
+use quorate_core::wire::{Blob, List};
+use quorate_state::KeyRange;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+type Keys = BTreeMap<Blob, Item>;
+
+/// All revisions of the store.
+#[derive(Clone, Debug)]
+pub struct Store {
+    /// The content at each revision, from 1 on.
+    revisions: Vec<Rc<Keys>>,
+    /// The changed keys of each revision, in the order of the changes.
+    orders: Vec<Vec<Blob>>,
+    retention: Retention,
+    /// The lowest revision that can be read and the size of the history, after each sequence number.
+    retained: BTreeMap<u64, (u64, u64)>,
+    /// Sequence numbers that changed keys, with the number of revisions afterwards and the changed keys.
+    changes: BTreeMap<u64, (usize, BTreeSet<Blob>)>,
+    leases: BTreeMap<u64, Lease>,
+    /// The client of the next operation.
+    pub caller: Caller,
+}
+
+/// A client, with the rights that matter for leases.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// The client.
+    pub id: ClientId,
+    /// Whether it may read and write all keys.
+    pub has_all_rights: bool,
+    /// Whether it may write any key.
+    pub may_write: bool,
+}
+
+/// A lease with its timer.
+#[derive(Clone, Debug)]
+struct Lease {
+    /// The client that was granted the lease, with its rights at that time.
+    owner: Caller,
+    /// Microseconds.
+    ttl: u64,
+    /// The agreed time of the last renewal, and its sequence number.
+    renewed: u64,
+    started: u64,
+    epoch: Epoch,
+    reports: BTreeSet<ReplicaId>,
+}
+
+/// The content while an operation is executed.
+struct Draft {
+    keys: Keys,
+    /// The changed keys, in order.
+    order: Vec<Blob>,
+    /// The lowest revision that can be read.
+    first: u64,
+    /// The latest revision before the operation.
+    latest: u64,
+}
+
+impl Draft {
+    /// Deletes keys. Returns them.
+    fn delete(&mut self, is_deleted: impl Fn(&Item) -> bool) -> Vec<Item> {
+        let gone: Vec<Item> = self.keys.values().filter(|item| is_deleted(item)).cloned().collect();
+        for item in &gone {
+            self.keys.remove(&item.key);
+            self.order.push(item.key.clone());
+        }
+        gone
+    }
+}
+
+impl Store {
+    /// Starts an empty store whose history has this maximum size.
+    pub fn new(history_bytes: u64) -> Store {
+        Store {
+            revisions: vec![Rc::default()],
+            orders: vec![Vec::new()],
+            retention: Retention::new(history_bytes),
+            retained: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true },
+        }
+    }
+
+    fn latest(&self) -> u64 {
+        self.revisions.len() as u64
+    }
+
+    fn draft(&self, keys: &Keys, seq: u64) -> Draft {
+        let (first, latest) = (self.retained_at(seq).0, self.revision_at(seq));
+        Draft { keys: keys.clone(), order: Vec::new(), first, latest }
+    }
+
+    /// The lowest revision that could be read after a sequence number, and the size of the history.
+    pub fn retained_at(&self, seq: u64) -> (u64, u64) {
+        self.retained.range(..=seq).next_back().map_or((0, 0), |(_, retained)| *retained)
+    }
+
+    /// Executes an ordered operation.
+    pub fn execute(&mut self, operation: &[u8], time: u64, seq: u64) -> KvResult {
+        let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
+        let mut after = self.draft(&before, seq);
+        let outcome = match checked(operation) {
+            Err(refusal) => return KvResult::Refused(refusal),
+            Ok(KvOperation::Revision) => Ok(Outcome::Revision),
+            Ok(KvOperation::Size) => Ok(Outcome::Size {
+                first: after.first,
+                data_bytes: before.values().map(present_bytes).sum(),
+                history_bytes: self.retention.bytes(),
+                leases: self.leases.len() as u64,
+            }),
+            Ok(KvOperation::Lease(operation)) => {
+                self.execute_lease(operation, &before, &mut after, time, seq)
+            }
+            Ok(KvOperation::Compact(to)) if to <= after.first => Err(KvRefusal::Compacted),
+            Ok(KvOperation::Compact(to)) if to > self.latest() => Err(KvRefusal::Future),
+            Ok(KvOperation::Compact(to)) => {
+                self.retention.first = to;
+                Ok(Outcome::Revision)
+            }
+            Ok(operation) => self.run(&operation, &before, &mut after),
+        };
+        if outcome.is_err() {
+            after.order.clear();
+        }
+        self.commit(after, seq, operation.len() as u64);
+        let done = |outcome| KvResult::Done { revision: self.latest(), outcome };
+        outcome.map_or_else(KvResult::Refused, done)
+    }
+
+    /// Adds a revision, if any key has changed. Then removes old changes.
+    fn commit(&mut self, after: Draft, seq: u64, operation_bytes: u64) {
+        let (before, next) = (&self.revisions[self.revisions.len() - 1], self.latest() + 1);
+        let add = |key| self.retention.add(next, key, before.get(key), after.keys.get(key));
+        let written: u64 = after.order.iter().map(add).sum();
+        let changed: BTreeSet<Blob> = after.order.iter().cloned().collect();
+        if !changed.is_empty() {
+            self.revisions.push(Rc::new(after.keys));
+            self.orders.push(after.order);
+            let (revisions, all) = self.changes.entry(seq).or_default();
+            *revisions = self.revisions.len();
+            all.extend(changed);
+        }
+        self.retention.remove_old(self.latest(), written.max(operation_bytes));
+        self.retained.insert(seq, (self.retention.first, self.retention.bytes()));
+    }
+
+    /// Requires a lease of the caller. A caller with all rights may also see and revoke all others,
+    /// but renew and use only those that it shares with clients like itself.
+    fn require_lease(&self, lease: u64, is_used: bool) -> Result<&Lease, KvRefusal> {
+        let found = self.leases.get(&lease).ok_or(KvRefusal::NoLease { lease })?;
+        let (caller, owner) = (self.caller, found.owner);
+        let is_allowed =
+            caller.id == owner.id || caller.has_all_rights && (owner.has_all_rights || !is_used);
+        if is_allowed { Ok(found) } else { Err(KvRefusal::OtherLease { lease }) }
+    }
+
+    /// Executes an operation on leases.
+    fn execute_lease(
+        &mut self,
+        operation: LeaseOperation,
+        before: &Keys,
+        after: &mut Draft,
+        time: u64,
+        seq: u64,
+    ) -> Result<Outcome, KvRefusal> {
+        let missing = |lease| KvRefusal::NoLease { lease };
+        let outcome = |ttl, remaining, keys: List<Blob>| Outcome::Lease {
+            ttl: Span(ttl),
+            remaining: Span(remaining),
+            keys,
+        };
+        let keys_of = |lease: u64| -> List<Blob> {
+            before
+                .values()
+                .filter(|item| item.lease == lease)
+                .map(|item| item.key.clone())
+                .collect()
+        };
+        match operation {
+            LeaseOperation::Grant(..) if !self.caller.may_write => Err(KvRefusal::ReadOnly),
+            LeaseOperation::Grant(lease, ttl) => {
+                if lease == 0 || self.leases.contains_key(&lease) {
+                    return Err(KvRefusal::LeaseExists { lease });
+                }
+                let (ttl, epoch, reports) = (ttl.0.max(2_000_000), Epoch::FIRST, BTreeSet::new());
+                let new =
+                    Lease { owner: self.caller, ttl, renewed: time, started: seq, epoch, reports };
+                self.leases.insert(lease, new);
+                Ok(outcome(ttl, ttl, List::default()))
+            }
+            LeaseOperation::KeepAlive(lease) => {
+                self.require_lease(lease, true)?;
+                let found = self.leases.get_mut(&lease).ok_or(missing(lease))?;
+                (found.renewed, found.started) = (time, seq);
+                found.reports.clear();
+                Ok(outcome(found.ttl, found.ttl, List::default()))
+            }
+            LeaseOperation::Info(lease) | LeaseOperation::Revoke(lease) => {
+                let Lease { ttl, renewed, .. } = *self.require_lease(lease, false)?;
+                if let LeaseOperation::Revoke(_) = operation {
+                    self.leases.remove(&lease);
+                    after.delete(|item| item.lease == lease);
+                }
+                Ok(outcome(ttl, ttl.saturating_sub(time - renewed), keys_of(lease)))
+            }
+            LeaseOperation::List => {
+                let is_visible = |lease: &u64| self.require_lease(*lease, false).is_ok();
+                Ok(Outcome::Leases(self.leases.keys().copied().filter(is_visible).collect()))
+            }
+        }
+    }
+
+    /// Counts a replica's reports of ended timers. The leases with enough of them end.
+    pub fn report_timers(
+        &mut self,
+        replica: ReplicaId,
+        ended: &[(u64, Seq)],
+        epoch: Epoch,
+        needed: usize,
+        seq: u64,
+    ) {
+        for (id, started) in ended {
+            let lease = self.leases.get_mut(id).filter(|lease| lease.started == started.0);
+            let Some(lease) = lease else { continue };
+            if lease.epoch != epoch {
+                lease.epoch = epoch;
+                lease.reports.clear();
+            }
+            lease.reports.insert(replica);
+            if lease.reports.len() >= needed {
+                self.leases.remove(id);
+                let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
+                let mut after = self.draft(&before, seq);
+                after.delete(|item| item.lease == *id);
+                self.commit(after, seq, 0);
+            }
+        }
+    }
+
+    /// Returns how long a timer runs that still has this start.
+    pub fn timer_span(&self, timer: u64, started: u64) -> Option<u64> {
+        let lease = self.leases.get(&timer)?;
+        (lease.started == started).then_some(lease.ttl)
+    }
+
+    /// Whether any lease exists.
+    pub fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
+    /// Whether this lease exists.
+    pub fn has_lease(&self, lease: u64) -> bool {
+        self.leases.contains_key(&lease)
+    }
+
+    /// The latest revision after a sequence number.
+    pub fn revision_at(&self, seq: u64) -> u64 {
+        let last = self.changes.range(..=seq).next_back();
+        last.map_or(1, |(_, (revisions, _))| *revisions as u64)
+    }
+
+    /// The content after a sequence number.
+    pub fn at(&self, seq: u64) -> &Keys {
+        &self.revisions[self.revision_at(seq) as usize - 1]
+    }
+
+    /// Answers a query on the content after a sequence number.
+    pub fn query(&self, operation: &[u8], seq: u64) -> KvResult {
+        let operation = match checked(operation) {
+            Err(refusal) => return KvResult::Refused(refusal),
+            Ok(KvOperation::Revision) => {
+                let revision = self.revision_at(seq);
+                return KvResult::Done { revision, outcome: Outcome::Revision };
+            }
+            Ok(operation) if operation.is_read() => operation,
+            Ok(_) => return KvResult::Refused(KvRefusal::WriteAsQuery),
+        };
+        let outcome = {
+            let mut now = self.draft(self.at(seq), seq);
+            self.run(&operation, self.at(seq), &mut now)
+        };
+        let done = |outcome| KvResult::Done { revision: 0, outcome };
+        outcome.map_or_else(KvResult::Refused, done)
+    }
+
+    /// The last sequence number up to `at` that changed any of these keys.
+    pub fn last_change(&self, keys: &KeyRange, at: u64) -> u64 {
+        let is_changed = |changed: &BTreeSet<Blob>| changed.iter().any(|key| is_within(keys, key));
+        let mut earlier = self.changes.range(..=at).rev();
+        earlier.find(|(_, (_, changed))| is_changed(changed)).map_or(0, |(seq, _)| *seq)
+    }
+
+    fn run(
+        &self,
+        operation: &KvOperation,
+        before: &Keys,
+        now: &mut Draft,
+    ) -> Result<Outcome, KvRefusal> {
+        match operation {
+            KvOperation::Do(action) => self.act(action, now),
+            KvOperation::Txn(blocks) => {
+                let mut outcomes = Vec::new();
+                self.block(blocks, 0, before, now, &mut outcomes)?;
+                Ok(Outcome::Txn(outcomes.into()))
+            }
+            KvOperation::Watch(watch) => self.watch(watch, now),
+            KvOperation::Compact(_)
+            | KvOperation::Revision
+            | KvOperation::Size
+            | KvOperation::Lease(_) => Ok(Outcome::Revision),
+        }
+    }
+
+    /// Finds the changes after a revision, or says that there are none yet.
+    fn watch(&self, watch: &Watch, now: &Draft) -> Result<Outcome, KvRefusal> {
+        let Watch { keys, after, until, skip } = watch;
+        let Draft { first, latest, .. } = *now;
+        if after + 1 < first {
+            return Err(KvRefusal::Compacted);
+        }
+        let waits = *until == 0;
+        let end = if waits { after + MAX_SKIPPED } else { *until };
+        let (mut events, mut known) = (Vec::new(), *skip as usize);
+        for revision in (after + 1).max(2)..=end.min(latest) {
+            let index = revision as usize - 1;
+            let (before, now) = (&self.revisions[index - 1], &self.revisions[index]);
+            let changed = self.orders[index].iter().filter(|key| is_within(keys, key));
+            let changed: Vec<Event> = changed
+                .map(|key| Event {
+                    revision,
+                    key: key.clone(),
+                    item: now.get(key).cloned(),
+                    previous: before.get(key).cloned(),
+                })
+                .collect();
+            if !changed.is_empty() {
+                events.extend(changed.into_iter().skip(std::mem::take(&mut known)));
+            }
+            if waits && !events.is_empty() {
+                return Ok(Outcome::Events { events: events.into(), through: revision });
+            }
+        }
+        if end > latest {
+            return Err(KvRefusal::Future);
+        }
+        Ok(Outcome::Events { events: events.into(), through: end })
+    }
+
+    fn block(
+        &self,
+        blocks: &[Block],
+        index: usize,
+        before: &Keys,
+        now: &mut Draft,
+        all: &mut Vec<BlockOutcome>,
+    ) -> Result<usize, KvRefusal> {
+        let Block { compares, then, otherwise } = &blocks[index];
+        let has_matched = compares.iter().all(|compare| is_true(compare, before));
+        let (place, outcomes) = (all.len(), List::default());
+        all.push(BlockOutcome { has_matched, outcomes });
+        for action in if has_matched { then } else { otherwise } {
+            let outcome = match action {
+                Action::Nested(nested) => {
+                    let nested = self.block(blocks, *nested as usize, before, now, all)?;
+                    Outcome::Nested(u32::try_from(nested).unwrap_or(0))
+                }
+                action => self.act(action, now)?,
+            };
+            all[place].outcomes.0.push(outcome);
+        }
+        Ok(place)
+    }
+
+    fn act(&self, action: &Action, now: &mut Draft) -> Result<Outcome, KvRefusal> {
+        let modified = self.latest() + 1;
+        match action {
+            Action::Range(range) if range.revision == 0 => Ok(read(range, &now.keys)),
+            Action::Range(Range { revision, .. }) if *revision < now.first => {
+                Err(KvRefusal::Compacted)
+            }
+            Action::Range(range) => match self.revisions.get(range.revision as usize - 1) {
+                None => Err(KvRefusal::Future),
+                Some(then) => Ok(read(range, then)),
+            },
+            Action::Put(Put { key, value, lease, returns_previous }) => {
+                if let Some(lease) = lease.filter(|lease| *lease > 0) {
+                    self.require_lease(lease, true)?;
+                }
+                let previous = now.keys.get(key).cloned();
+                let missing = KvRefusal::Missing { key: key.clone() };
+                let value =
+                    value.clone().or_else(|| previous.as_ref().map(|old| old.value.clone()));
+                let value = value.ok_or_else(|| missing.clone())?;
+                let lease =
+                    lease.or_else(|| previous.as_ref().map(|old| old.lease)).ok_or(missing)?;
+                let (created, version) =
+                    previous.as_ref().map_or((modified, 1), |old| (old.created, old.version + 1));
+                let item = Item { key: key.clone(), value, created, modified, version, lease };
+                now.keys.insert(key.clone(), item);
+                now.order.push(key.clone());
+                Ok(Outcome::Put { previous: previous.filter(|_| *returns_previous) })
+            }
+            Action::Delete(Delete { keys, returns_previous }) => {
+                let gone = now.delete(|item| is_within(keys, &item.key));
+                let count = gone.len() as u64;
+                let previous = if *returns_previous { gone } else { Vec::new() };
+                Ok(Outcome::Deleted { count, previous: previous.into() })
+            }
+            Action::Nested(_) => Err(KvRefusal::Nesting),
+        }
+    }
+}
+
+fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
+    let operation = KvOperation::from_bytes(operation).map_err(|_| KvRefusal::Unreadable)?;
+    operation.check().map(|()| operation)
+}
+
+pub fn is_within(keys: &KeyRange, key: &Blob) -> bool {
+    *key >= keys.from && keys.until.as_ref().is_none_or(|until| key < until)
+}
+
+fn is_true(compare: &Compare, keys: &Keys) -> bool {
+    let found: Vec<&Item> =
+        keys.values().filter(|item| is_within(&compare.keys, &item.key)).collect();
+    let relate = |order: std::cmp::Ordering| match compare.relation {
+        Relation::Equal => order.is_eq(),
+        Relation::NotEqual => order.is_ne(),
+        Relation::Greater => order.is_gt(),
+        Relation::Less => order.is_lt(),
+    };
+    let (number, of): (u64, fn(&Item) -> u64) = match &compare.target {
+        Target::Value(value) => {
+            return !found.is_empty() && found.iter().all(|item| relate(item.value.cmp(value)));
+        }
+        Target::Version(number) => (*number, |item| item.version),
+        Target::Created(number) => (*number, |item| item.created),
+        Target::Modified(number) => (*number, |item| item.modified),
+        Target::Lease(number) => (*number, |item| item.lease),
+    };
+    if found.is_empty() {
+        return relate(0.cmp(&number));
+    }
+    found.iter().all(|item| relate(of(item).cmp(&number)))
+}
+
+fn read(range: &Range, keys: &Keys) -> Outcome {
+    let is_wanted = |item: &&Item| {
+        is_within(&range.keys, &item.key)
+            && range.filter.is_none_or(|filter| {
+                (filter.modified.0..=filter.modified.1).contains(&item.modified)
+                    && (filter.created.0..=filter.created.1).contains(&item.created)
+            })
+    };
+    let in_range = keys.values().filter(|item| is_within(&range.keys, &item.key)).count() as u64;
+    let mut found: Vec<Item> = keys.values().filter(is_wanted).cloned().collect();
+    if let Some(sort) = range.sort {
+        let rank = |item: &Item| match sort.by {
+            Field::Key => (item.key.clone(), 0),
+            Field::Value => (item.value.clone(), 0),
+            Field::Version => (Blob::default(), item.version),
+            Field::Created => (Blob::default(), item.created),
+            Field::Modified => (Blob::default(), item.modified),
+        };
+        found.sort_by(|one, other| {
+            let order = rank(one).cmp(&rank(other));
+            if sort.is_descending { order.reverse() } else { order }
+        });
+    }
+    let total = if range.counts_all { in_range } else { found.len() as u64 };
+    if range.content == Content::Count {
+        return Outcome::Range { items: List::default(), count: total, next: None };
+    }
+    let limit = if range.limit == 0 { found.len() } else { found.len().min(range.limit as usize) };
+    let next = found.get(limit).map(|item| item.key.clone());
+    found.truncate(limit);
+    if range.content == Content::Keys {
+        found.iter_mut().for_each(|item| item.value = Blob::default());
+    }
+    let counts_all = range.counts_all || range.sort.is_some();
+    let count = if counts_all { total } else { limit as u64 };
+    Outcome::Range { items: found.into(), count, next }
+}

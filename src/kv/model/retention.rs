@@ -1,0 +1,87 @@
+//! Model of the size of the store's history, and of the removal of its oldest revisions.
+
+use crate::Item;
+use quorate_core::wire::Blob;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Bytes of an entry besides its key and its record.
+const ENTRY_BYTES: u64 = 200;
+
+/// Bytes of a record besides its value.
+const RECORD_BYTES: u64 = 40;
+
+/// Changes that are removed together. Each operation removes at least this many, if it can.
+const GROUP: usize = 16;
+
+/// The changes in the history.
+#[derive(Clone, Debug)]
+pub(super) struct Retention {
+    max_bytes: u64,
+    /// The lowest revision that can be read; 0 at the beginning.
+    pub(super) first: u64,
+    /// Revision, key and bytes of each change, the oldest first.
+    changes: VecDeque<(u64, Blob, u64)>,
+    /// The deleted keys whose deletion is among the changes, with its revision.
+    deleted: BTreeMap<Blob, u64>,
+}
+
+fn record_bytes(key: &Blob, item: Option<&Item>) -> u64 {
+    ENTRY_BYTES + RECORD_BYTES + (key.len() + item.map_or(0, |item| item.value.len())) as u64
+}
+
+/// Returns the bytes of a key that exists. Its lease has another entry for it.
+pub(super) fn present_bytes(item: &Item) -> u64 {
+    let of_lease = if item.lease == 0 { 0 } else { ENTRY_BYTES + item.key.len() as u64 };
+    ENTRY_BYTES + (item.key.len() + item.value.len()) as u64 + of_lease
+}
+
+impl Retention {
+    pub(super) fn new(max_bytes: u64) -> Retention {
+        Retention { max_bytes, first: 0, changes: VecDeque::new(), deleted: BTreeMap::new() }
+    }
+
+    /// Returns the size of the history.
+    pub(super) fn bytes(&self) -> u64 {
+        let deleted = self.deleted.keys().map(|key| record_bytes(key, None));
+        self.changes.iter().map(|(_, _, bytes)| *bytes).chain(deleted).sum()
+    }
+
+    /// Adds a change. Returns the bytes that it has written.
+    pub(super) fn add(
+        &mut self,
+        revision: u64,
+        key: &Blob,
+        before: Option<&Item>,
+        after: Option<&Item>,
+    ) -> u64 {
+        let has_record = self.deleted.remove(key).is_some() || before.is_some();
+        let bytes = record_bytes(key, before) - if has_record { 0 } else { RECORD_BYTES };
+        self.changes.push_back((revision, key.clone(), bytes));
+        if after.is_none() {
+            self.deleted.insert(key.clone(), revision);
+        }
+        record_bytes(key, after)
+    }
+
+    /// Removes old changes after an operation of this size. Gives up revisions while the history is too large.
+    pub(super) fn remove_old(&mut self, latest: u64, operation_bytes: u64) {
+        let (before, mut removed) = (self.bytes(), 0);
+        while removed < GROUP || before - self.bytes() < 2 * operation_bytes {
+            if let Some((oldest, ..)) = self.changes.front()
+                && self.bytes() > self.max_bytes
+            {
+                self.first = self.first.max(latest.min(oldest + 1));
+            }
+            let old = self.changes.partition_point(|(revision, ..)| *revision < self.first);
+            if old == 0 {
+                return;
+            }
+            for (revision, key, _) in self.changes.drain(..old.min(GROUP)) {
+                removed += 1;
+                if self.deleted.get(&key) == Some(&revision) {
+                    self.deleted.remove(&key);
+                }
+            }
+        }
+    }
+}

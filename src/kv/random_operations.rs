@@ -1,0 +1,189 @@
+//! Draws random operations of the key-value store, for simulated clients and for tests of the store.
+
+use crate::{
+    Action, Block, Compare, Content, Delete, Field, Filter, KvOperation, LeaseOperation, Put,
+    Range, Relation, Sort, Target, Watch,
+};
+use quorate_core::random::Random;
+use quorate_core::types::Span;
+use quorate_core::wire::{Blob, List};
+use quorate_state::KeyRange;
+
+/// Keys that [`churn`] writes in one transaction.
+const CHURNED_KEYS: usize = 20;
+
+/// Draws an operation on a few keys with a prefix. `latest` is about the latest revision.
+pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
+    let mut draw = Draw { random, prefix, latest, leases: &[0, 0, 5, 6, 7] };
+    match draw.random.below(26) {
+        24.. => KvOperation::Watch(draw.watch()),
+        20.. => KvOperation::Lease(draw.lease()),
+        0 => KvOperation::Compact(draw.revision()),
+        1 => KvOperation::Revision,
+        2..=10 => KvOperation::Do(draw.action()),
+        _ => KvOperation::Txn(draw.blocks()),
+    }
+}
+
+/// Draws an operation of any kind, for a client that tests its rights.
+pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
+    let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0, 5, 6] };
+    match draw.random.below(16) {
+        0 => KvOperation::Watch(draw.watch()),
+        1 => KvOperation::Compact(draw.revision()),
+        2 => [KvOperation::Revision, KvOperation::Size][draw.index(2)].clone(),
+        3..=7 => KvOperation::Lease(draw.lease()),
+        8..=12 => KvOperation::Do(draw.action()),
+        _ => KvOperation::Txn(draw.blocks()),
+    }
+}
+
+/// Moves a key from one lease to another, and ends both.
+pub fn move_between_leases(prefix: &str) -> Vec<KvOperation> {
+    let grant = |lease| KvOperation::Lease(LeaseOperation::Grant(lease, Span::seconds(2)));
+    let revoke = |lease| KvOperation::Lease(LeaseOperation::Revoke(lease));
+    let put = |lease| {
+        KvOperation::Do(Action::Put(Put {
+            key: Blob::from(format!("{prefix}a").as_str()),
+            value: Some("x".into()),
+            lease: Some(lease),
+            returns_previous: false,
+        }))
+    };
+    vec![grant(5), grant(6), put(5), put(6), revoke(5), revoke(6)]
+}
+
+/// Writes and deletes many keys at once, twice. A small history must then remove more than one group of changes.
+pub fn churn(prefix: &str) -> Vec<KvOperation> {
+    let put = |number| Action::put(format!("{prefix}m{number}").as_bytes(), b"");
+    let then = (0..CHURNED_KEYS).map(put).collect();
+    let block = Block { compares: List::default(), then, otherwise: List::default() };
+    let write = KvOperation::Txn(vec![block].into());
+    let keys = KeyRange::prefix(format!("{prefix}m").as_bytes());
+    let delete = KvOperation::Do(Action::Delete(Delete { keys, returns_previous: false }));
+    vec![write.clone(), delete.clone(), write, delete]
+}
+
+struct Draw<'a> {
+    random: &'a mut Random,
+    prefix: &'a str,
+    latest: u64,
+    /// The leases that writes name; 0 is none.
+    leases: &'a [u64],
+}
+
+impl Draw<'_> {
+    fn revision(&mut self) -> u64 {
+        (self.latest + 2).saturating_sub(self.random.below(12))
+    }
+
+    fn key(&mut self) -> Blob {
+        let name = ["a", "b", "ba", "bb", "c"][self.index(5)];
+        Blob::from(format!("{}{name}", self.prefix).as_str())
+    }
+
+    fn index(&mut self, size: u64) -> usize {
+        usize::try_from(self.random.below(size)).unwrap_or(0)
+    }
+
+    fn keys(&mut self) -> KeyRange {
+        match self.random.below(5) {
+            0 => KeyRange::prefix(self.prefix.as_bytes()),
+            1 => KeyRange { from: self.key(), ..KeyRange::prefix(self.prefix.as_bytes()) },
+            2 => KeyRange { from: self.key(), until: Some(self.key()) },
+            _ => KeyRange::single(&self.key()),
+        }
+    }
+
+    fn value(&mut self) -> Blob {
+        Blob::from(["", "x", "y", "z"][self.index(4)])
+    }
+
+    fn is_likely(&mut self) -> bool {
+        self.random.below(3) > 0
+    }
+
+    fn watch(&mut self) -> Watch {
+        let (after, until) = (self.revision(), if self.is_likely() { 0 } else { self.revision() });
+        let skip = if self.is_likely() { 0 } else { 1 };
+        Watch { keys: self.keys(), after: after.saturating_sub(5).max(1), until, skip }
+    }
+
+    fn lease(&mut self) -> LeaseOperation {
+        let lease = 5 + self.random.below(4);
+        match self.random.below(8) {
+            0..=2 => LeaseOperation::Grant(lease, Span::seconds(self.random.below(4))),
+            3 | 4 => LeaseOperation::KeepAlive(lease),
+            5 => LeaseOperation::Revoke(lease),
+            6 => LeaseOperation::Info(lease),
+            _ => LeaseOperation::List,
+        }
+    }
+
+    fn action(&mut self) -> Action {
+        match self.random.below(10) {
+            0..=3 => Action::Range(self.range()),
+            4 | 5 => {
+                let (keys, returns_previous) = (self.keys(), self.is_likely());
+                Action::Delete(Delete { keys, returns_previous })
+            }
+            _ => Action::Put(Put {
+                key: self.key(),
+                value: Some(self.value()).filter(|_| self.is_likely()),
+                lease: self.leases.get(self.index(self.leases.len() as u64 + 1)).copied(),
+                returns_previous: self.is_likely(),
+            }),
+        }
+    }
+
+    fn range(&mut self) -> Range {
+        let fields = [Field::Key, Field::Value, Field::Version, Field::Created, Field::Modified];
+        let sort = Sort { by: fields[self.index(5)], is_descending: self.is_likely() };
+        let filter = Filter {
+            modified: (self.revision(), u64::MAX),
+            created: (0, if self.is_likely() { u64::MAX } else { self.revision() }),
+        };
+        Range {
+            keys: self.keys(),
+            revision: if self.is_likely() { 0 } else { self.revision() },
+            limit: u32::try_from(self.random.below(4)).unwrap_or(0),
+            content: [Content::Items, Content::Items, Content::Keys, Content::Count][self.index(4)],
+            counts_all: self.is_likely(),
+            filter: Some(filter).filter(|_| self.random.below(4) == 0),
+            sort: Some(sort).filter(|_| self.random.below(4) == 0),
+        }
+    }
+
+    fn compare(&mut self) -> Compare {
+        let number = self.random.below(3);
+        let targets = [
+            Target::Value(self.value()),
+            Target::Version(number),
+            Target::Created(if number == 0 { 0 } else { self.revision() }),
+            Target::Modified(if number == 0 { 0 } else { self.revision() }),
+            Target::Lease(number),
+        ];
+        let relations = [Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less];
+        let target = targets[self.index(5)].clone();
+        Compare { keys: self.keys(), target, relation: relations[self.index(4)] }
+    }
+
+    /// Draws a transaction. Each nested one belongs to a random earlier block.
+    fn blocks(&mut self) -> List<Block> {
+        let mut blocks: Vec<Block> = Vec::new();
+        for index in 0..1 + self.random.below(3) {
+            if let Some(outer) = blocks.len().checked_sub(1) {
+                let outer = &mut blocks[self.index(outer as u64 + 1)];
+                let actions = if self.is_likely() { &mut outer.then } else { &mut outer.otherwise };
+                actions.0.push(Action::Nested(u32::try_from(index).unwrap_or(0)));
+            }
+            let most = [2, 3, 3].map(|most| self.random.below(most));
+            blocks.push(Block {
+                compares: (0..most[0]).map(|_| self.compare()).collect(),
+                then: (0..most[1]).map(|_| self.action()).collect(),
+                otherwise: (0..most[2]).map(|_| self.action()).collect(),
+            });
+        }
+        blocks.into()
+    }
+}

@@ -1,0 +1,166 @@
+//! Entries of the state that both the history and the leases use. `history` lists their keys.
+
+use super::operation::{Item, KvRefusal, Outcome};
+use bincode::{Decode, Encode};
+use quorate_core::types::ClientId;
+use quorate_core::wire::{self, Blob};
+use quorate_state::data::{Data, View};
+use quorate_state::namespace::key_in;
+
+pub(super) const SUMMARY: u8 = 0x00;
+const CLIENTS: u8 = 0x06;
+
+/// The state of the whole store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Summary {
+    /// The latest revision. Each operation that changes keys raises it by one.
+    pub revision: u64,
+    /// The lowest revision that can be read; 0 if no history was deleted.
+    pub first: u64,
+    /// The bytes of all present keys.
+    pub data_bytes: u64,
+    /// The bytes of the history.
+    pub history_bytes: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// Bytes added to the history since the last of its marks.
+    pub(super) unmarked_bytes: u64,
+}
+
+impl Summary {
+    /// Reads the summary.
+    pub fn of(view: &View<'_>) -> Summary {
+        let stored = view.get(&[SUMMARY]);
+        let summary = stored.and_then(|entry| wire::decode(&entry.value, wire::MAX_BYTES).ok());
+        summary.unwrap_or(Summary {
+            revision: 1,
+            first: 0,
+            data_bytes: 0,
+            history_bytes: 0,
+            leases: 0,
+            unmarked_bytes: 0,
+        })
+    }
+
+    pub(super) fn add_history(&mut self, bytes: u64) {
+        self.history_bytes += bytes;
+        self.unmarked_bytes += bytes;
+    }
+
+    /// The size of the store, for its users.
+    pub(super) fn size(&self) -> Outcome {
+        let Summary { first, data_bytes, history_bytes, leases, .. } = *self;
+        Outcome::Size { first, data_bytes, history_bytes, leases }
+    }
+
+    /// Requires that a revision exists, and that its history was not deleted.
+    pub(super) fn require(&self, revision: u64) -> Result<(), KvRefusal> {
+        if revision < self.first {
+            return Err(KvRefusal::Compacted);
+        }
+        if revision > self.revision {
+            return Err(KvRefusal::Future);
+        }
+        Ok(())
+    }
+}
+
+/// A key's value and history. In the state, its fields have fixed places, and the value follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// The revision at which the key was created.
+    pub created: u64,
+    /// The revision of the last change.
+    pub modified: u64,
+    /// The index of the last change within its revision.
+    pub index: u32,
+    /// The number of changes since the key was created; 0 if the key was deleted.
+    pub version: u64,
+    /// The lease with which the key ends.
+    pub lease: u64,
+    /// The client that wrote the key last.
+    pub owner: ClientId,
+    /// The value.
+    pub value: &'a [u8],
+}
+
+/// Bytes of a record before its value.
+const RECORD_BYTES: usize = 40;
+
+impl<'a> Record<'a> {
+    /// Decodes a record of the state. A damaged one is read as some other record: the replica must notice
+    /// the damage at the next checkpoint, and not stop before.
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> Record<'a> {
+        let (head, value) = bytes.split_at_checked(RECORD_BYTES).unwrap_or((&[0; 40], bytes));
+        let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
+        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
+        Record {
+            created: number(0),
+            modified: number(8),
+            version: number(16),
+            lease: number(24),
+            index: short(32),
+            owner: ClientId(short(36)),
+            value,
+        }
+    }
+
+    pub(super) fn to_bytes(self) -> Blob {
+        let mut bytes = Vec::with_capacity(RECORD_BYTES + self.value.len());
+        for number in [self.created, self.modified, self.version, self.lease] {
+            bytes.extend(number.to_le_bytes());
+        }
+        bytes.extend(self.index.to_le_bytes());
+        bytes.extend(self.owner.0.to_le_bytes());
+        bytes.extend(self.value);
+        bytes.into()
+    }
+
+    /// The record with its key.
+    pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
+        let value = if has_value { self.value.into() } else { Blob::default() };
+        let Record { created, modified, version, lease, .. } = *self;
+        Item { key: key.into(), value, created, modified, version, lease }
+    }
+}
+
+/// The usage of a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Usage {
+    /// The bytes of the keys that it wrote last.
+    pub(super) bytes: u64,
+    /// Its leases.
+    pub(super) leases: u64,
+}
+
+/// Bytes that a lease counts against the limit of its client.
+pub(super) const LEASE_BYTES: u64 = 200;
+
+impl Usage {
+    /// Requires that the client stays within its limit with this many more bytes.
+    pub(super) fn require_room(&self, added: u64, limit: u64) -> Result<(), KvRefusal> {
+        let total = self.bytes.saturating_add(self.leases.saturating_mul(LEASE_BYTES));
+        if total.saturating_add(added) <= limit { Ok(()) } else { Err(KvRefusal::Quota { limit }) }
+    }
+}
+
+/// The usage of a client.
+pub(super) fn usage(view: &View<'_>, client: ClientId) -> Usage {
+    let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
+    stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
+}
+
+/// Changes the usage of a client.
+pub(super) fn add_usage(data: &mut Data<'_>, client: ClientId, bytes: i64, leases: i64) {
+    let before = usage(&data.view(), client);
+    let usage = Usage {
+        bytes: before.bytes.saturating_add_signed(bytes),
+        leases: before.leases.saturating_add_signed(leases),
+    };
+    let key = key_in(CLIENTS, &[&client.0.to_be_bytes()]);
+    if usage == Usage::default() {
+        data.remove(&key);
+    } else {
+        data.put(&key, wire::encode(&usage));
+    }
+}

@@ -1,0 +1,645 @@
+//! Tests of the store alone, against a model, and in a state.
+
+use super::*;
+use crate::model::Store as Model;
+use crate::random_operations as operations;
+use proptest::prelude::*;
+use quorate_core::random::Random;
+use quorate_core::types::{RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::wire::{Blob, List};
+use quorate_state::{
+    Kept, Limits, Moment, Outcome as Fate, RequestRef, Space, State, Tree, answer_from_proof,
+};
+use std::sync::Arc;
+
+const CLIENT: ClientId = ClientId(0);
+
+/// A store that executes operations one after the other, each at the next sequence number.
+struct Solo {
+    tree: Tree,
+    seq: u64,
+    context: Context,
+}
+
+impl Solo {
+    fn new() -> Solo {
+        let space = Space { data: 1 << 20, history: 1 << 20, client: None };
+        let (time, seq, may_do_everything) = (Timestamp(0), Seq(0), false);
+        let context =
+            Context { client: CLIENT, time, seq, space, may_do_everything, may_write: true };
+        Solo { tree: Tree::new(), seq: 0, context }
+    }
+
+    fn run(&mut self, operation: &KvOperation) -> KvResult {
+        self.seq += 1;
+        let mut data = Data::new(&mut self.tree, Seq(self.seq));
+        let result = KeyValue.apply(&self.context, &operation.to_bytes(), &mut data);
+        KvResult::from_bytes(&result).expect("a valid result")
+    }
+
+    fn put(&mut self, key: &str, value: &str) -> KvResult {
+        self.run(&KvOperation::put(key.as_bytes(), value.as_bytes()))
+    }
+
+    fn query(&self, operation: &KvOperation) -> KvResult {
+        let result = KeyValue.query(CLIENT, &operation.to_bytes(), &View::new(&self.tree));
+        KvResult::from_bytes(&result).expect("a valid result")
+    }
+
+    fn summary(&self) -> Summary {
+        Summary::of(&View::new(&self.tree))
+    }
+}
+
+fn refused(refusal: KvRefusal) -> KvResult {
+    KvResult::Refused(refusal)
+}
+
+fn get_at(key: &str, revision: u64) -> KvOperation {
+    let range = Range { revision, ..Range::of(KeyRange::single(key.as_bytes())) };
+    KvOperation::Do(Action::Range(range))
+}
+
+fn all_at(revision: u64) -> Action {
+    Action::Range(Range { revision, ..Range::of(KeyRange::all()) })
+}
+
+fn watch_after(after: u64) -> KvOperation {
+    KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 })
+}
+
+/// A block without comparisons.
+fn always(actions: &[Action]) -> Block {
+    Block { then: actions.to_vec().into(), ..Block::default() }
+}
+
+#[test]
+fn compaction_keeps_later_deletion() {
+    let mut store = Solo::new();
+    store.put("b", "1");
+    store.put("a", "1");
+    store.run(&KvOperation::delete(b"b"));
+    store.run(&KvOperation::Compact(3));
+    assert_eq!(store.query(&get_at("b", 3)).items()[0].value, "1".into());
+}
+
+/// In etcd, the events of that revision lose their previous values.
+#[test]
+fn compaction_keeps_events_of_first_revision() {
+    let mut store = Solo::new();
+    store.put("a", "1");
+    store.run(&KvOperation::delete(b"a"));
+    let before = store.query(&watch_after(2));
+    store.run(&KvOperation::Compact(3));
+    assert_eq!(store.query(&watch_after(2)), before);
+}
+
+#[test]
+fn watch_of_future_revision_gets_no_earlier_events() {
+    let mut store = Solo::new();
+    store.put("a", "1");
+    assert_eq!(store.query(&watch_after(3)), refused(KvRefusal::Future));
+}
+
+#[test]
+fn large_change_removes_many_small_ones_from_full_history() {
+    let mut store = Solo::new();
+    store.context.space.history = 100_000;
+    (0..500).for_each(|_| drop(store.put("a", "")));
+    (0..3).for_each(|_| drop(store.put("a", &"x".repeat(20_000))));
+    assert!(store.summary().history_bytes <= 100_000, "{:?}", store.summary());
+}
+
+#[test]
+fn transaction_with_failed_range_has_no_effect() {
+    let mut store = Solo::new();
+    let block = always(&[Action::put(b"a", b"1"), all_at(9)]);
+    assert_eq!(store.run(&KvOperation::Txn(vec![block].into())), refused(KvRefusal::Future));
+    assert_eq!(store.summary().revision, 1);
+}
+
+#[test]
+fn nested_comparison_and_range_at_revision_see_no_pending_changes() {
+    let (keys, target) = (KeyRange::single(b"a"), Target::Version(0));
+    let compares = vec![Compare { keys, target, relation: Relation::Equal }].into();
+    let outer = always(&[Action::put(b"a", b"1"), Action::Nested(1)]);
+    let nested = Block { compares, ..always(&[all_at(1)]) };
+    let result = Solo::new().run(&KvOperation::Txn(vec![outer, nested].into()));
+    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
+    assert!(matches!(blocks[1].outcomes[..], [Outcome::Range { count: 0, .. }]), "{blocks:?}");
+}
+
+#[test]
+fn key_ends_with_its_latest_lease() {
+    let mut store = Solo::new();
+    // All but the end of the second lease.
+    for operation in &operations::move_between_leases("")[..5] {
+        store.run(operation);
+    }
+    assert_eq!(store.query(&KvOperation::get(b"a")).items().len(), 1);
+}
+
+#[test]
+fn key_can_be_read_at_each_revision() {
+    let mut store = Solo::new();
+    for value in ["1", "2"] {
+        store.put("a", value);
+    }
+    store.run(&KvOperation::delete(b"a"));
+    store.put("a", "3");
+    let values = (1..=5).map(|revision| {
+        let found = store.query(&get_at("a", revision));
+        found.items().first().map(|item| (item.value.to_vec(), item.created, item.version))
+    });
+    let values: Vec<_> = values.collect();
+    let value = |text: &str, created, version| Some((text.as_bytes().to_vec(), created, version));
+    assert_eq!(values, [None, value("1", 2, 1), value("2", 2, 2), None, value("3", 5, 1)]);
+    assert_eq!(store.query(&get_at("a", 6)), refused(KvRefusal::Future));
+}
+
+#[test]
+fn revision_before_too_many_changes_of_a_key_counts_as_compacted() {
+    let mut store = Solo::new();
+    store.context.space.history = 64 << 20;
+    (0..10_002).for_each(|_| drop(store.put("busy", "")));
+    for read in [KvOperation::Do(all_at(2)), watch_after(1)] {
+        assert_eq!(store.query(&read), refused(KvRefusal::Compacted));
+    }
+    assert_eq!(store.query(&get_at("busy", 9)).items().len(), 1);
+}
+
+#[test]
+fn compacted_history_is_removed_and_cannot_be_read() {
+    let mut store = Solo::new();
+    for round in 0..50 {
+        store.put("a", &round.to_string());
+        store.put("b", "same");
+        store.run(&KvOperation::delete(b"b"));
+    }
+    let latest = store.summary().revision;
+    store.run(&KvOperation::Compact(latest - 1));
+    assert_eq!(store.query(&get_at("a", latest - 2)), refused(KvRefusal::Compacted));
+    for _ in 0..20 {
+        store.run(&KvOperation::Revision);
+    }
+    assert_eq!(store.query(&get_at("a", latest - 1)).items()[0].value, "49".into());
+    assert!(store.tree.len() < 10, "{} entries", store.tree.len());
+}
+
+/// The oldest revisions are given up by themselves, also those of keys that were deleted.
+#[test]
+fn data_and_history_stay_within_their_space() {
+    let mut store = Solo::new();
+    store.context.space = Space { data: 1 << 20, history: 20_000, client: None };
+    for round in 0..500u32 {
+        store.put(&format!("key{}", round % 7), &"x".repeat(200));
+        if round % 3 == 0 {
+            store.run(&KvOperation::delete(format!("key{}", round % 5).as_bytes()));
+        }
+        assert!(store.summary().history_bytes < 21_000, "{:?}", store.summary());
+    }
+    for key in 0..7 {
+        store.run(&KvOperation::delete(format!("key{key}").as_bytes()));
+    }
+    store.run(&KvOperation::Compact(store.summary().revision));
+    (0..200).for_each(|_| drop(store.run(&KvOperation::Revision)));
+    let Summary { data_bytes, history_bytes, .. } = store.summary();
+    assert_eq!(data_bytes, 0);
+    assert!(history_bytes < 1_000, "only the last change is left");
+}
+
+#[test]
+fn full_store_refuses_puts_and_allows_deletions() {
+    let mut store = Solo::new();
+    store.context.space.data = 2_000;
+    (0..5).for_each(|key| drop(store.put(&key.to_string(), &"x".repeat(199))));
+    assert_eq!(store.put("5", ""), refused(KvRefusal::Full { limit: 2_000 }));
+    assert!(matches!(store.put("4", "shorter"), KvResult::Done { .. }));
+    store.run(&KvOperation::delete(b"3"));
+    assert!(matches!(store.put("5", "x"), KvResult::Done { .. }));
+}
+
+#[test]
+fn data_counts_for_the_client_that_wrote_it_last() {
+    let mut store = Solo::new();
+    store.context.space.client = Some(500);
+    assert!(matches!(store.put("a", &"x".repeat(99)), KvResult::Done { .. }));
+    assert_eq!(store.put("b", &"x".repeat(99)), refused(KvRefusal::Quota { limit: 500 }));
+    store.context.client = ClientId(7);
+    assert!(matches!(store.put("a", ""), KvResult::Done { .. }));
+    store.context.client = CLIENT;
+    assert!(matches!(store.put("b", &"x".repeat(99)), KvResult::Done { .. }));
+}
+
+#[test]
+fn long_range_is_read_in_pages() {
+    let mut store = Solo::new();
+    store.context.space.data = 8 << 20;
+    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(400_000))));
+    let (mut keys, mut pages) = (KeyRange::prefix(b"a"), 0);
+    loop {
+        let read = store.query(&KvOperation::Do(Action::Range(Range::of(keys.clone()))));
+        let KvResult::Done { outcome: Outcome::Range { items, next, .. }, .. } = read else {
+            panic!("{read:?}")
+        };
+        pages += items.len().min(1);
+        let Some(next) = next else { break };
+        keys.from = next;
+    }
+    assert_eq!(pages, 3);
+}
+
+/// The counts use up all but 100 of the keys that an operation may read.
+#[test]
+fn filtered_range_ends_its_page_at_the_read_limit() {
+    let mut store = Solo::new();
+    (0..900).for_each(|key| drop(store.put(&format!("{key:03}"), "")));
+    let all = Range::of(KeyRange::all());
+    let filter = Some(Filter { modified: (901, u64::MAX), created: (0, u64::MAX) });
+    let read = |counts_all| {
+        let mut actions =
+            vec![Action::Range(Range { content: Content::Count, ..all.clone() }); 111];
+        actions.push(Action::Range(Range { filter, counts_all, ..all.clone() }));
+        store.query(&KvOperation::Txn(vec![always(&actions)].into()))
+    };
+    let result = read(false);
+    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
+    let page = Outcome::Range { items: List::default(), count: 0, next: Some("100".into()) };
+    assert_eq!(blocks[0].outcomes.last(), Some(&page));
+    assert_eq!(read(true), refused(KvRefusal::TooMuch), "a total count cannot be paged");
+}
+
+/// Each action skips the keys that an earlier one has deleted.
+#[test]
+fn transaction_cannot_pass_over_its_changes_again_and_again() {
+    let mut store = Solo::new();
+    store.context.space.data = 8 << 20;
+    (0..5_000).for_each(|key| drop(store.put(&format!("{key}"), "")));
+    let all = KeyRange::all();
+    let delete = Action::Delete(Delete { keys: all.clone(), returns_previous: false });
+    for next in [delete.clone(), Action::Range(Range::of(all))] {
+        let then = [delete.clone()].into_iter().chain(vec![next; 50]).collect();
+        let transaction = KvOperation::Txn(vec![Block { then, ..Block::default() }].into());
+        assert_eq!(store.run(&transaction), refused(KvRefusal::TooMuch));
+    }
+}
+
+#[test]
+fn result_has_room_for_keys_of_large_lease() {
+    let mut store = Solo::new();
+    store.context.space.data = 8 << 20;
+    store.run(&KvOperation::Lease(LeaseOperation::Grant(7, MIN_TTL)));
+    for key in 0..2_000 {
+        let key = format!("{key:0>900}");
+        let (key, value) = (key.as_bytes().into(), Some(Blob::default()));
+        let put = Put { key, value, lease: Some(7), returns_previous: false };
+        assert!(matches!(store.run(&KvOperation::Do(Action::Put(put))), KvResult::Done { .. }));
+    }
+    let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
+    assert!(revoked.to_bytes().len() <= MAX_PAGE_BYTES + 100);
+    let KvResult::Done { outcome: Outcome::Lease { keys, .. }, .. } = revoked else {
+        panic!("{revoked:?}")
+    };
+    assert!(keys.len() > 1_000);
+    assert_eq!(store.summary().data_bytes, 0);
+}
+
+/// An answer has room for one large value, and may end within a revision.
+#[test]
+fn watch_returns_each_change_of_large_transactions_once() {
+    let mut store = Solo::new();
+    store.context.space = Space { data: 64 << 20, history: 64 << 20, client: None };
+    for round in 0..3u8 {
+        let put = |key: &[u8]| Action::put(key, &vec![round; 900_000]);
+        let then = vec![put(b"a"), Action::put(b"b", b""), put(b"c")].into();
+        store.run(&KvOperation::Txn(vec![Block { then, ..Block::default() }].into()));
+    }
+    let (mut after, mut skip, mut seen) = (1, 0, Vec::new());
+    while after < 4 {
+        let watch = Watch { keys: KeyRange::all(), after, until: 4, skip };
+        let answer = store.query(&KvOperation::Watch(watch));
+        assert!(answer.to_bytes().len() <= 1 << 21, "at most two large values");
+        let KvResult::Done { outcome: Outcome::Events { events, through }, .. } = answer else {
+            panic!("{answer:?}")
+        };
+        let rest = events.iter().filter(|event| event.revision > through).count();
+        skip = u32::try_from(rest).expect("few") + if through > after { 0 } else { skip };
+        after = through;
+        seen.extend(events.into_iter().map(|event| (event.revision, event.key[0])));
+    }
+    let all = (2..5).flat_map(|revision| b"abc".map(|key| (revision, key)));
+    assert_eq!(seen, all.collect::<Vec<_>>());
+}
+
+/// A client cannot wait for many changes with one question.
+#[test]
+fn watch_knows_changes_of_one_revision_at_most() {
+    let mut store = Solo::new();
+    (0..3).for_each(|_| drop(store.put("a", "x")));
+    let watch = Watch { keys: KeyRange::all(), after: 1, until: 0, skip: 9 };
+    let answer = store.query(&KvOperation::Watch(watch));
+    let KvResult::Done { outcome: Outcome::Events { through, .. }, .. } = answer else {
+        panic!("{answer:?}")
+    };
+    assert_eq!(through, 3);
+}
+
+/// The values differ in their last byte only.
+#[test]
+fn many_long_values_cannot_be_compared_at_once() {
+    let mut store = Solo::new();
+    store.context.space = Space { data: 256 << 20, history: 64 << 20, client: None };
+    let mut value = "x".repeat(1 << 20);
+    for key in 0..110 {
+        assert!(matches!(store.put(&format!("{key}"), &value), KvResult::Done { .. }));
+    }
+    value.replace_range((1 << 20) - 1.., "y");
+    let compare = |keys, value: &str| Compare {
+        keys,
+        target: Target::Value(value.into()),
+        relation: Relation::NotEqual,
+    };
+    let compares = vec![compare(KeyRange::all(), &value)].into();
+    let txn = KvOperation::Txn(vec![Block { compares, ..Block::default() }].into());
+    assert_eq!(store.run(&txn), KvResult::Refused(KvRefusal::TooMuch));
+}
+
+#[test]
+fn malformed_transactions_are_refused() {
+    let txn = |then: &[Action], otherwise: &[Action]| Block {
+        compares: List::default(),
+        then: then.to_vec().into(),
+        otherwise: otherwise.to_vec().into(),
+    };
+    let run = |blocks: &[Block]| Solo::new().run(&KvOperation::Txn(blocks.to_vec().into()));
+    let put = || Action::put(b"a", b"1");
+    let twice = refused(KvRefusal::ChangedTwice { key: "a".into() });
+    assert_eq!(run(&[txn(&[put(), put()], &[])]), twice);
+    assert_eq!(run(&[txn(&[put(), Action::delete(b"a")], &[])]), twice);
+    assert_eq!(run(&[txn(&[put(), Action::Nested(1)], &[]), txn(&[put()], &[])]), twice);
+    assert!(matches!(run(&[txn(&[put()], &[put()])]), KvResult::Done { .. }), "never both");
+    for nesting in [
+        &[][..],
+        &[txn(&[Action::Nested(0)], &[])],
+        &[txn(&[Action::Nested(1)], &[])],
+        &[txn(&[], &[]), txn(&[], &[])],
+        &[txn(&[Action::Nested(1), Action::Nested(1)], &[]), txn(&[], &[])],
+        &[txn(&[Action::Nested(2)], &[]), txn(&[], &[]), txn(&[Action::Nested(1)], &[])],
+    ] {
+        assert_eq!(run(nesting), refused(KvRefusal::Nesting), "{nesting:?}");
+    }
+    let many = vec![Action::get(b"a"); MAX_LIST + 1];
+    assert_eq!(run(&[txn(&many, &[])]), refused(KvRefusal::TooManyActions));
+}
+
+#[test]
+fn limits_of_keys_and_values_are_checked() {
+    let mut store = Solo::new();
+    let long = "k".repeat(MAX_KEY_BYTES + 1);
+    let large = "v".repeat(MAX_VALUE_BYTES + 1);
+    assert_eq!(store.put("", "1"), refused(KvRefusal::KeyEmpty));
+    assert_eq!(store.put(&long, "1"), refused(KvRefusal::KeyTooLong { bytes: 1_001 }));
+    assert_eq!(store.put("a", &large), refused(KvRefusal::ValueTooLarge { bytes: (1 << 20) + 1 }));
+    assert!(matches!(store.put(&long[1..], "1"), KvResult::Done { .. }));
+    assert!(store.run(&KvOperation::get(&long.as_bytes()[1..])).items().len() == 1);
+}
+
+/// CM-4
+#[test]
+fn deletion_needs_read_access_unless_it_is_one_key_outside_a_transaction() {
+    let reads = |operation: KvOperation| operation.touches().iter().any(|keys| !keys.is_written);
+    let range = Delete { keys: KeyRange::prefix(b"a"), returns_previous: false };
+    assert!(reads(KvOperation::Do(Action::Delete(range))));
+    assert!(reads(KvOperation::Txn(vec![always(&[Action::delete(b"a")])].into())));
+    assert!(!reads(KvOperation::delete(b"a")));
+}
+
+#[test]
+fn query_cannot_write() {
+    let store = Solo::new();
+    let set = KvOperation::compare_and_set(b"a", None, b"1");
+    for write in
+        [KvOperation::put(b"a", b"1"), KvOperation::delete(b"a"), set, KvOperation::Compact(1)]
+    {
+        assert!(!write.is_read());
+        assert_eq!(store.query(&write), refused(KvRefusal::WriteAsQuery));
+        assert_eq!(KeyValue.proof_range(&write.to_bytes()), None);
+    }
+}
+
+#[test]
+fn default_limits_allow_largest_operation_and_result() {
+    let limits = Limits::default();
+    assert!(limits.operation_bytes >= MAX_OPERATION_BYTES as u64);
+    assert!(limits.result_bytes > (MAX_VALUE_BYTES + MAX_KEY_BYTES) as u64);
+}
+
+/// The example follows the module's documentation.
+#[test]
+fn encoding_matches_documentation() {
+    let blob = |text: &str| [&(text.len() as u64).to_le_bytes()[..], text.as_bytes()].concat();
+    let put = KvOperation::put(b"a", b"bc");
+    let bytes = [
+        &[0, 0, 0, 0, 1, 0, 0, 0][..],
+        &blob("a"),
+        &[1],
+        &blob("bc"),
+        &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+    ];
+    assert_eq!(put.to_bytes(), bytes.concat());
+    let result = KvResult::Done { revision: 2, outcome: Outcome::Put { previous: None } };
+    assert_eq!(result.to_bytes(), [0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0]);
+}
+
+#[test]
+fn queries_report_last_change_of_missing_keys_and_ranges() {
+    let mut state = state();
+    let (missing, range) = (KvOperation::get(b"m"), KvOperation::list_prefix(b"", 10));
+    let writes =
+        [KvOperation::put(b"m", b"1"), KvOperation::delete(b"m"), KvOperation::put(b"m", b"1")];
+    for (index, write) in writes.iter().enumerate() {
+        let seq = index as u64 + 1;
+        execute(&mut state, seq, &write.to_bytes());
+        for query in [&missing, &range] {
+            assert_eq!(state.query(CLIENT, &query.to_bytes()).changed, Seq(seq), "{write:?}");
+        }
+    }
+    execute(&mut state, 9, &KvOperation::compare_and_set(b"m", None, b"3").to_bytes());
+    let changed = state.query(CLIENT, &missing.to_bytes()).changed;
+    assert_eq!(changed, Seq(3), "a mismatch changes nothing");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+
+    /// The model keeps the whole content at each revision.
+    #[test]
+    fn store_matches_model(seed: u64, count in 1..80u64, history_bytes in 1_000..20_000u64) {
+        let (mut state, mut model, mut random) = (state(), Model::new(history_bytes), Random::new(seed));
+        state.set_limits(Limits { history_bytes, ..Limits::default() }, Seq(0));
+        for seq in 1..=count {
+            let latest = Summary::of(&View::new(state.tree())).revision;
+            let operation = operations::draw(&mut random, "", latest);
+            let bytes = operation.to_bytes();
+            if operation.is_read() {
+                let answer = state.query(CLIENT, &bytes);
+                let expected = model.query(&bytes, seq - 1);
+                prop_assert_eq!(KvResult::from_bytes(&answer.result), Ok(expected), "{:?}", operation);
+                if state.proof_range(&bytes).is_some() {
+                    prop_assert_eq!(proved(&state, &bytes), answer.result);
+                }
+            }
+            let result = execute(&mut state, seq, &bytes).result;
+            let expected = model.execute(&bytes, seq, seq);
+            prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
+            let summary = Summary::of(&View::new(state.tree()));
+            prop_assert_eq!((summary.first, summary.history_bytes), model.retained_at(seq));
+        }
+    }
+
+    #[test]
+    fn altered_operations_never_panic(seed: u64, altered in prop::collection::vec((0..400usize, any::<u8>()), 1..40)) {
+        let (mut state, mut random) = (state(), Random::new(seed));
+        for (seq, (place, byte)) in (1..).zip(altered) {
+            let mut bytes = operations::draw(&mut random, "", 5).to_bytes();
+            let length = bytes.len();
+            bytes[place % length] = byte;
+            let kept = execute(&mut state, seq, &bytes);
+            prop_assert!(KvResult::from_bytes(&kept.result).is_ok());
+            let answer = state.query(CLIENT, &bytes);
+            if state.proof_range(&bytes).is_some() {
+                prop_assert_eq!(proved(&state, &bytes), answer.result);
+            }
+        }
+    }
+}
+
+fn state() -> State {
+    State::genesis(Arc::new(KeyValue), Limits::default(), [CLIENT])
+}
+
+/// Executes an operation whose request number is `seq`.
+fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
+    let request = RequestRef {
+        client: CLIENT,
+        session: SessionId(0),
+        first: RequestNumber(seq),
+        acknowledged: state.highest(CLIENT),
+        operations: &[operation.into()],
+    };
+    let at = Moment { seq: Seq(seq), time: Timestamp(seq) };
+    let mut executed = state.execute(&at, request);
+    match executed.remove(0).outcome {
+        Fate::Executed(kept) => kept,
+        other => panic!("not executed: {other:?}"),
+    }
+}
+
+/// The result that a client computes from proved entries.
+fn proved(state: &State, operation: &[u8]) -> Vec<u8> {
+    let range = state.reader().proved_range(operation).unwrap_or(KeyRange::between(b"", b""));
+    let entries =
+        state.tree().range(&range).map(|(key, entry)| (key, entry.value.clone(), entry.changed));
+    answer_from_proof(&KeyValue, CLIENT, operation, entries)
+}
+
+/// Others could overwrite the whole history between two changes of its keys.
+#[test]
+fn quiet_watch_learns_in_time_that_it_must_catch_up() {
+    let mut store = Solo::new();
+    store.context.space.history = 20_000;
+    let (keys, after) = (KeyRange::single(b"quiet"), 1);
+    let question = Watch { keys, after, until: 0, skip: 0 };
+    let watch = KvOperation::Watch(question.clone());
+    let awaits = |store: &Solo| KeyValue.awaits(&watch.to_bytes(), &View::new(&store.tree));
+    let ranges = awaits(&store).expect("nothing has changed");
+    while awaits(&store).is_some() {
+        store.put("busy", &"x".repeat(200));
+        assert!(store.seq < 1_000);
+    }
+    let view = View::new(&store.tree);
+    let changed =
+        |range: &KeyRange| store.tree.last_change(&quorate_state::data::data_range(range));
+    assert!(ranges.iter().any(|range| changed(range) == Seq(store.seq)), "replicas check it now");
+    assert_eq!(store.query(&watch), refused(KvRefusal::Future));
+    let latest = Watch { until: Summary::of(&view).revision, ..question };
+    assert!(matches!(store.query(&KvOperation::Watch(latest)), KvResult::Done { .. }));
+}
+
+/// All its values are written to the history at once when the lease ends.
+#[test]
+fn values_of_a_lease_are_limited() {
+    let mut store = Solo::new();
+    store.context.space = Space { data: 1 << 30, history: 1 << 20, client: None };
+    store.run(&KvOperation::Lease(LeaseOperation::Grant(7, Span::seconds(9))));
+    let mut write = |key: usize, bytes: usize, lease| {
+        let (key, value) = (key.to_string().as_str().into(), Some(vec![7; bytes].into()));
+        let put = Put { key, value, lease, returns_previous: false };
+        store.run(&KvOperation::Do(Action::Put(put)))
+    };
+    let is_done = |result: KvResult| matches!(result, KvResult::Done { .. });
+    assert!((0..66).all(|key| is_done(write(key, 1, Some(7)))));
+    assert!((0..64).all(|key| is_done(write(key, MAX_VALUE_BYTES, None))));
+    assert_eq!(write(64, MAX_VALUE_BYTES, None), refused(KvRefusal::TooMuch));
+    assert_eq!(write(65, MAX_VALUE_BYTES, Some(7)), refused(KvRefusal::TooMuch));
+    assert!(is_done(write(0, 1, None)));
+    assert!(is_done(write(64, MAX_VALUE_BYTES, None)));
+}
+
+/// A client with few rights takes the number of another client's lease that has ended.
+#[test]
+fn lease_of_limited_client_is_not_shared() {
+    let mut solo = Solo::new();
+    let grant = KvOperation::Lease(LeaseOperation::Grant(7, Span::seconds(9)));
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7));
+    let put =
+        Put { key: "k".into(), value: Some("v".into()), lease: Some(7), returns_previous: false };
+    let put = KvOperation::Do(Action::Put(put));
+    for is_shared in [false, true] {
+        solo.context.client = ClientId(8);
+        solo.context.may_do_everything = is_shared;
+        assert!(matches!(solo.run(&grant), KvResult::Done { .. }));
+        solo.context.client = CLIENT;
+        solo.context.may_do_everything = true;
+        for operation in [&renewal, &put] {
+            let result = solo.run(operation);
+            assert_eq!(
+                result == refused(KvRefusal::OtherLease { lease: 7 }),
+                !is_shared,
+                "{result:?}"
+            );
+        }
+        let revoked = solo.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
+        assert!(matches!(revoked, KvResult::Done { .. }));
+    }
+}
+
+#[test]
+fn lease_needs_write_access_and_counts_against_the_byte_limit() {
+    let mut store = Solo::new();
+    let grant = |id| KvOperation::Lease(LeaseOperation::Grant(id, MIN_TTL));
+    store.context.may_write = false;
+    assert_eq!(store.run(&grant(1)), refused(KvRefusal::ReadOnly));
+    store.context.may_write = true;
+    store.context.space.client = Some(399);
+    assert!(matches!(store.run(&grant(1)), KvResult::Done { .. }));
+    assert_eq!(store.run(&grant(2)), refused(KvRefusal::Quota { limit: 399 }));
+    assert_eq!(store.put("a", ""), refused(KvRefusal::Quota { limit: 399 }));
+}
+
+#[test]
+fn limited_client_lists_only_its_own_leases() {
+    let mut store = Solo::new();
+    for id in [1, 2] {
+        store.context.client = ClientId(id);
+        store.run(&KvOperation::Lease(LeaseOperation::Grant(id.into(), MIN_TTL)));
+    }
+    for (may_do_everything, expected) in [(false, vec![2]), (true, vec![1, 2])] {
+        store.context.may_do_everything = may_do_everything;
+        let listed = store.run(&KvOperation::Lease(LeaseOperation::List));
+        assert_eq!(
+            listed,
+            KvResult::Done { revision: 1, outcome: Outcome::Leases(expected.into()) }
+        );
+    }
+}

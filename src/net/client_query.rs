@@ -1,0 +1,148 @@
+//! Queries of clients about a node itself: its status, and its evidence against replicas.
+//!
+//! The response is the claim of one node. Clients verify the signed parts of it. They also remove
+//! control characters from its texts, because a byzantine replica may have written them.
+//!
+//! A connection whose first frame is a query carries nothing but queries. It does not replace the
+//! client's connection for requests.
+
+use super::status::EvidenceRecord;
+use crate::hello;
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::Value;
+
+/// The first bytes of each query and response. No protocol message begins with them: its first four
+/// bytes are the number of its kind.
+const PREFIX: &[u8; 16] = b"quorate inquiry1";
+
+/// Maximum bytes of evidence records in one response.
+const MAX_RECORDS_BYTES: usize = 16 << 20;
+
+/// A query of a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClientQuery {
+    /// Asks for the node's status.
+    Status,
+    /// Asks for the node's evidence, as a list of [`EvidenceRecord`].
+    Evidence,
+}
+
+impl ClientQuery {
+    /// Encodes the query.
+    pub fn frame(self) -> Bytes {
+        let word: &[u8] = match self {
+            ClientQuery::Status => b"status",
+            ClientQuery::Evidence => b"evidence",
+        };
+        [PREFIX, word].concat().into()
+    }
+
+    /// Decodes a query; none if the frame is something else.
+    pub fn decode(frame: &[u8]) -> Option<ClientQuery> {
+        match frame.strip_prefix(PREFIX)? {
+            b"status" => Some(ClientQuery::Status),
+            b"evidence" => Some(ClientQuery::Evidence),
+            _ => None,
+        }
+    }
+}
+
+/// Encodes a response.
+pub fn encode_response<T: Serialize>(response: &T) -> Bytes {
+    let mut frame = PREFIX.to_vec();
+    serde_json::to_writer(&mut frame, response).expect("plain data can be written as JSON");
+    frame.into()
+}
+
+/// The evidence that fits into one response.
+pub fn records_that_fit(records: &[EvidenceRecord]) -> Vec<&EvidenceRecord> {
+    let mut bytes = 0;
+    let fits = |evidence: &&EvidenceRecord| {
+        let fits = bytes + evidence.record.len() <= MAX_RECORDS_BYTES;
+        bytes += if fits { evidence.record.len() } else { 0 };
+        fits
+    };
+    records.iter().filter(fits).collect()
+}
+
+/// Decodes a response. Its texts are safe to print on a terminal.
+pub fn decode_response<T: serde::de::DeserializeOwned>(frame: &[u8]) -> Result<T, BadResponse> {
+    let text = frame.strip_prefix(PREFIX).ok_or(BadResponse::NotAResponse)?;
+    let invalid = |error: serde_json::Error| BadResponse::Invalid(error.to_string());
+    let mut value = serde_json::from_slice(text).map_err(invalid)?;
+    sanitize(&mut value);
+    serde_json::from_value(value).map_err(invalid)
+}
+
+/// Fields with certificates and evidence in hexadecimal digits. They are verified and never
+/// printed, and may be longer than texts.
+const HEX_FIELDS: [&str; 3] = ["links", "stable_certificate", "record"];
+
+/// Shortens all texts and removes their control characters.
+fn sanitize(value: &mut Value) {
+    match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        Value::String(text) => *text = hello::sanitize(text.as_bytes()),
+        Value::Array(values) => values.iter_mut().for_each(sanitize),
+        Value::Object(fields) => {
+            let texts = fields.iter_mut().filter(|(name, value)| !is_hex_field(name, value));
+            texts.for_each(|(_, value)| sanitize(value));
+        }
+    }
+}
+
+fn is_hex_field(name: &str, value: &Value) -> bool {
+    let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    HEX_FIELDS.contains(&name) && value.as_str().is_some_and(is_hex)
+}
+
+/// Why a response cannot be decoded.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BadResponse {
+    /// The frame is not a response to a query.
+    #[error("it does not answer the query: it runs another version, or is byzantine")]
+    NotAResponse,
+    /// This version cannot read the response.
+    #[error("its response is invalid ({0}): it runs another version, or is byzantine")]
+    Invalid(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn received(value: &Value) -> Value {
+        decode_response(&encode_response(value)).expect("a response")
+    }
+
+    #[test]
+    fn removes_control_characters_from_all_texts() {
+        let text = "\u{1b}[2J\u{1b}[Hall is well\r\n\u{9b}31m";
+        let response = received(&json!({
+            "run_state": text,
+            "last_view_change": { "why": text },
+            "peers": [{ "reason": text }],
+            "record": text,
+        }));
+        let texts = [
+            &response["run_state"],
+            &response["last_view_change"]["why"],
+            &response["peers"][0]["reason"],
+            &response["record"],
+        ];
+        for text in texts {
+            assert_eq!(text, " [2J [Hall is well   31m");
+        }
+    }
+
+    #[test]
+    fn shortens_long_texts_but_not_evidence() {
+        let long = "0".repeat(1 << 20);
+        let response = received(&json!([{ "kind": long, "record": long }]));
+        let kind = response[0]["kind"].as_str();
+        assert!(kind.is_some_and(|kind| kind.len() <= 1 << 10), "{response}");
+        assert_eq!(response[0]["record"], long);
+    }
+}

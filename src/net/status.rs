@@ -1,0 +1,368 @@
+//! The status and the evidence that a node shows to operators.
+//!
+//! The names of the fields are part of the interface: they are the names in the JSON.
+
+use quorate_core::wire::{self, List};
+use quorate_message::{Evidence, Link};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The status of a node at a recent moment. All times are in milliseconds.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// Number of the replica.
+    pub id: u16,
+    /// Version of the program.
+    pub version: String,
+    /// Id of the cluster, in hexadecimal digits.
+    pub cluster: String,
+    /// Time since the start.
+    pub uptime_ms: u64,
+    /// The highest protocol version that the program supports.
+    #[serde(default)]
+    pub protocol_version: u16,
+    /// Number of the epoch.
+    #[serde(default)]
+    pub epoch: u64,
+    /// A change of members or parameters in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<ChangeStatus>,
+    /// The links from epoch 0 to this one, encoded as on the wire, in hexadecimal digits. They prove
+    /// the keys of the replicas. Absent in epoch 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub links: Option<String>,
+    /// Current view, or the view that the replica has asked for.
+    pub view: u64,
+    /// Whether the replica takes part in that view; false while it waits for the new-view.
+    pub active: bool,
+    /// Primary of that view.
+    pub primary: u16,
+    /// `primary` or `backup`.
+    pub role: String,
+    /// `starting`, `awaiting_next_epoch`, `voting` or `halted`.
+    pub participation: String,
+    /// `running`, or why the replica handles no messages: `disk full`, `disk read-only`, `stopped`,
+    /// or `stopped: ` and the error.
+    pub run_state: String,
+    /// Why checkpoints cannot be written: `disk full` or `disk read-only`. Meanwhile the replica
+    /// signs none. Absent if they can be written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint_write_error: Option<String>,
+    /// Last executed sequence number.
+    pub executed: u64,
+    /// Sequence number of the stable checkpoint.
+    pub stable: u64,
+    /// Certificate of the stable checkpoint, encoded as on the wire, in hexadecimal digits. Null
+    /// before the first checkpoint.
+    pub stable_certificate: Option<String>,
+    /// Whether the replica fetches a state from its peers.
+    pub in_state_transfer: bool,
+    /// Whether the replica's state differed from a certified one and is not replaced yet.
+    pub diverged: bool,
+    /// Current view-change timeout.
+    pub view_change_timeout_ms: u64,
+    /// Time until the replica's next timer expires.
+    pub next_deadline_ms: u64,
+    /// The view-change timer. Absent if it does not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub view_change_timer: Option<TimerStatus>,
+    /// Time since the replica's last step. The other times include it.
+    #[serde(default)]
+    pub age_ms: u64,
+    /// The last view change that this replica asked for.
+    pub last_view_change: Option<ViewChangeStatus>,
+    /// Evidence against replicas.
+    pub evidence: Vec<EvidenceSummary>,
+    /// The other replicas, as seen by this one.
+    pub peers: Vec<PeerStatus>,
+    /// Number of items in memory, by kind.
+    pub memory: MemoryStatus,
+    /// Numbers about the service's data, by name, and the number of waiting `watches`.
+    #[serde(default)]
+    pub service: BTreeMap<String, u64>,
+    /// The clients. Absent at the admin address, which needs no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients: Option<ClientsStatus>,
+}
+
+/// The clients, as a replica reports them to one of them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClientsStatus {
+    /// Name of the client that asks.
+    pub own_name: String,
+    /// Number of clients that are not revoked.
+    pub count: usize,
+}
+
+/// A change of members or parameters that waits for the next epoch, or for a replica that may join.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangeStatus {
+    /// Replicas that may join and have not done so.
+    pub may_join: Vec<u16>,
+    /// Whether the present epoch ends soon.
+    pub is_ending: bool,
+    /// Members that have not announced a key for the next epoch yet. It waits about two minutes
+    /// for them.
+    pub missing_keys: Vec<u16>,
+    /// The last sequence number of the present epoch, once it is known.
+    pub end: Option<u64>,
+}
+
+/// A view change that a replica asked for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ViewChangeStatus {
+    /// The requested view.
+    pub view: u64,
+    /// The reason, in words.
+    pub reason: String,
+    /// Time since the replica asked for it, in milliseconds.
+    pub ago_ms: u64,
+}
+
+/// A running view-change timer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TimerStatus {
+    /// The primary that the replica suspects when the timer expires.
+    pub suspected_primary: u16,
+    /// The view that the replica then asks for.
+    pub next_view: u64,
+    /// Time until the timer expires, in milliseconds.
+    pub expires_in_ms: u64,
+}
+
+/// Names a replica that signed two conflicting messages.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EvidenceSummary {
+    /// Number of the faulty replica.
+    pub replica: u16,
+    /// Kind of the messages: `pre-prepare`, `prepare`, `commit`, `checkpoint`, `view-change` or
+    /// `new-view`.
+    pub kind: String,
+}
+
+/// Evidence against a replica. Anybody can verify it with the cluster's file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EvidenceRecord {
+    /// The faulty replica, and the kind of the messages.
+    #[serde(flatten)]
+    pub summary: EvidenceSummary,
+    /// The epoch in which the replica signed the messages.
+    pub epoch: u64,
+    /// The `SavedEvidence`, encoded as on the wire, in hexadecimal digits.
+    pub record: String,
+}
+
+/// A peer, as seen by one replica.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PeerStatus {
+    /// Number of the peer.
+    pub id: u16,
+    /// Whether this replica is connected to it.
+    pub connected: bool,
+    /// Why it is not connected.
+    pub reason: Option<String>,
+    /// Time since its last message, in milliseconds. Null if none has arrived.
+    pub last_seen_ago_ms: Option<u64>,
+    /// Its view, as it reported.
+    pub view: Option<u64>,
+    /// Its last executed sequence number, as it reported.
+    pub executed: Option<u64>,
+    /// Sequence number of its stable checkpoint, as it reported.
+    pub stable: Option<u64>,
+}
+
+/// Number of items that a replica holds in memory.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct MemoryStatus {
+    /// Slots of the current view.
+    pub slots: usize,
+    /// Prepared certificates.
+    pub prepared_certificates: usize,
+    /// Decided batches with their certificates.
+    pub decided_batches: usize,
+    /// All batches.
+    pub batches: usize,
+    /// Requests that wait for execution.
+    pub waiting_requests: usize,
+    /// Own votes, kept so that the replica signs no conflicting ones.
+    pub signed_votes: usize,
+}
+
+impl Status {
+    /// The links to the epoch of the replica. They are not verified.
+    pub fn links(&self) -> Option<List<Link>> {
+        wire::decode(&unhex(self.links.as_deref()?)?, wire::MAX_BYTES).ok()
+    }
+
+    /// Moves all times forward, for a status that was published a while ago.
+    pub fn after(&self, elapsed_ms: u64) -> Status {
+        let mut later = self.clone();
+        later.age_ms += elapsed_ms;
+        later.uptime_ms += elapsed_ms;
+        later.next_deadline_ms = later.next_deadline_ms.saturating_sub(elapsed_ms);
+        if let Some(timer) = &mut later.view_change_timer {
+            timer.expires_in_ms = timer.expires_in_ms.saturating_sub(elapsed_ms);
+        }
+        if let Some(view_change) = &mut later.last_view_change {
+            view_change.ago_ms += elapsed_ms;
+        }
+        later
+            .peers
+            .iter_mut()
+            .filter_map(|peer| peer.last_seen_ago_ms.as_mut())
+            .for_each(|ms| *ms += elapsed_ms);
+        later
+    }
+
+    /// Whether the replica hangs: a timer expired long ago, and it has taken no step since.
+    pub fn is_stalled(&self) -> bool {
+        self.next_deadline_ms == 0 && self.age_ms >= STALLED_MS
+    }
+
+    /// Whether the replica is the primary of its view.
+    pub fn is_primary(&self) -> bool {
+        self.id == self.primary
+    }
+
+    /// Whether the replica may vote.
+    pub fn is_voting(&self) -> bool {
+        self.participation == VOTING
+    }
+
+    /// How many sequence numbers the replica is behind the highest one that a correct peer has
+    /// executed.
+    pub fn lag(&self) -> u64 {
+        let reported = self.peers.iter().filter_map(|peer| peer.executed);
+        let max_faulty = self.peers.len() / 3;
+        let highest = highest_credible(reported, max_faulty);
+        highest.unwrap_or(0).saturating_sub(self.executed)
+    }
+
+    /// Why the node does not serve clients; empty if it does. It needs connections to a quorum of
+    /// replicas, itself included.
+    pub fn not_ready_reasons(&self, quorum: usize) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if self.run_state != RUNNING {
+            reasons.push(format!("it handles no messages: {}", self.run_state));
+        } else if self.is_stalled() {
+            let seconds = self.age_ms / 1_000;
+            reasons.push(format!("it has done nothing for {seconds} s: its disk may hang"));
+        }
+        if let Some(why) = &self.checkpoint_write_error {
+            reasons.push(format!("it cannot write checkpoints: {why}"));
+        }
+        if !self.is_voting() {
+            reasons.push(format!("it does not vote: it is {}", self.participation));
+        }
+        if !self.active {
+            reasons.push(format!("it waits for the new-view of view {}", self.view));
+        }
+        if self.in_state_transfer {
+            reasons.push("it fetches the state from its peers".to_owned());
+        }
+        if self.diverged {
+            reasons.push("its state was wrong and is being replaced".to_owned());
+        }
+        let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
+        if connected < quorum {
+            reasons.push(format!("{connected} replicas are connected, and {quorum} are needed"));
+        }
+        reasons
+    }
+}
+
+/// The highest number that a correct replica reported at least, if `max_faulty` of the reports may
+/// be false. None if there are too few reports.
+pub fn highest_credible(reported: impl Iterator<Item = u64>, max_faulty: usize) -> Option<u64> {
+    let mut reported: Vec<u64> = reported.collect();
+    reported.sort_unstable();
+    reported.into_iter().rev().nth(max_faulty)
+}
+
+/// Milliseconds without a step, after a timer has expired, from which a replica counts as stalled.
+/// The usual cause is a disk that hangs.
+const STALLED_MS: u64 = 10_000;
+
+/// Value of [`Status::run_state`] while the replica handles messages.
+pub const RUNNING: &str = "running";
+
+/// Value of [`Status::participation`] while the replica may vote.
+pub const VOTING: &str = "voting";
+
+impl EvidenceSummary {
+    /// Summarises evidence.
+    pub fn of(evidence: &Evidence) -> EvidenceSummary {
+        let kind = match evidence {
+            Evidence::PrePrepare(..) => "pre-prepare",
+            Evidence::Prepare(..) => "prepare",
+            Evidence::Commit(..) => "commit",
+            Evidence::Checkpoint(..) => "checkpoint",
+            Evidence::ViewChange(..) => "view-change",
+            Evidence::NewView(..) => "new-view",
+        };
+        EvidenceSummary { replica: evidence.accused().0, kind: kind.to_owned() }
+    }
+}
+
+/// Writes bytes in hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    use std::fmt::Write;
+    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("writing to a string does not fail");
+        text
+    })
+}
+
+/// Decodes hexadecimal digits.
+pub fn unhex(hex: &str) -> Option<Vec<u8>> {
+    let digits = hex.as_bytes();
+    if !digits.len().is_multiple_of(2) {
+        return None;
+    }
+    let digit =
+        |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
+    digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
+}
+
+/// The status of an idle replica in view 0, except for the given fields.
+#[cfg(any(test, feature = "testing"))]
+pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
+    let mut status = serde_json::json!({
+        "id": id, "version": "0", "cluster": "", "uptime_ms": 1, "view": 0, "active": true,
+        "primary": 0, "role": if id == 0 { "primary" } else { "backup" },
+        "participation": "voting", "run_state": "running", "executed": 7, "stable": 0,
+        "stable_certificate": null, "in_state_transfer": false, "diverged": false,
+        "view_change_timeout_ms": 2_000, "next_deadline_ms": 100, "last_view_change": null,
+        "evidence": [], "peers": [], "memory": {
+            "slots": 0, "prepared_certificates": 0, "decided_batches": 0, "batches": 0,
+            "waiting_requests": 0, "signed_votes": 0,
+        },
+    });
+    for (name, value) in fields.as_object().expect("an object") {
+        status[name] = value.clone();
+    }
+    serde_json::from_value(status).expect("a status")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn lag_ignores_numbers_that_only_faulty_peers_report() {
+        let lag = |executed: [Option<u64>; 3]| {
+            let peer = |executed: &Option<u64>| {
+                json!({
+                    "id": 1, "connected": true, "reason": null, "last_seen_ago_ms": null,
+                    "view": null, "executed": executed, "stable": null,
+                })
+            };
+            let peers: Vec<Value> = executed.iter().map(peer).collect();
+            status_with(0, &json!({ "peers": peers })).lag()
+        };
+        assert_eq!(lag([Some(u64::MAX), Some(7), Some(5)]), 0);
+        assert_eq!(lag([Some(u64::MAX), Some(9), Some(5)]), 2);
+        assert_eq!(lag([Some(u64::MAX), None, None]), 0);
+    }
+}

@@ -1,0 +1,355 @@
+//! `replica-N.toml`: the configuration of one replica.
+
+use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
+use quorate_config::parse::{Kind, parse};
+use quorate_config::text::{Time, table};
+use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
+use quorate_core::types::ReplicaId;
+use quorate_net::{Directory, Limits};
+use quorate_replica::Settings;
+use serde::Deserialize;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+
+/// The configuration of a replica, with that of its cluster.
+#[derive(Clone, Debug)]
+pub struct ReplicaConfig {
+    /// Path of the file.
+    pub path: PathBuf,
+    /// Configuration of the cluster.
+    pub cluster: ClusterFile,
+    /// Addresses and keys of the replicas and clients.
+    pub directory: Arc<Directory>,
+    /// Number of the replica.
+    pub id: ReplicaId,
+    /// Paths of its private keys.
+    pub key_files: KeyFiles,
+    /// Data directory.
+    pub data: PathBuf,
+    /// Address of the replica, as `host:port`.
+    pub address: String,
+    /// Listen address for replicas and clients, as `host:port`. Default: the replica's address.
+    pub listen: Option<String>,
+    /// Listen address for operators.
+    pub admin: SocketAddr,
+    /// Host names accepted in requests to the admin address, besides the default ones.
+    pub admin_allowed_hosts: Vec<String>,
+    /// Settings of the text log.
+    pub log: Log,
+    /// Settings of the replica.
+    pub settings: Settings,
+    /// Limits of connections.
+    pub limits: Limits,
+    /// Settings of the storage.
+    pub storage: StorageSettings,
+}
+
+/// Settings of the text log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Log {
+    /// Format of the lines.
+    pub format: LogFormat,
+    /// `error`, `warn`, `info`, `debug` or `trace`; or a list with levels for single modules.
+    pub level: String,
+}
+
+impl Default for Log {
+    fn default() -> Log {
+        Log { format: LogFormat::Text, level: "info".to_string() }
+    }
+}
+
+impl Log {
+    /// Parses the level. Refuses unknown words: the filter would take them for the names of
+    /// modules, and log nothing.
+    pub fn filter(&self) -> Result<Targets, String> {
+        let is_bare = |part: &&str| !part.contains('=');
+        let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
+        let mut bare = self.level.split(',').map(str::trim).filter(is_bare);
+        match bare.find(|part| !is_level(part)) {
+            Some(word) => Err(self.invalid_level(&format!("{word:?} is not a level"))),
+            None => self
+                .level
+                .replace(' ', "")
+                .parse()
+                .map_err(|error: ParseError| self.invalid_level(&error.to_string())),
+        }
+    }
+
+    fn invalid_level(&self, why: &str) -> String {
+        format!(
+            "log.level {:?} is invalid ({why}): write error, warn, info, debug or trace; or add \
+             levels for single modules, e.g. \"info,quorate_net=debug\"",
+            self.level
+        )
+    }
+}
+
+/// Format of the text log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Text for people.
+    Text,
+    /// One JSON object for each line.
+    Json,
+}
+
+/// Settings of the storage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StorageSettings {
+    /// Size of a log file, in bytes. One more file is always allocated in advance.
+    pub segment_bytes: u64,
+}
+
+impl Default for StorageSettings {
+    fn default() -> StorageSettings {
+        StorageSettings { segment_bytes: 16 << 20 }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawReplica {
+    cluster: PathBuf,
+    id: u16,
+    key: PathBuf,
+    tls_key: PathBuf,
+    #[serde(default)]
+    insecure_key_permissions: bool,
+    data: PathBuf,
+    address: Option<String>,
+    listen: Option<String>,
+    admin: SocketAddr,
+    #[serde(default)]
+    admin_allowed_hosts: Vec<String>,
+    #[serde(default)]
+    log: RawLog,
+    #[serde(default)]
+    settings: RawSettings,
+    #[serde(default)]
+    limits: RawLimits,
+    #[serde(default)]
+    storage: RawStorage,
+}
+
+table!(RawLog of Log { format: LogFormat, level: String });
+
+table!(RawSettings of Settings {
+    view_change_timeout: Time,
+    max_view_change_timeout: Time,
+    status_interval: Time,
+    fetch_timeout: Time,
+    pipeline: u64,
+    eager_batches: u64,
+    batching_delay: Time,
+    shared_checks_min_requests: usize,
+    shared_checks_timeout: Time,
+    vote_reservation: u64,
+    slow_primary_factor: u64,
+    slow_primary_min_delay: Time,
+});
+
+table!(RawLimits of Limits {
+    handshake_timeout: Time,
+    max_handshakes: usize,
+    max_handshakes_per_address: usize,
+    max_client_connections: usize,
+    max_connections_per_client: usize,
+    max_replica_connections_per_second: u32,
+    max_client_connections_per_second: u32,
+    replica_idle_timeout: Time,
+    client_keepalive: Time,
+    message_timeout: Time,
+});
+
+table!(RawStorage of StorageSettings { segment_bytes: u64 });
+
+impl ReplicaConfig {
+    /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads
+    /// the keys.
+    pub fn load(path: &Path) -> Result<ReplicaConfig, ConfigError> {
+        let raw: RawReplica = parse(Kind::Replica, path, &read(path)?)?;
+        let cluster_path = beside(path, &raw.cluster);
+        let cluster = ClusterFile::load(&cluster_path)?;
+        let directory = Arc::new(cluster.directory_of(&cluster_path)?);
+        let id = ReplicaId(raw.id);
+        let Some(address) = directory.address_of(id).or(raw.address) else {
+            return Err(wrong(
+                path,
+                format!(
+                    "replica {id} is not in {}: correct `id` or `cluster`; or, for a replica that \
+                     joins a running cluster, set `address`",
+                    cluster_path.display()
+                ),
+            ));
+        };
+        let config = ReplicaConfig {
+            path: path.to_path_buf(),
+            cluster,
+            directory,
+            id,
+            key_files: KeyFiles {
+                key: beside(path, &raw.key),
+                tls_key: beside(path, &raw.tls_key),
+                skip_permission_check: raw.insecure_key_permissions,
+            },
+            data: beside(path, &raw.data),
+            address,
+            listen: raw.listen,
+            admin: raw.admin,
+            admin_allowed_hosts: raw.admin_allowed_hosts,
+            log: raw.log.into(),
+            settings: raw.settings.into(),
+            limits: raw.limits.into(),
+            storage: raw.storage.into(),
+        };
+        config.check().map_err(|what| wrong(path, what))?;
+        Ok(config)
+    }
+
+    /// Refuses settings with which the node could not serve.
+    fn check(&self) -> Result<(), String> {
+        self.log.filter()?;
+        self.require_separate_data()?;
+        let settings = &self.settings;
+        let positive = [
+            ("settings.view_change_timeout", settings.view_change_timeout.0),
+            ("settings.status_interval", settings.status_interval.0),
+            ("settings.fetch_timeout", settings.fetch_timeout.0),
+            ("settings.pipeline", settings.pipeline),
+            ("settings.eager_batches", settings.eager_batches),
+            ("settings.shared_checks_timeout", settings.shared_checks_timeout.0),
+            ("settings.slow_primary_factor", settings.slow_primary_factor),
+            ("settings.slow_primary_min_delay", settings.slow_primary_min_delay.0),
+            ("limits.max_handshakes", self.limits.max_handshakes as u64),
+            ("limits.max_handshakes_per_address", self.limits.max_handshakes_per_address as u64),
+            ("limits.max_client_connections", self.limits.max_client_connections as u64),
+            ("limits.max_connections_per_client", self.limits.max_connections_per_client as u64),
+            (
+                "limits.max_client_connections_per_second",
+                u64::from(self.limits.max_client_connections_per_second),
+            ),
+            (
+                "limits.max_replica_connections_per_second",
+                u64::from(self.limits.max_replica_connections_per_second),
+            ),
+            ("limits.handshake_timeout", self.limits.handshake_timeout.as_micros() as u64),
+            ("limits.message_timeout", self.limits.message_timeout.as_micros() as u64),
+        ];
+        if let Some((name, _)) = positive.iter().find(|(_, value)| *value == 0) {
+            return Err(format!(
+                "{name} must be greater than 0: write a larger value, or remove the line for the \
+                 default"
+            ));
+        }
+        // TCP sends probes in intervals of a third of this time, in whole seconds.
+        if self.limits.client_keepalive.as_secs() < 3 {
+            return Err("limits.client_keepalive must be at least 3s".to_string());
+        }
+        if settings.max_view_change_timeout < settings.view_change_timeout {
+            let what = "settings.max_view_change_timeout must not be less than \
+                        settings.view_change_timeout";
+            return Err(what.into());
+        }
+        let status_interval = std::time::Duration::from(Time::from(settings.status_interval));
+        // An idle replica sends every fifth status.
+        if self.limits.replica_idle_timeout < status_interval * 10 {
+            return Err("limits.replica_idle_timeout must be at least ten times \
+                        settings.status_interval, or connections of idle replicas are closed"
+                .into());
+        }
+        if !(1 << 16..=1 << 32).contains(&self.storage.segment_bytes) {
+            return Err("storage.segment_bytes must be from 65536 to 4294967296".into());
+        }
+        Ok(())
+    }
+
+    /// Refuses a data directory inside the folder of the keys or of the configuration. These
+    /// folders are copied to other hosts and restored from backups, which must never happen to the
+    /// data.
+    fn require_separate_data(&self) -> Result<(), String> {
+        let KeyFiles { key, tls_key, .. } = &self.key_files;
+        let data = resolve(&self.data);
+        let files = [(key, "keys"), (tls_key, "keys"), (&self.path, "configuration")];
+        let conflict = files.into_iter().find(|(file, _)| {
+            let folder = file.parent().unwrap_or(Path::new(""));
+            data.starts_with(resolve(folder))
+        });
+        match conflict {
+            Some((_, content)) => Err(format!(
+                "the data directory {} is in the folder of the {content}: set `data` to a separate \
+                 folder, e.g. \"../data/replica-{}\"",
+                data.display(),
+                self.id
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Loads the private keys, and compares them with the keys in the cluster's file.
+    pub fn keys(&self) -> Result<ReplicaKeys, KeyError> {
+        self.key_files.load_replica(&self.directory, self.id)
+    }
+
+    /// Whether the listen address has a name that cannot be resolved now.
+    pub fn awaits_name(&self) -> bool {
+        let address = self.listen.as_deref().unwrap_or(&self.address);
+        let found = address.to_socket_addrs();
+        found.is_err_and(|error| error.kind() != std::io::ErrorKind::InvalidInput)
+    }
+
+    /// Resolves the listen address for replicas and clients. That may take a while.
+    pub fn listen_address(&self) -> Result<SocketAddr, ConfigError> {
+        let address = self.listen.as_deref().unwrap_or(&self.address);
+        let found = address.to_socket_addrs().map(|mut found| found.next());
+        match found {
+            Ok(Some(found)) if do_overlap(found, self.admin) => Err(wrong(
+                &self.path,
+                format!(
+                    "`admin` ({}) uses the same port as the listen address for replicas and \
+                     clients ({found}): give `admin` another port",
+                    self.admin
+                ),
+            )),
+            Ok(Some(found)) => Ok(found),
+            Ok(None) => Err(wrong(
+                &self.path,
+                format!("{address:?} has no IP address: correct `listen` or the DNS entry"),
+            )),
+            Err(error) => Err(wrong(
+                &self.path,
+                format!(
+                    "cannot resolve the listen address {address:?} ({error}): set `listen`, e.g. \
+                     to \"0.0.0.0:7100\", or correct the address in the cluster's file"
+                ),
+            )),
+        }
+    }
+}
+
+/// Whether a process cannot listen on both addresses.
+fn do_overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    let is_any_ip = first.ip().is_unspecified() || second.ip().is_unspecified();
+    let is_same_port = first.port() != 0 && first.port() == second.port();
+    is_same_port && (is_any_ip || first.ip() == second.ip())
+}
+
+/// Resolves a path to an absolute one. Follows links in the part that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let path = Path::new(".").join(path);
+    let path = std::path::absolute(&path).unwrap_or(path);
+    let mut ancestors = path.ancestors();
+    let existing = ancestors.find_map(|folder| Some((folder, folder.canonicalize().ok()?)));
+    let Some((existing, real)) = existing else { return path };
+    let rest = path.strip_prefix(existing).unwrap_or(Path::new(""));
+    rest.components().fold(real, |mut resolved, part| {
+        match part {
+            Component::ParentDir => drop(resolved.pop()),
+            part => resolved.push(part),
+        }
+        resolved
+    })
+}

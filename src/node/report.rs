@@ -1,0 +1,126 @@
+//! Builds the status and the evidence that a node shows to operators.
+
+use super::Published;
+use bytes::Bytes;
+use quorate_core::wire::{self, List};
+use quorate_message::genesis::PROTOCOL_VERSIONS;
+use quorate_message::{Evidence, Link, SavedEvidence, Verified};
+use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
+use quorate_net::status::{
+    ChangeStatus, ClientsStatus, EvidenceRecord, EvidenceSummary, MemoryStatus, RUNNING, Status,
+    VOTING, hex,
+};
+use quorate_replica::{NextEpoch, Participation, Replica};
+use quorate_storage::StorageError;
+
+/// Makes this node's response.
+pub(super) fn answer(
+    query: ClientQuery,
+    published: &Published,
+    clients: Option<ClientsStatus>,
+) -> Bytes {
+    match query {
+        ClientQuery::Status => {
+            encode_response(&Status { clients, ..Status::clone(&published.status()) })
+        }
+        ClientQuery::Evidence => encode_response(&records_that_fit(&published.evidence())),
+    }
+}
+
+/// The part of the status that the replica itself knows. The event loop adds the rest.
+pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16) -> Status {
+    let id = replica.id().0;
+    let held = replica.memory_usage();
+    let evidence = replica.evidence().iter();
+    Status {
+        id,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster,
+        uptime_ms: 0,
+        protocol_version: PROTOCOL_VERSIONS[PROTOCOL_VERSIONS.len() - 1],
+        epoch: replica.epoch().number().0,
+        change: change_of(&replica.agreed().next_epoch),
+        links: (!replica.links().is_empty()).then(|| hex(&wire::encode(&links_of(replica)))),
+        view: replica.view().0,
+        active: replica.is_active(),
+        primary,
+        role: if id == primary { "primary" } else { "backup" }.to_owned(),
+        participation: participation_name(replica.participation()).to_owned(),
+        run_state: RUNNING.to_owned(),
+        checkpoint_write_error: None,
+        executed: replica.executed().0,
+        stable: replica.stable().0,
+        stable_certificate: replica
+            .stable_certificate()
+            .map(|certificate| hex(&wire::encode(&**certificate))),
+        in_state_transfer: replica.is_in_transfer(),
+        diverged: replica.is_diverged(),
+        view_change_timeout_ms: replica.view_change_timeout().0 / 1_000,
+        next_deadline_ms: 0,
+        view_change_timer: None,
+        age_ms: 0,
+        last_view_change: None,
+        evidence: evidence.map(|evidence| EvidenceSummary::of(evidence)).collect(),
+        peers: Vec::new(),
+        memory: MemoryStatus {
+            slots: held.slots,
+            prepared_certificates: held.prepared,
+            decided_batches: held.decided,
+            batches: held.batches,
+            waiting_requests: held.waiting,
+            signed_votes: held.signed_votes,
+        },
+        clients: None,
+        service: replica
+            .state()
+            .reader()
+            .statistics()
+            .into_iter()
+            .chain([("watches", replica.waiting_watches() as u64)])
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect(),
+    }
+}
+
+fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {
+    let change = ChangeStatus {
+        may_join: next.learners().iter().map(|learner| learner.id.0).collect(),
+        is_ending: next.is_ending(),
+        missing_keys: next.missing_keys().map(|id| id.0).collect(),
+        end: next.end().map(|end| end.0),
+    };
+    (change.is_ending || !change.may_join.is_empty()).then_some(change)
+}
+
+/// All evidence that a replica holds. It is of the present epoch.
+pub(super) fn evidence_of(replica: &Replica) -> Vec<EvidenceRecord> {
+    let record = |evidence: &Verified<Evidence>| {
+        let evidence = Evidence::clone(evidence);
+        let saved = SavedEvidence { links: links_of(replica), evidence };
+        EvidenceRecord {
+            summary: EvidenceSummary::of(&saved.evidence),
+            epoch: replica.epoch().number().0,
+            record: hex(&wire::encode(&saved)),
+        }
+    };
+    replica.evidence().iter().map(record).collect()
+}
+
+/// Why the disk takes no data, in two words.
+pub(super) fn disk_problem(error: &StorageError) -> &'static str {
+    if error.is_read_only() { "disk read-only" } else { "disk full" }
+}
+
+fn participation_name(participation: &Participation) -> &'static str {
+    match participation {
+        Participation::Starting { .. } => "starting",
+        Participation::AwaitingNextEpoch => "awaiting_next_epoch",
+        Participation::Voting => VOTING,
+        Participation::Halted => "halted",
+    }
+}
+
+/// The links from epoch 0 to the present one.
+fn links_of(replica: &Replica) -> List<Link> {
+    replica.links().iter().map(|link| Link::clone(link)).collect()
+}

@@ -1,0 +1,463 @@
+//! The PBFT protocol: one replica as a deterministic state machine.
+//!
+//! [`Replica::handle`] takes one input and the current time. It returns [`Effects`]: the
+//! records to write to disk, and the messages to send. [`Replica::next_deadline`] is the time
+//! at which the replica must be called even if no input arrives. This module uses no sockets,
+//! files, clocks, threads or random numbers, and no iteration order that may vary.
+//!
+//! The rules have numbers such as `VC-7`: see `docs/protocol.md`.
+//!
+//! | module | implements |
+//! | --- | --- |
+//! | `normal_case` | proposals, prepares, commits, execution (NC) |
+//! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
+//! | `shared_checks` | which replicas check clients' signatures (OP-1, OP-2) |
+//! | `fetches` | fetching missing batches and proposals (NC-11) |
+//! | `checkpoints` | checkpoints, the window, garbage collection, divergence (CP) |
+//! | `view_change` | sending view-changes, sending and entering new-views (VC) |
+//! | `progress` | the view-change timeout, slow primaries, rotation (VC-1 to VC-3, VC-8, VC-14, VC-16) |
+//! | `evidence` | evidence against faulty replicas, and leaving their views (EV) |
+//! | `start` | starting from the log (ST) |
+//! | `epochs` | voting keys, and the beginning of the next epoch (EP) |
+//! | `catch_up` | status, retransmission, answers to fetches, fetching decided batches (VC-15, SY-1) |
+//! | `timers` | the list of all deadlines |
+//! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
+//! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
+//! | `clients` | requests and receipts (CL) |
+//! | `reads` | reads, and from when on they are answered (RD) |
+//! | `vote_reservation` | votes that are sent before they are on disk (OP-3 to OP-5) |
+//! | `deferred` | answers that another thread prepares |
+//!
+//! These modules are parts of [`Replica`], which coordinates components. A component owns its state
+//! and its rules, and returns results. It does not know the replica, and calls no other component.
+//! Most modules above begin with their component, e.g. `Checkpoints` or `Accusations`. These
+//! components have files of their own:
+//!
+//! | component | holds |
+//! | --- | --- |
+//! | `views` | the view, its slots, and the view-changes |
+//! | `entries` | prepared and decided certificates, and their batches |
+//! | `peers` | the statuses and latest messages of other replicas |
+//! | `pool`, `fairness` | waiting requests, and the recently executed ones |
+//! | `vote_guard` | the kinds of votes, and the signed ones, to prevent conflicts |
+//! | `executor`, `next_epoch` | the replicated state |
+//!
+//! `slot`, `tally`, `effects`, `outgoing` and `settings` have their data types.
+
+mod agreed_timers;
+mod batching_delay;
+mod catch_up;
+mod checkpoints;
+mod clients;
+mod deferred;
+pub mod effects;
+mod entries;
+mod epochs;
+mod evidence;
+pub mod executor;
+mod fairness;
+mod fetches;
+pub mod next_epoch;
+mod normal_case;
+mod outgoing;
+mod peers;
+pub mod pool;
+mod progress;
+mod reads;
+pub mod settings;
+mod shared_checks;
+mod slot;
+mod start;
+pub mod tally;
+mod timers;
+mod transfer;
+mod view_change;
+mod views;
+pub mod vote_guard;
+mod vote_reservation;
+
+pub use deferred::DeferredAnswer;
+pub use effects::{
+    Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Parts, Record, Save, To, Unsynced,
+    VerifiedRecord, ViewChangeReason,
+};
+pub use epochs::RandomBytes;
+pub use evidence::MAX_EVIDENCE;
+pub use next_epoch::NextEpoch;
+pub use settings::Settings;
+pub use start::{DiskContents, StartError, StartOptions};
+
+use agreed_timers::AgreedTimers;
+use checkpoints::Checkpoints;
+use entries::Entries;
+use epochs::VotingKeys;
+use evidence::Accusations;
+use executor::Executor;
+use fairness::Fairness;
+use fetches::Fetches;
+use peers::Peers;
+use pool::Pool;
+use progress::ProgressMonitor;
+use quorate_core::crypto::Scheme;
+use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
+use quorate_message::{
+    ActiveEpoch, CheckedPeer, CheckpointCertificate, Evidence, Fetch, Link, PeerMessage, Reject,
+    Verified, Verifier,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use transfer::Transfer;
+use views::Views;
+use vote_guard::VoteGuard;
+
+/// Whether this replica may vote, and why not.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Participation {
+    /// The replica has started, and asks its peers for its own latest signatures (ST-4).
+    Starting {
+        /// The nonce of the start query.
+        nonce: Nonce,
+        /// The replicas that answered, this one included.
+        answered: BTreeSet<ReplicaId>,
+        /// When the query is repeated.
+        retry_at: Instant,
+        /// The peers that this replica queried again because their own query came later.
+        asked_again: BTreeSet<ReplicaId>,
+    },
+    /// The replica lost its disk, and with it its voting key. It waits for the next epoch (EP-5).
+    AwaitingNextEpoch,
+    /// The replica votes.
+    Voting,
+    /// The replica's disk has lost signed votes. The replica does nothing more (ST-5).
+    Halted,
+}
+
+/// One replica.
+pub struct Replica {
+    id: ReplicaId,
+    epoch: Arc<ActiveEpoch>,
+    committee: Committee,
+    /// The links from the first epoch to the present one.
+    links: Vec<Arc<Link>>,
+    settings: Settings,
+    participation: Participation,
+    /// The nonce of the latest start query.
+    start_nonce: Nonce,
+    voting_keys: VotingKeys,
+    vote_guard: VoteGuard,
+    executor: Executor,
+    views: Views,
+    entries: Entries,
+    checkpoints: Checkpoints,
+    /// The requests that wait for execution.
+    pool: Pool,
+    /// The requests executed recently for each client, to detect an unfair primary.
+    fairness: Fairness,
+    /// The timers that detect a faulty or slow primary.
+    progress: ProgressMonitor,
+    peers: Peers,
+    /// The batches and proposals that this replica fetches.
+    fetches: Fetches,
+    transfer: Option<Transfer>,
+    agreed_timers: AgreedTimers,
+    accusations: Accusations,
+    batching_delay: batching_delay::BatchingDelay,
+    /// Limits the empty batches that this replica accepts.
+    empty_batch_limit: RateLimit,
+    checkers: shared_checks::Checkers,
+    vote_reservation: vote_reservation::VoteReservation,
+    reads: reads::Reads,
+    now: Now,
+    /// The checkpoint that became stable while handling the current input.
+    compact_below: Option<Seq>,
+    /// The effects of the current input.
+    out: Effects,
+}
+
+impl Replica {
+    /// Handles one input. A rejected input only causes a notice.
+    pub fn handle(&mut self, now: Now, input: Input) -> Effects {
+        self.now = Now { instant: now.instant.max(self.now.instant), wall: now.wall };
+        self.out = Effects::in_epoch(self.epoch.number());
+        if self.participation != Participation::Halted {
+            let (from, outcome) = match input {
+                Input::Peer { from, epoch, message } => {
+                    (Some(from), self.on_peer(from, epoch, *message))
+                }
+                Input::Client { from, message } => (None, self.on_client(from, message)),
+                Input::Saved(seq, digest) => {
+                    self.on_state_saved(seq, digest);
+                    (None, Ok(()))
+                }
+                Input::Reserved(view, up_to) => {
+                    self.vote_reservation.on_durable(view, up_to);
+                    (None, Ok(()))
+                }
+                Input::Stops => {
+                    if let Some(record) = self.vote_reservation.release(self.view()) {
+                        self.out.record(record);
+                    }
+                    (None, Ok(()))
+                }
+                Input::Checked(checked) => self.on_checked(checked),
+                Input::Tick => {
+                    self.on_tick();
+                    (None, Ok(()))
+                }
+            };
+            if let Err(reject) = outcome {
+                self.out.notice(Notice::Rejected(from, reject));
+            }
+            if self.progress.is_lagging() {
+                // Each end of a lag counts, however short.
+                self.progress.follow_lag(self.is_behind(), self.now.instant);
+            }
+        }
+        self.begin_due_epoch();
+        self.answer_pending_reads();
+        self.permit_compaction();
+        std::mem::take(&mut self.out)
+    }
+
+    /// Handles one input, and does the signature checks and deferred answers at once.
+    pub fn handle_synchronously<S: Scheme>(
+        &mut self,
+        now: Now,
+        input: Input,
+        verifier: &Verifier<S>,
+    ) -> Effects {
+        let mut effects = self.handle(now, input);
+        loop {
+            let checks = effects.take_checks();
+            if checks.is_empty() {
+                effects.make_deferred_answers();
+                return effects;
+            }
+            for checked in verifier.check_all(checks) {
+                effects.merge(self.handle(now, Input::Checked(checked)));
+            }
+        }
+    }
+
+    fn on_peer(
+        &mut self,
+        from: ReplicaId,
+        epoch: Epoch,
+        message: CheckedPeer,
+    ) -> Result<(), Reject> {
+        if from == self.id {
+            return Err(Reject::FromSelf);
+        }
+        if epoch != self.epoch.number() {
+            return self.on_other_epoch(from, epoch);
+        }
+        let is_allowed = match message {
+            // The sender or this replica may be in an earlier epoch. Links prove themselves.
+            CheckedPeer::Status(_) | CheckedPeer::Links(_) => true,
+            // A replica that has left stops when it has this certificate.
+            CheckedPeer::Fetch(Fetch::Stable(_)) => true,
+            CheckedPeer::Fetch(_) | CheckedPeer::NextKey(_) => self.may_have_data(from),
+            _ => self.committee.has(from),
+        };
+        if !is_allowed {
+            return Err(Reject::NotAMember);
+        }
+        self.peers.note_heard(from, self.now.instant);
+        match message {
+            CheckedPeer::Relay(request) => self.on_relay(request),
+            CheckedPeer::TimerReport(report) => self.on_timer_report(report),
+            CheckedPeer::NextKey(next) => self.on_next_key(next),
+            CheckedPeer::Propose(proposal, batch) => self.on_pre_prepare(from, proposal, batch),
+            CheckedPeer::Prepare(vote) => self.on_prepare(vote),
+            CheckedPeer::Commit(vote) => self.on_commit(vote),
+            CheckedPeer::Checkpoint(vote) => self.on_checkpoint(from, vote),
+            CheckedPeer::ViewChange(view_change) => self.on_view_change(view_change),
+            CheckedPeer::NewView(new_view) => self.on_new_view(new_view),
+            CheckedPeer::Stable(certificate) => self.on_stable(from, certificate),
+            CheckedPeer::Status(status) => self.on_status(from, status),
+            CheckedPeer::Fetch(fetch) => self.on_fetch(from, fetch),
+            CheckedPeer::Batch(batch) => self.on_batch(batch),
+            CheckedPeer::Decided(certificate, batch) => self.on_decided(certificate, batch),
+            CheckedPeer::Part(seq, path, part) => self.on_part(from, seq, path, part),
+            CheckedPeer::NoState(seq) => self.on_no_state(from, seq),
+            CheckedPeer::StartQuery(nonce) => self.on_start_query(from, nonce),
+            CheckedPeer::StartAnswer(answer) => self.on_start_answer(from, *answer),
+            CheckedPeer::Evidence(evidence) => self.on_evidence(&evidence),
+            CheckedPeer::Links(links) => self.on_links(links),
+            // The verifier was that of an earlier epoch. The sender repeats the message.
+            CheckedPeer::OtherEpoch => Err(Reject::OtherEpoch),
+        }
+    }
+
+    // Accessors for status, metrics and tests.
+
+    /// When this replica asks for the next view, unless there is progress.
+    pub fn view_change_due(&self) -> Option<Instant> {
+        self.progress_deadline().into_iter().chain(self.views.new_view_deadline()).min()
+    }
+
+    /// The epoch of this replica. Its messages must be verified for this epoch.
+    pub fn epoch(&self) -> &Arc<ActiveEpoch> {
+        &self.epoch
+    }
+
+    /// The number of this replica.
+    pub fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    /// The current view, or the one that this replica has asked for.
+    pub fn view(&self) -> View {
+        self.views.current()
+    }
+
+    /// Whether this replica has entered its view.
+    pub fn is_active(&self) -> bool {
+        self.views.is_active()
+    }
+
+    /// Whether this replica may vote, and why not.
+    pub fn participation(&self) -> &Participation {
+        &self.participation
+    }
+
+    /// The number of the stable checkpoint.
+    pub fn stable(&self) -> Seq {
+        self.checkpoints.stable()
+    }
+
+    /// The last executed number.
+    pub fn executed(&self) -> Seq {
+        self.executor.executed()
+    }
+
+    /// The replicated state after the last executed batch.
+    pub fn state(&self) -> &quorate_state::State {
+        self.executor.state()
+    }
+
+    /// The part of the replicated state that belongs to the protocol.
+    pub fn agreed(&self) -> &executor::Agreed {
+        self.executor.agreed()
+    }
+
+    /// The evidence against faulty replicas.
+    pub fn evidence(&self) -> &[Verified<Evidence>] {
+        self.accusations.all()
+    }
+
+    /// The certificate of the stable checkpoint; none for the genesis.
+    pub fn stable_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.checkpoints.certificate.as_ref()
+    }
+
+    /// The current view-change timeout (VC-8).
+    pub fn view_change_timeout(&self) -> quorate_core::types::Span {
+        self.progress.timeout()
+    }
+
+    /// Whether this replica is fetching a state.
+    pub fn is_in_transfer(&self) -> bool {
+        self.transfer.is_some()
+    }
+
+    /// Whether this replica has diverged and not replaced its state yet (CP-5).
+    pub fn is_diverged(&self) -> bool {
+        self.checkpoints.diverged
+    }
+
+    /// Counts the items that this replica holds in memory.
+    pub fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage {
+            slots: self.views.slots(Seq::GENESIS).count(),
+            prepared: self.entries.all_prepared().len(),
+            decided: self.entries.count_decided(),
+            batches: self.entries.batches(),
+            signed_votes: self.vote_guard.held(),
+            view_changes: self.views.view_changes().len(),
+            waiting: self.pool.held(),
+            wanted: self.fetches.len(),
+            checkpoints: self.checkpoints.held(),
+            evidence: self.evidence().len(),
+            questions: self.reads.held(),
+        }
+    }
+
+    // Helpers for all modules.
+
+    /// Whether this replica may sign votes.
+    fn may_vote(&self) -> bool {
+        self.participation == Participation::Voting
+    }
+
+    /// The last number of the window: `h + L`, or the last one of the epoch.
+    fn window_end(&self) -> Seq {
+        let end = self.stable().plus(self.epoch.parameters.window);
+        self.epoch_end().map_or(end, |last| end.min(last))
+    }
+
+    fn require_window(&self, seq: Seq) -> Result<(), Reject> {
+        if seq <= self.stable() {
+            return Err(Reject::BelowWindow);
+        }
+        if seq > self.window_end() {
+            return Err(Reject::AboveWindow);
+        }
+        Ok(())
+    }
+
+    /// Rejects a vote or proposal unless this replica has entered its view.
+    ///
+    /// A message of a higher view only makes this replica fetch the new-view from the sender
+    /// (VC-13).
+    fn require_active_view(&mut self, view: View, by: ReplicaId) -> Result<(), Reject> {
+        if view < self.view() {
+            return Err(Reject::OldView);
+        }
+        if view > self.view() {
+            if self.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout) {
+                self.out.send_now(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
+            }
+            return Err(Reject::FutureView);
+        }
+        if !self.is_active() {
+            return Err(Reject::ChangingViews);
+        }
+        Ok(())
+    }
+
+    fn others(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        let id = self.id;
+        self.committee.replicas().filter(move |replica| *replica != id)
+    }
+}
+
+/// The number of items that a replica holds in memory, by kind.
+///
+/// Each has a limit that follows from the genesis (LI-1).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryUsage {
+    /// Slots of the current view; at most the window.
+    pub slots: usize,
+    /// Prepared certificates; at most the window.
+    pub prepared: usize,
+    /// Commit certificates; at most the window.
+    pub decided: usize,
+    /// Batches; at most three for each number of the window.
+    pub batches: usize,
+    /// Signed votes that the double-sign protection remembers.
+    pub signed_votes: usize,
+    /// View-changes; at most one for each replica.
+    pub view_changes: usize,
+    /// Waiting requests; at most four windows for each client.
+    pub waiting: usize,
+    /// Fetches in progress. For each number of the window, at most two of batches and one of a
+    /// proposal.
+    pub wanted: usize,
+    /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
+    pub checkpoints: usize,
+    /// Evidence against faulty replicas.
+    pub evidence: usize,
+    /// Waiting reads and session queries; limited for each client and in total.
+    pub questions: usize,
+}

@@ -1,0 +1,102 @@
+//! The epochs that a session knows (EP-9).
+//!
+//! Replicas sign receipts and checkpoints with the keys of their epoch. A session knows epoch 0 from
+//! the genesis. If a message names an unknown epoch, the session asks the sender for the links to it.
+
+use super::outcome::Recipient;
+use super::output::Output;
+use quorate_core::crypto::Scheme;
+use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
+use quorate_core::wire::List;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{ActiveEpoch, CheckedLink, ClientMessage, Link, Reject, Verifier};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// All epochs that a session knows.
+pub(super) struct Epochs<S> {
+    scheme: S,
+    first: Arc<ActiveEpoch>,
+    /// The later epochs, and the links to them.
+    later: Vec<CheckedLink>,
+    /// When each replica was last asked for links, and whether it has not answered yet.
+    asked: BTreeMap<ReplicaId, (Instant, bool)>,
+    /// Minimum time between two questions to one replica.
+    retry_interval: Span,
+}
+
+impl<S: Scheme> Epochs<S> {
+    pub(super) fn new(first: Arc<ActiveEpoch>, scheme: S, retry_interval: Span) -> Epochs<S> {
+        Epochs { scheme, first, later: Vec::new(), asked: BTreeMap::new(), retry_interval }
+    }
+
+    /// The latest epoch that the session knows.
+    pub(super) fn latest(&self) -> &Arc<ActiveEpoch> {
+        self.later.last().map_or(&self.first, |last| &last.epoch)
+    }
+
+    /// The links from epoch 0 to a known epoch.
+    pub(super) fn links_to(&self, epoch: Epoch) -> List<Link> {
+        let count = usize::try_from(epoch.0).unwrap_or(usize::MAX);
+        self.later.iter().take(count).map(|later| Link::clone(&later.link)).collect()
+    }
+
+    /// The verifier of an epoch that a replica named. If the epoch is unknown, asks that replica for
+    /// links.
+    pub(super) fn verifier(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        epoch: Epoch,
+        out: &mut Output,
+    ) -> Result<Verifier<&S>, Reject> {
+        if epoch > self.latest().number() {
+            self.ask(now, from, out);
+            return Err(Reject::OtherEpoch);
+        }
+        let later = epoch.0.checked_sub(1).and_then(|index| usize::try_from(index).ok());
+        let later = later.and_then(|index| self.later.get(index));
+        let known = later.map_or(&self.first, |later| &later.epoch);
+        Ok(Verifier::for_epoch(Arc::clone(known), &self.scheme))
+    }
+
+    fn ask(&mut self, now: Instant, from: ReplicaId, out: &mut Output) {
+        let asked = self.asked.get(&from);
+        if asked.is_none_or(|(asked, _)| asked.plus(self.retry_interval) <= now) {
+            self.asked.insert(from, (now, true));
+            let question = ClientMessage::Links(self.latest().number());
+            out.send(Recipient::One(from), question);
+        }
+    }
+
+    /// Adds the links that a replica sent. Asks for more if the message was full.
+    pub(super) fn on_links(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        links: Vec<Link>,
+        out: &mut Output,
+    ) -> Result<(), Reject> {
+        // One answer to each question: bad links cost many signature checks.
+        let is_open = self.asked.get_mut(&from).map(|(_, is_open)| std::mem::take(is_open));
+        if is_open != Some(true) {
+            return Err(Reject::Unrequested);
+        }
+        if links.len() > MAX_LINKS {
+            return Err(Reject::TooLarge);
+        }
+        let (is_full, latest) = (links.len() == MAX_LINKS, Arc::clone(self.latest()));
+        // Another replica may have sent the first of them already.
+        let is_known = |link: &Link| link.certificate.seq() <= latest.start();
+        let new: Vec<Link> = links.into_iter().skip_while(is_known).collect();
+        if new.is_empty() {
+            return Err(Reject::OldCertificate);
+        }
+        self.later.extend(Verifier::for_epoch(latest, &self.scheme).chain(new)?);
+        self.asked.remove(&from);
+        if is_full {
+            self.ask(now, from, out);
+        }
+        Ok(())
+    }
+}

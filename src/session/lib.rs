@@ -1,0 +1,100 @@
+//! The client side of the protocol: sends requests, and decides which answers to accept.
+//!
+//! Programs use [`Client`] or [`KeyValueClient`]: connections to all replicas and a task that
+//! drives a session (see [`driver`]). [`Session`] is the protocol itself, as pure as the
+//! replica: the caller passes in the time and the messages, and takes out what to send. It
+//! uses no socket, clock, thread or randomness.
+//!
+//! # Accepting answers
+//!
+//! - *Operations* (RP-1): `W` replicas report the same operation digest, result and sequence
+//!   number. One of them is correct. The reported view may differ.
+//! - *Quorum reads* (RD-2): `Q` replicas report the same result, last changed at the same
+//!   sequence number.
+//! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).
+//!
+//! Each replica counts once. For an operation its latest reply counts, by sequence number: a
+//! correct replica may see the operation refused for lack of room, and executed later. For a
+//! quorum read its first answer counts.
+//!
+//! # Retries and unknown outcomes
+//!
+//! A request goes to the primary first (NC-1), then to all replicas at growing intervals. At
+//! the caller's deadline its outcome becomes [`Outcome::Unknown`], never a failure: it may
+//! still be executed. The session keeps asking at its slowest interval. It reports a later
+//! outcome under the same ticket, until the caller [abandons](Session::abandon) the ticket.
+//!
+//! An open number blocks the acknowledgement of all higher ones, so the window fills up in the
+//! end. Abandoning the ticket lets the session acknowledge past it. Once
+//! [`Session::acknowledged`] has passed the number and a later request was executed, the
+//! abandoned operation was executed before that request or never will be. To find out which,
+//! submit a read.
+//!
+//! # Refused operations
+//!
+//! - *No room* (the window or the stored results are full): the session signs the operation
+//!   again under the same number, with a newer acknowledgement. A new number could execute it
+//!   twice, because the old signed request still exists. A bundle refused half-way is executed
+//!   in several pieces, in order, perhaps with other operations in between.
+//! - *Number used by another session* (CL-2, CL-3): if other sessions used all numbers of a
+//!   bundle, the session submits it again under new numbers. If they used only some, the caller
+//!   gets [`Outcome::Superseded`] with the outcome of each operation.
+//! - *Client not listed*: the outcome is unknown, because the operation may have been executed
+//!   before the client was removed. The wait ends at once. So it does when `Q` replicas send
+//!   the same [refusal](quorate_message::ToClient::Refused); fewer may be behind or faulty.
+//!
+//! # Receipts
+//!
+//! A [`Receipt`] proves to others that an operation was executed (CL-11). After
+//! [`Session::submit_with_receipts`] the session asks all replicas to sign the outcome, until
+//! it has `Q` signatures for each operation. Replicas can sign only results that they still
+//! store, so the session does not acknowledge the bundle before that. It gives the receipts up
+//! if the caller abandons the bundle, at the deadline, or if the bundle's own results leave no
+//! room for the rest of it. The operations stay executed. [`statement`] verifies saved files.
+//!
+//! # Epochs
+//!
+//! Receipts and proofs name the epoch in which the replicas signed them. The session knows the keys
+//! of epoch 0 from the genesis, and follows the links to later epochs (EP-9). Saved receipts and
+//! proofs contain these links.
+//!
+//! # Numbers
+//!
+//! A session uses consecutive numbers, up to `client_window` above the acknowledged one. It
+//! acknowledges all numbers below the lowest open one, but at most a window above the highest
+//! executed one (CL-4). A session that lost its numbers asks the replicas (CL-9, see
+//! [`resume`]).
+
+mod confirmation;
+mod epochs;
+pub mod lease;
+pub mod links;
+pub mod outcome;
+mod output;
+pub mod proved;
+mod reads;
+pub mod receipt;
+mod receipt_collection;
+pub mod requests;
+pub mod resume;
+mod retry;
+mod session;
+mod settings;
+pub mod statement;
+mod tally;
+mod views;
+
+#[cfg(test)]
+mod tests;
+
+pub use outcome::{
+    Answer, Answers, Done, Freshness, OperationOutcome, Outcome, ReadFailure, ReadSource,
+    ReceiptFailure, Recipient, SubmitError, Ticket,
+};
+pub use output::MAX_OUTGOING;
+pub use proved::{InvalidProof, ProvedAnswer, SavedProof};
+pub use reads::{MAX_READS, Query};
+pub use receipt::Receipt;
+pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
+pub use session::{MAX_OUTCOMES, Session, Setup, Start};
+pub use settings::Settings;

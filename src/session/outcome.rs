@@ -1,0 +1,309 @@
+//! Outcomes of requests and reads, as a session reports them.
+
+use super::proved::ProvedAnswer;
+use super::receipt::Receipt;
+use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_state::Refusal;
+
+/// Identifies a bundle or a read. Its outcomes are reported with it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Ticket {
+    /// A bundle, with the first and last number that its operations got first.
+    Submitted(RequestNumber, RequestNumber),
+    /// A quorum read, with its own number.
+    Read(RequestNumber),
+    /// A proved read. It shares the numbers of quorum reads.
+    Proof(RequestNumber),
+}
+
+/// The recipient of a message.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Recipient {
+    /// One replica.
+    One(ReplicaId),
+    /// All replicas.
+    All,
+}
+
+/// The outcome of a ticket.
+///
+/// Each ticket gets one outcome. Only [`Outcome::Unknown`] may be followed by another, if the
+/// replies arrive later.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Outcome {
+    /// All operations were executed, in order.
+    Done(Vec<Done>),
+    /// All operations were executed, in order, and receipts were requested.
+    Receipted {
+        /// The results of the operations.
+        done: Vec<Done>,
+        /// A receipt for each operation, or the reason why there are none. The operations stay
+        /// executed either way.
+        receipts: Result<Vec<Receipt>, ReceiptFailure>,
+    },
+    /// At least one operation was ordered and refused, and had no effect.
+    ///
+    /// Either a limit differs from the genesis, or the session counts wrongly. The session gives
+    /// up the number: after its next request is executed, the operation can never be executed.
+    Refused {
+        /// Why the first refused operation was refused.
+        reason: Refusal,
+        /// The outcome of each operation, in order.
+        outcomes: Vec<OperationOutcome>,
+    },
+    /// Another session used at least one of the numbers (CL-2).
+    ///
+    /// The operations submitted under those numbers will never be executed. If this concerns
+    /// the whole bundle, the session submits it again under new numbers, and reports this
+    /// outcome only after the caller's deadline.
+    Superseded {
+        /// The outcome of each operation, in order.
+        outcomes: Vec<OperationOutcome>,
+    },
+    /// The operations may have been executed, or may still be. Do not treat this as a failure.
+    Unknown {
+        /// Why the replicas last refused the request; `None` if only the deadline passed.
+        declined: Option<Refusal>,
+    },
+    /// The window was full until the deadline. Nothing was signed, so the operations will never
+    /// be executed.
+    NotSent,
+    /// The answer to a read.
+    Read(Answer),
+    /// The different answers of a quorum.
+    Each(Answers),
+    /// The read failed.
+    ReadFailure(ReadFailure),
+}
+
+/// The result of an executed operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Done {
+    /// The sequence number of the batch that executed it.
+    pub seq: Seq,
+    /// The result, in the service's encoding.
+    pub result: Blob,
+}
+
+/// Why executed operations have no receipts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReceiptFailure {
+    /// Fewer than `Q` replicas signed before the deadline.
+    #[error(
+        "the operation was executed, but there is no receipt: only {signed} of {needed} replicas \
+         signed in time; check that the other replicas are running and reachable"
+    )]
+    TimedOut {
+        /// Replicas that signed for every operation.
+        signed: usize,
+        /// Replicas needed.
+        needed: usize,
+    },
+    /// The outcome became known only after the deadline.
+    #[error(
+        "the operation was executed, but there is no receipt: the outcome came after the timeout; \
+         allow a longer timeout"
+    )]
+    TooLate,
+    /// The replicas had to delete results of the bundle to make room for the rest of it.
+    #[error(
+        "the operations were executed, but there are no receipts: the results need more room than \
+         the cluster stores for a client; submit smaller bundles"
+    )]
+    NoRoom,
+}
+
+/// The outcome of one operation of a bundle.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OperationOutcome {
+    /// It was executed.
+    Done(Done),
+    /// It was ordered and refused.
+    Refused(Refusal),
+    /// Another session's operation was executed under its number. It will never be executed.
+    Superseded {
+        /// The number.
+        number: RequestNumber,
+        /// The digest of the other operation and its session.
+        executed: Digest,
+        /// The result of the other operation.
+        done: Done,
+    },
+}
+
+/// The answer to a read.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Answer {
+    /// The result, in the service's encoding.
+    pub result: Blob,
+    /// How it was read, and how recent it is.
+    pub how: ReadSource,
+}
+
+/// The answers of a quorum or more, each of one replica (RD-10).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Answers {
+    /// The results, in the service's encoding.
+    pub results: Vec<Blob>,
+    /// Minimum number of these replicas that are correct and had executed every write that was acknowledged
+    /// before the read began.
+    pub(super) knowing: usize,
+    /// Number of replicas of which at least one is correct.
+    pub(super) weak_quorum: usize,
+}
+
+impl Answers {
+    /// The latest value of a number that only grows, from the number in each answer. At least one correct
+    /// replica has reached it, and it includes every write that was acknowledged before the read began.
+    /// None if the answers do not tell.
+    pub fn latest(&self, mut numbers: Vec<u64>) -> Option<u64> {
+        numbers.sort_unstable_by(|one, other| other.cmp(one));
+        // Answers without a number tell nothing, also those of correct replicas.
+        let silent = self.results.len().checked_sub(numbers.len())?;
+        let latest = *numbers.get(self.knowing.checked_sub(silent + 1)?)?;
+        (numbers.get(self.weak_quorum - 1) == Some(&latest)).then_some(latest)
+    }
+
+    /// The highest value that a correct replica has reached.
+    pub fn reached(&self, mut numbers: Vec<u64>) -> Option<u64> {
+        numbers.sort_unstable_by(|one, other| other.cmp(one));
+        numbers.get(self.weak_quorum - 1).copied()
+    }
+}
+
+/// How a result was read, and how recent it is.
+#[derive(Clone, PartialEq, Debug)]
+pub enum ReadSource {
+    /// `Q` replicas gave the same answer. Linearizable.
+    Quorum {
+        /// The sequence number at which the data last changed.
+        changed: Seq,
+    },
+    /// The read was ordered like a write. Linearizable.
+    Ordered {
+        /// The sequence number of the batch that executed the read.
+        seq: Seq,
+    },
+    /// One replica proved it, as of a checkpoint.
+    Proved(Box<ProvedAnswer>),
+}
+
+/// Why a read failed. Replicas that disagree are no reason: such a read is ordered instead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReadFailure {
+    /// Too few replicas answered before the deadline.
+    #[error("too few replicas answered in time; check that the replicas are running and reachable")]
+    TimedOut,
+    /// The read was ordered and refused.
+    #[error("the cluster refused the read: {0}")]
+    Refused(Refusal),
+    /// The replicas do not accept requests of this client.
+    #[error("the replicas do not accept requests of this client: {0}")]
+    Declined(Refusal),
+    /// The client has used all request numbers, so the read could not be ordered.
+    #[error("the client has used all request numbers; use another client identity")]
+    NumbersEnd,
+    /// No replica has a proof.
+    #[error(
+        "no replica has a proof: a new cluster has none before its first stable checkpoint, after \
+         some hundred requests, and a client needs the right to read all keys; a quorum read tells \
+         more"
+    )]
+    NoProof,
+    /// All proofs were older than the caller accepts.
+    #[error(
+        "the newest proof is of checkpoint {seq}, which is older than requested; try again after \
+         the next checkpoint, or use a quorum read"
+    )]
+    TooOld {
+        /// The sequence number of the newest proved checkpoint.
+        seq: Seq,
+        /// The agreed time of that checkpoint.
+        time: Timestamp,
+    },
+}
+
+/// The oldest checkpoint that the caller of a proved read accepts (RD-6). Both limits apply; the
+/// default accepts any age.
+///
+/// ```
+/// use quorate_session::Freshness;
+/// use quorate_core::types::Seq;
+///
+/// // Accepts checkpoint 1280 and later ones.
+/// let freshness = Freshness { seq: Seq(1280), ..Freshness::default() };
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Freshness {
+    /// The lowest accepted sequence number.
+    pub seq: Seq,
+    /// The earliest accepted agreed time.
+    pub time: Timestamp,
+}
+
+/// Why a session does not accept a request now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SubmitError {
+    /// The bundle has no operations.
+    #[error("the bundle is empty; submit at least one operation")]
+    Empty,
+    /// The bundle has too many operations.
+    #[error("the bundle has {operations} operations, but the limit is {limit}; split it")]
+    TooManyOperations {
+        /// Operations in the bundle.
+        operations: u64,
+        /// Operations allowed.
+        limit: u64,
+    },
+    /// The bundle has too many bytes.
+    #[error("the bundle has {bytes} bytes, but the limit is {limit}; submit less at once")]
+    TooManyBytes {
+        /// Bytes in the bundle.
+        bytes: u64,
+        /// Bytes allowed.
+        limit: u64,
+    },
+    /// Too many reads wait for a change.
+    #[error("{0} watches are open, which is the limit: close some, or use another client")]
+    TooManyWatches(usize),
+    /// The window is full, and so is the queue behind it.
+    #[error(
+        "{waiting} operations are queued, and the limit is {limit}: number {oldest} has no outcome \
+         yet; wait for it, or abandon it"
+    )]
+    QueueFull {
+        /// Operations in the queue.
+        waiting: u64,
+        /// Operations allowed in the queue.
+        limit: u64,
+        /// The lowest number without an outcome.
+        oldest: RequestNumber,
+    },
+    /// The queue behind the window would have too many bytes.
+    #[error("{bytes} bytes would be queued, but the limit is {limit}; wait for outcomes")]
+    QueueTooLarge {
+        /// Bytes in the queue, with this bundle.
+        bytes: u64,
+        /// Bytes allowed in the queue.
+        limit: u64,
+    },
+    /// Too many reads are in progress.
+    #[error("{0} reads are in progress, which is the limit; wait for their outcomes")]
+    TooManyReads(usize),
+    /// The caller has not taken earlier outcomes.
+    #[error("{0} outcomes were not taken; take them before submitting more")]
+    OutcomesNotTaken(usize),
+    /// The service has no proofs for this operation.
+    #[error("the service cannot prove this operation; use a quorum read")]
+    NoSuchProof,
+    /// The session is still asking the replicas for its numbers (CL-9).
+    #[error(
+        "the session does not know its request numbers yet; check that a quorum of replicas is \
+         running"
+    )]
+    Resuming,
+    /// The client has used all request numbers.
+    #[error("the client has used all request numbers; use another client identity")]
+    NumbersEnd,
+}

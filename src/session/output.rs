@@ -1,0 +1,27 @@
+//! The output of a session.
+
+use super::outcome::{Outcome, Recipient, Ticket};
+use quorate_message::ClientMessage;
+
+/// Maximum messages that the caller has not taken. Further ones are dropped, as a network may do,
+/// and sent again later.
+pub const MAX_OUTGOING: usize = 8_192;
+
+/// Messages and outcomes that the caller has not taken.
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) outgoing: Vec<(Recipient, ClientMessage)>,
+    pub(super) outcomes: Vec<(Ticket, Outcome)>,
+}
+
+impl Output {
+    pub(super) fn send(&mut self, to: Recipient, message: ClientMessage) {
+        if self.outgoing.len() < MAX_OUTGOING {
+            self.outgoing.push((to, message));
+        }
+    }
+
+    pub(super) fn report(&mut self, ticket: Ticket, outcome: Outcome) {
+        self.outcomes.push((ticket, outcome));
+    }
+}

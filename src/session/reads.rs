@@ -1,0 +1,571 @@
+//! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
+
+use super::outcome::{
+    Answer, Answers, Freshness, Outcome, ReadFailure, ReadSource, Recipient, Ticket,
+};
+use super::output::Output;
+use super::proved::{InvalidProof, ProvedAnswer};
+use super::settings::Settings;
+use super::tally::Tally;
+use quorate_core::types::{
+    Committee, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
+};
+use quorate_core::wire::Blob;
+use quorate_message::{ClientMessage, Reject};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum reads in progress: quorum reads, proved reads, and those that are being ordered.
+pub const MAX_READS: usize = 1_024;
+
+/// Time after which a read that waits for a change is given up. Replicas wait a little longer.
+const MAX_WAIT: Span = Span::seconds(8);
+
+/// Time within which the answers about a change must match.
+const MAX_DELAY: Span = Span::seconds(1);
+
+/// If the first replicas that are asked for earlier data do not answer in this part of `read_timeout`, the
+/// others are asked, too.
+const ASK_OTHERS_DIVISOR: u64 = 3;
+
+/// Time for which a replica that did not answer in time is asked last.
+const SLOW_FOR: Span = Span::seconds(60);
+
+/// Minimum time that a read of all replicas waits for further answers after a quorum of different ones. It is
+/// longer if the quorum took longer.
+const MIN_SPREAD: Span = Span::milliseconds(2);
+
+/// The same for reads that need equal answers. More questions, or an agreement, cost more than this time.
+const MIN_SPREAD_OF_EQUAL: Span = Span::milliseconds(20);
+
+/// Maximum bytes of an answer to a read of all replicas. They are kept until the read ends.
+const MAX_STATE_BYTES: usize = 1 << 10;
+
+/// What the replicas are asked for. It decides which answers are enough.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Query {
+    /// The latest data: a quorum must give the same answer, or else the read is ordered (RD-2).
+    Latest,
+    /// Data that never changes, such as that of an earlier revision (RD-9). One correct replica is
+    /// enough, so `W` equal answers are. Otherwise the read is ordered.
+    Past,
+    /// The next change (RD-8). The replicas answer when there is one. Otherwise the read fails after some
+    /// seconds.
+    Change,
+    /// The state of each replica: the different answers of a quorum (RD-10).
+    Each,
+}
+
+/// A replica's answer to a quorum read: the result or its digest, and when the data last changed.
+/// `None` if the replica cannot answer now.
+type QuorumAnswer = Option<(Blob, Seq)>;
+
+struct QuorumRead {
+    operation: Blob,
+    digest: Digest,
+    answers: Tally<QuorumAnswer>,
+    /// The results of a read of all replicas.
+    results: Vec<Blob>,
+    /// When the read is ordered instead. The first answer brings this forward: before that,
+    /// connections may still be opening.
+    until: Instant,
+    /// The caller's deadline.
+    deadline: Instant,
+    query: Query,
+    /// The replicas that were asked before the others; none if all were asked at once.
+    first_asked: Vec<ReplicaId>,
+    /// When the others are asked; none if they were.
+    others_at: Option<Instant>,
+    /// Whether the others were asked because these took too long.
+    is_overdue: bool,
+}
+
+impl QuorumRead {
+    /// Whether the read is ordered if the replicas do not agree.
+    fn can_be_ordered(&self) -> bool {
+        matches!(self.query, Query::Latest | Query::Past)
+    }
+
+    /// Checks that a replica was asked, and has not answered yet.
+    fn check_sender(&self, replica: ReplicaId) -> Result<(), Reject> {
+        if self.others_at.is_some() && !self.first_asked.contains(&replica) {
+            return Err(Reject::Unrequested);
+        }
+        if self.answers.of(replica).is_some() {
+            return Err(Reject::Duplicate);
+        }
+        Ok(())
+    }
+}
+
+struct ProofRead {
+    operation: Blob,
+    freshness: Freshness,
+    /// The replicas asked so far; the read waits for the last one.
+    asked: Vec<ReplicaId>,
+    answered: BTreeSet<ReplicaId>,
+    /// When the next replica is asked.
+    until: Instant,
+    /// Whether the last replica sent a proof of an unknown epoch. The question is repeated when the
+    /// session knows the epoch.
+    awaits_links: bool,
+    /// The newest checkpoint among proofs that were too old.
+    too_old: Option<(Seq, Timestamp)>,
+}
+
+/// A quorum read that is to be ordered instead.
+pub(super) struct OrderedRead {
+    pub(super) ticket: Ticket,
+    pub(super) operation: Blob,
+    pub(super) deadline: Instant,
+}
+
+/// All reads in progress that are not yet ordered.
+pub(super) struct Reads {
+    committee: Committee,
+    settings: Settings,
+    /// The next read's number. The first one is random, so that answers to reads of an earlier
+    /// session do not match.
+    next: RequestNumber,
+    by_quorum: BTreeMap<RequestNumber, QuorumRead>,
+    with_proof: BTreeMap<RequestNumber, ProofRead>,
+    to_order: Vec<OrderedRead>,
+    /// The replicas that did not answer in time, and until when they are asked last.
+    slow: BTreeMap<ReplicaId, Instant>,
+}
+
+impl Reads {
+    pub(super) fn new(committee: Committee, settings: Settings, nonce: Nonce) -> Reads {
+        Reads {
+            committee,
+            settings,
+            next: RequestNumber(nonce.0),
+            by_quorum: BTreeMap::new(),
+            with_proof: BTreeMap::new(),
+            to_order: Vec::new(),
+            slow: BTreeMap::new(),
+        }
+    }
+
+    /// Forgets all answers to quorum reads, and asks the members of a new epoch.
+    pub(super) fn begin_epoch(&mut self, committee: Committee, out: &mut Output) {
+        self.committee = committee;
+        for (number, read) in &mut self.by_quorum {
+            read.answers = Tally::default();
+            read.results.clear();
+            (read.first_asked, read.others_at) = (Vec::new(), None);
+            out.send(Recipient::All, ClientMessage::Read(*number, read.operation.clone()));
+        }
+    }
+
+    /// The number of reads in progress.
+    pub(super) fn open(&self) -> usize {
+        self.by_quorum.len() + self.with_proof.len() + self.to_order.len()
+    }
+
+    /// The number of reads that wait for a change.
+    pub(super) fn waits(&self) -> usize {
+        self.by_quorum.values().filter(|read| read.query == Query::Change).count()
+    }
+
+    /// Takes the reads that must be ordered.
+    pub(super) fn take_to_order(&mut self) -> Vec<OrderedRead> {
+        std::mem::take(&mut self.to_order)
+    }
+
+    fn next_number(&mut self) -> RequestNumber {
+        let number = self.next;
+        self.next = RequestNumber(number.0.wrapping_add(1));
+        number
+    }
+
+    /// Asks all replicas. For data that never changes, `W` are enough at first, in turn.
+    pub(super) fn ask(
+        &mut self,
+        now: Instant,
+        query: Query,
+        operation: Blob,
+        out: &mut Output,
+    ) -> Ticket {
+        let first_answer = self.settings.first_answer_timeout();
+        let timeout = if query == Query::Change { MAX_WAIT } else { first_answer };
+        let number = self.next_number();
+        let question = ClientMessage::Read(number, operation.clone());
+        let (mut first_asked, mut others_at) = (Vec::new(), None);
+        if query == Query::Past {
+            first_asked = self.in_turn(now, number);
+            first_asked.truncate(self.committee.weak_quorum());
+            first_asked.iter().for_each(|id| out.send(Recipient::One(*id), question.clone()));
+            others_at = Some(now.plus(Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR)));
+        } else {
+            out.send(Recipient::All, question);
+        }
+        let read = QuorumRead {
+            first_asked,
+            others_at,
+            is_overdue: false,
+            digest: Digest::of(&operation),
+            operation,
+            answers: Tally::default(),
+            results: Vec::new(),
+            until: now.plus(timeout),
+            deadline: now.plus(self.settings.timeout),
+            query,
+        };
+        self.by_quorum.insert(number, read);
+        Ticket::Read(number)
+    }
+
+    /// All replicas: those that were slow last, and each read begins with another one.
+    fn in_turn(&self, now: Instant, number: RequestNumber) -> Vec<ReplicaId> {
+        let size = self.committee.size();
+        let first = (number.0 % size as u64) as usize;
+        let mut in_turn: Vec<ReplicaId> =
+            self.committee.replicas().cycle().skip(first).take(size).collect();
+        in_turn.sort_by_key(|replica| self.slow.get(replica).is_some_and(|until| now < *until));
+        in_turn
+    }
+
+    /// Asks the other replicas if those that were asked cannot give enough equal answers any more.
+    fn ask_others_if_needed(&mut self, number: RequestNumber, out: &mut Output) {
+        let Some(read) = self.by_quorum.get(&number) else { return };
+        let missing = read.first_asked.len().saturating_sub(read.answers.count());
+        if read.answers.max_matching(Option::is_some) + missing < self.committee.weak_quorum() {
+            self.ask_others(number, out);
+        }
+    }
+
+    fn ask_others(&mut self, number: RequestNumber, out: &mut Output) {
+        let Some(read) = self.by_quorum.get_mut(&number) else { return };
+        if read.others_at.take().is_none() {
+            return;
+        }
+        let asked = &read.first_asked;
+        for replica in self.committee.replicas().filter(|replica| !asked.contains(replica)) {
+            let question = ClientMessage::Read(number, read.operation.clone());
+            out.send(Recipient::One(replica), question);
+        }
+    }
+
+    /// Starts a proved read: asks one replica after another.
+    pub(super) fn read_proved(
+        &mut self,
+        now: Instant,
+        operation: Blob,
+        freshness: Freshness,
+        out: &mut Output,
+    ) -> Ticket {
+        let number = self.next_number();
+        let read = ProofRead {
+            operation,
+            freshness,
+            asked: Vec::new(),
+            answered: BTreeSet::new(),
+            until: now,
+            awaits_links: false,
+            too_old: None,
+        };
+        self.with_proof.insert(number, read);
+        self.ask_next(now, number, out);
+        Ticket::Proof(number)
+    }
+
+    /// Handles an answer to a quorum read.
+    pub(super) fn on_answer(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+        operation: Digest,
+        (result, changed): (Blob, Seq),
+        out: &mut Output,
+    ) -> Result<(), Reject> {
+        let read = self.by_quorum.get_mut(&number).ok_or(Reject::Unrequested)?;
+        if operation != read.digest {
+            return Err(Reject::WrongDigest);
+        }
+        read.check_sender(from)?;
+        if read.query == Query::Each && result.len() > MAX_STATE_BYTES {
+            return Err(Reject::TooLarge);
+        }
+        let compared = if read.query == Query::Change {
+            // Such a read may wait for long, and keeps the answers of faulty replicas meanwhile.
+            Digest::of(&result).0[..].into()
+        } else {
+            // Comparing is much faster than hashing. Equal results are kept once.
+            let mut known = read.answers.answers().flatten().map(|(known, _)| known);
+            known.find(|known| **known == result).unwrap_or(&result).clone()
+        };
+        let matching = read.answers.record(from, Some((compared, changed)));
+        let (weak_quorum, quorum) = (self.committee.weak_quorum(), self.committee.quorum());
+        let passed = self.settings.timeout.minus(read.deadline.since(now));
+        let spread = passed.max(MIN_SPREAD).min(self.settings.read_timeout);
+        if let Some(others_at) = &mut read.others_at {
+            // A faulty replica could always answer just before the others are asked.
+            *others_at = (*others_at).min(now.plus(spread.max(MIN_SPREAD_OF_EQUAL)));
+        }
+        let (needed, timeout) = match read.query {
+            // After a quorum of different answers, the others get a little time to complete one.
+            Query::Latest if read.answers.count_where(Option::is_some) >= quorum => {
+                (quorum, Some(spread.max(MIN_SPREAD_OF_EQUAL)))
+            }
+            Query::Latest => (quorum, Some(self.settings.read_timeout)),
+            Query::Past => (weak_quorum, Some(self.settings.read_timeout)),
+            Query::Change => {
+                let has_enough = read.answers.count() >= weak_quorum;
+                (weak_quorum, has_enough.then_some(MAX_DELAY))
+            }
+            Query::Each => {
+                read.results.push(result);
+                let has_quorum = read.results.len() >= quorum;
+                let timeout = if has_quorum { spread } else { self.settings.read_timeout };
+                read.until = read.until.min(now.plus(timeout));
+                let is_complete = read.answers.count() == self.committee.size();
+                if has_quorum && (is_complete || matching >= quorum) {
+                    self.end_read_of_all(number, out);
+                }
+                return Ok(());
+            }
+        };
+        if let Some(timeout) = timeout {
+            read.until = read.until.min(now.plus(timeout));
+        }
+        if matching >= needed {
+            if read.is_overdue {
+                // Replicas that were asked later have answered before these.
+                let silent = read.first_asked.iter().filter(|id| read.answers.of(**id).is_none());
+                self.slow.extend(silent.map(|replica| (*replica, now.plus(SLOW_FOR))));
+            }
+            self.by_quorum.remove(&number);
+            let answer = Answer { result, how: ReadSource::Quorum { changed } };
+            out.report(Ticket::Read(number), Outcome::Read(answer));
+            return Ok(());
+        }
+        self.ask_others_if_needed(number, out);
+        self.order_if_quorum_is_impossible(number);
+        Ok(())
+    }
+
+    /// Reports the answers of the replicas, if a quorum has answered.
+    fn end_read_of_all(&mut self, number: RequestNumber, out: &mut Output) {
+        let Some(QuorumRead { results, .. }) = self.by_quorum.remove(&number) else { return };
+        if results.len() < self.committee.quorum() {
+            let failure = Outcome::ReadFailure(ReadFailure::TimedOut);
+            return out.report(Ticket::Read(number), failure);
+        }
+        // A quorum has committed to each acknowledged write. Some of its members may be faulty, and some may
+        // not have answered.
+        let missing = self.committee.size() - results.len();
+        let answers = Answers {
+            results,
+            knowing: self.committee.quorum() - self.committee.faults() - missing,
+            weak_quorum: self.committee.weak_quorum(),
+        };
+        out.report(Ticket::Read(number), Outcome::Each(answers));
+    }
+
+    /// Handles the message that a replica cannot answer a read now.
+    pub(super) fn on_not_ready(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+        out: &mut Output,
+    ) -> Result<(), Reject> {
+        if let Some(read) = self.by_quorum.get_mut(&number) {
+            read.check_sender(from)?;
+            let refusals = read.answers.record(from, None);
+            // One faulty replica must not make each watch ask again and again.
+            let timeout = match read.query {
+                Query::Change => (refusals >= self.committee.weak_quorum()).then_some(MAX_DELAY),
+                _ => Some(self.settings.read_timeout),
+            };
+            if let Some(timeout) = timeout {
+                read.until = read.until.min(now.plus(timeout));
+            }
+            self.ask_others_if_needed(number, out);
+            self.order_if_quorum_is_impossible(number);
+            return Ok(());
+        }
+        self.accept_answer(from, number)?;
+        self.ask_next_after(now, from, number, out);
+        Ok(())
+    }
+
+    /// Orders a quorum read if the missing answers can no longer complete a quorum.
+    fn order_if_quorum_is_impossible(&mut self, number: RequestNumber) {
+        let Some(read) = self.by_quorum.get(&number) else { return };
+        let missing = self.committee.size() - read.answers.count();
+        let needed = match read.query {
+            Query::Past => self.committee.weak_quorum(),
+            _ => self.committee.quorum(),
+        };
+        let is_possible = read.answers.max_matching(Option::is_some) + missing >= needed;
+        if !is_possible && read.can_be_ordered() {
+            self.order(number);
+        }
+    }
+
+    /// Ends a quorum read without an outcome. Returns whether it was open.
+    pub(super) fn abandon(&mut self, number: RequestNumber) -> bool {
+        self.by_quorum.remove(&number).is_some()
+    }
+
+    fn order(&mut self, number: RequestNumber) {
+        let Some(read) = self.by_quorum.remove(&number) else { return };
+        let QuorumRead { operation, deadline, .. } = read;
+        self.to_order.push(OrderedRead { ticket: Ticket::Read(number), operation, deadline });
+    }
+
+    /// Accepts one answer to a proved read from each replica that was asked.
+    pub(super) fn accept_answer(
+        &mut self,
+        from: ReplicaId,
+        number: RequestNumber,
+    ) -> Result<(), Reject> {
+        let read = self.with_proof.get_mut(&number).ok_or(Reject::Unrequested)?;
+        if !read.asked.contains(&from) {
+            return Err(Reject::Unrequested);
+        }
+        if read.answered.insert(from) { Ok(()) } else { Err(Reject::Duplicate) }
+    }
+
+    /// Forgets a replica's proof, because the session does not know its epoch.
+    pub(super) fn await_links(&mut self, from: ReplicaId, number: RequestNumber) {
+        if let Some(read) = self.with_proof.get_mut(&number) {
+            read.answered.remove(&from);
+            read.awaits_links |= read.asked.last() == Some(&from);
+        }
+    }
+
+    /// Repeats questions whose proofs were forgotten, because the session learned of a new epoch.
+    pub(super) fn retry_now(&mut self, out: &mut Output) {
+        for (number, read) in &mut self.with_proof {
+            if let Some(last) = read.asked.last().filter(|_| read.awaits_links) {
+                let question = ClientMessage::Prove(*number, read.operation.clone());
+                out.send(Recipient::One(*last), question);
+                read.awaits_links = false;
+            }
+        }
+    }
+
+    /// The operation of a proved read.
+    pub(super) fn operation(&self, number: RequestNumber) -> Option<&Blob> {
+        self.with_proof.get(&number).map(|read| &read.operation)
+    }
+
+    /// Handles the verdict on a proof: reports the answer, or asks the next replica.
+    pub(super) fn on_checked(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+        checked: Result<ProvedAnswer, InvalidProof>,
+        out: &mut Output,
+    ) -> Result<(), Reject> {
+        let read = self.with_proof.get_mut(&number).ok_or(Reject::Unrequested)?;
+        let verdict = match checked {
+            Ok(proved) => {
+                let (seq, time) = (proved.seq(), proved.time);
+                if seq >= read.freshness.seq && time >= read.freshness.time {
+                    self.with_proof.remove(&number);
+                    let result = proved.result.clone();
+                    let answer = Answer { result, how: ReadSource::Proved(Box::new(proved)) };
+                    out.report(Ticket::Proof(number), Outcome::Read(answer));
+                    return Ok(());
+                }
+                read.too_old = read.too_old.max(Some((seq, time)));
+                Reject::OldCertificate
+            }
+            Err(InvalidProof::Links(reject) | InvalidProof::Certificate(reject)) => reject,
+            Err(
+                InvalidProof::NoSuchProof
+                | InvalidProof::Content(_)
+                | InvalidProof::Time(_)
+                | InvalidProof::NoRecord,
+            ) => Reject::WrongPart,
+        };
+        self.ask_next_after(now, from, number, out);
+        Err(verdict)
+    }
+
+    /// Asks the next replica, if the read was waiting for this one.
+    fn ask_next_after(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+        out: &mut Output,
+    ) {
+        let read = self.with_proof.get(&number);
+        if read.is_some_and(|read| read.asked.last() == Some(&from)) {
+            self.ask_next(now, number, out);
+        }
+    }
+
+    /// Asks the next replica for a proof; reports a failure if all were asked.
+    ///
+    /// Different reads start at different replicas, which spreads the load.
+    fn ask_next(&mut self, now: Instant, number: RequestNumber, out: &mut Output) {
+        let in_turn = self.in_turn(now, number);
+        let Some(read) = self.with_proof.get_mut(&number) else { return };
+        let next = in_turn.into_iter().find(|replica| !read.asked.contains(replica));
+        let Some(next) = next else {
+            let failure = match read.too_old {
+                Some((seq, time)) => ReadFailure::TooOld { seq, time },
+                None => ReadFailure::NoProof,
+            };
+            self.with_proof.remove(&number);
+            out.report(Ticket::Proof(number), Outcome::ReadFailure(failure));
+            return;
+        };
+        read.asked.push(next);
+        read.awaits_links = false;
+        read.until = now.plus(self.settings.proof_timeout);
+        let message = ClientMessage::Prove(number, read.operation.clone());
+        out.send(Recipient::One(next), message);
+    }
+
+    /// Runs expired timers.
+    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
+        let is_late = |until: Instant| until <= now;
+        let waiting = self.by_quorum.iter().filter(|(_, read)| read.others_at.is_some_and(is_late));
+        let waiting: Vec<RequestNumber> = waiting.map(|(number, _)| *number).collect();
+        for number in waiting {
+            self.ask_others(number, out);
+            self.by_quorum.entry(number).and_modify(|read| read.is_overdue = true);
+        }
+        let reads = self.by_quorum.iter().filter(|(_, read)| is_late(read.until));
+        let without_quorum: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
+        for number in without_quorum {
+            match self.by_quorum.get(&number).map(|read| read.query) {
+                Some(Query::Change) => {
+                    self.by_quorum.remove(&number);
+                    let failure = Outcome::ReadFailure(ReadFailure::TimedOut);
+                    out.report(Ticket::Read(number), failure);
+                }
+                Some(Query::Each) => self.end_read_of_all(number, out),
+                Some(Query::Latest | Query::Past) | None => self.order(number),
+            }
+        }
+        let reads = self.with_proof.iter().filter(|(_, read)| is_late(read.until));
+        let late = reads.clone().filter_map(|(_, read)| read.asked.last().copied());
+        self.slow.extend(late.map(|replica| (replica, now.plus(SLOW_FOR))));
+        let without_answer: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
+        without_answer.into_iter().for_each(|number| self.ask_next(now, number, out));
+        let (late, open): (Vec<OrderedRead>, _) =
+            std::mem::take(&mut self.to_order).into_iter().partition(|read| is_late(read.deadline));
+        self.to_order = open;
+        for read in late {
+            out.report(read.ticket, Outcome::ReadFailure(ReadFailure::TimedOut));
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let until =
+            |read: &QuorumRead| read.others_at.map_or(read.until, |others| read.until.min(others));
+        let by_quorum = self.by_quorum.values().map(until);
+        let with_proof = self.with_proof.values().map(|read| read.until);
+        let to_order = self.to_order.iter().map(|read| read.deadline);
+        by_quorum.chain(with_proof).chain(to_order).min()
+    }
+}

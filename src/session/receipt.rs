@@ -1,0 +1,228 @@
+//! Receipts: proofs for others that an operation was executed (CL-11).
+//!
+//! A receipt has the client's signed request, the result, and the signatures of `Q` replicas. The
+//! genesis is enough to verify it, offline and years later: at most `f` of the `Q` are faulty.
+//! The replicas signed in one epoch. The links from epoch 0 prove their keys (EP-9).
+//!
+//! It proves that the operation was executed as this client, under its number, at this place in the
+//! order, with this result. It does not prove the time, nor that nothing changed later. The result
+//! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
+
+use super::links::verifier_after;
+use bincode::{Decode, Encode};
+use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq};
+use quorate_core::wire::{self, Blob, List, Malformed};
+use quorate_message::{Link, ReceiptCertificate, Reject, Request, Signed, Verifier};
+
+/// The first bytes of each encoded receipt.
+const HEAD: &[u8; 15] = b"quorate receipt";
+
+/// The version of the format; it follows the head.
+const VERSION: u8 = b'2';
+
+/// The proof that an operation was executed, to be saved and shown to others.
+///
+/// Nothing in it is verified; [`verify`] does that.
+///
+/// ```no_run
+/// use quorate_session::receipt::{Receipt, verify};
+/// use quorate_core::crypto::Ed25519;
+/// use quorate_message::Verifier;
+///
+/// # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
+/// let receipt = Receipt::from_bytes(&std::fs::read("invoice-7.receipt")?)?;
+/// let proved = verify(verifier, &receipt)?;
+/// println!("executed as client {} at {}", proved.client, proved.seq);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Receipt {
+    /// The client's request, with the operation among others.
+    pub request: Signed<Request>,
+    /// The result of the operation, in the service's encoding.
+    pub result: Blob,
+    /// The links from epoch 0 to the epoch in which the replicas signed.
+    pub links: List<Link>,
+    /// The signatures of the replicas.
+    pub certificate: ReceiptCertificate,
+}
+
+impl Receipt {
+    /// The operation; `None` if the request has none under the certified number.
+    pub fn operation(&self) -> Option<&Blob> {
+        operation(&self.request.body, self.certificate.number())
+    }
+
+    /// Encodes the receipt for a file or a message.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = HEAD.to_vec();
+        bytes.push(VERSION);
+        wire::encode_into(self, &mut bytes);
+        bytes
+    }
+
+    /// Decodes a receipt. Does not verify it.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Receipt, ReceiptFormatError> {
+        let (version, content) = bytes
+            .strip_prefix(HEAD)
+            .and_then(<[u8]>::split_first)
+            .ok_or(ReceiptFormatError::NoHead)?;
+        if *version != VERSION {
+            return Err(ReceiptFormatError::OtherVersion);
+        }
+        wire::decode(content, wire::MAX_BYTES).map_err(ReceiptFormatError::Malformed)
+    }
+}
+
+/// The operation with this number in a request.
+fn operation(request: &Request, number: RequestNumber) -> Option<&Blob> {
+    let index = number.0.checked_sub(request.first.0)?;
+    request.operations.get(usize::try_from(index).ok()?)
+}
+
+/// Why bytes cannot be decoded as a receipt.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReceiptFormatError {
+    /// The bytes do not start like a receipt.
+    #[error("this is no receipt; check the name of the file")]
+    NoHead,
+    /// The receipt has another version of the format.
+    #[error(
+        "this receipt has another version of the format; verify it with the version of quorate \
+         that wrote it"
+    )]
+    OtherVersion,
+    /// The bytes after the head are damaged.
+    #[error("this receipt is damaged: part of the file is missing or was changed ({0})")]
+    Malformed(Malformed),
+}
+
+/// The key that signed the request in a receipt, and how it relates to the genesis.
+///
+/// The replicas' signatures do not cover the key. Managers and administrators can replace a client's
+/// keys (CM-3), and anybody can sign a copy of a request. So the key only shows that its holder signed
+/// the operation, and only a [`SigningKey::Listed`] one identifies the client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SigningKey {
+    /// The genesis lists this key for the client.
+    Listed(PublicKey),
+    /// The genesis lists another key for the client.
+    Different(PublicKey),
+    /// The genesis does not list the client.
+    Unlisted(PublicKey),
+}
+
+/// The facts that a receipt proves.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ProvedOperation {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The epoch in which the replicas signed.
+    pub epoch: Epoch,
+    /// The client as which the operation was executed.
+    pub client: ClientId,
+    /// The key that signed the request.
+    pub key: SigningKey,
+    /// The client's number for the operation.
+    pub number: RequestNumber,
+    /// The sequence number of the batch that executed it.
+    pub seq: Seq,
+    /// The operation, in the service's encoding.
+    pub operation: Blob,
+    /// The result, in the service's encoding.
+    pub result: Blob,
+    /// The replicas that signed.
+    pub voters: Vec<ReplicaId>,
+}
+
+/// Why a receipt proves nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InvalidReceipt {
+    /// The key that the request names did not sign it.
+    #[error(
+        "the client's signature is invalid ({0:?}): the receipt belongs to another cluster, or was \
+         changed"
+    )]
+    Request(Reject),
+    /// The links do not prove the keys of an epoch.
+    #[error(
+        "the links between the epochs are invalid ({0:?}): the receipt belongs to another cluster, \
+         or was changed"
+    )]
+    Links(Reject),
+    /// The certificate of the replicas is invalid.
+    #[error(
+        "the replicas' signatures are invalid ({0:?}): the receipt belongs to another cluster, or \
+         was changed"
+    )]
+    Certificate(Reject),
+    /// The replicas certified an operation of another client.
+    #[error(
+        "client {requested_by} signed the request, but the replicas signed for client {certified_for}"
+    )]
+    OtherClient {
+        /// The client that signed the request.
+        requested_by: ClientId,
+        /// The client that the replicas signed for.
+        certified_for: ClientId,
+    },
+    /// The replicas certified a number that the request does not have.
+    #[error("the replicas signed for number {0}, but the request has no operation with it")]
+    OtherNumber(RequestNumber),
+    /// The replicas certified another operation.
+    #[error("another operation than the one in the request was executed under number {0}")]
+    OtherOperation(RequestNumber),
+    /// The replicas certified another result.
+    #[error("the replicas signed another result: the receipt was changed")]
+    OtherResult,
+}
+
+/// Verifies a receipt, and returns the facts that it proves.
+///
+/// The verifier knows only the genesis; no replica is asked.
+pub fn verify<S: Scheme>(
+    verifier: &Verifier<S>,
+    receipt: &Receipt,
+) -> Result<ProvedOperation, InvalidReceipt> {
+    let Receipt { request, result, links, certificate } = receipt;
+    let verifier = verifier_after(verifier, links).map_err(InvalidReceipt::Links)?;
+    // Later epochs may allow larger requests.
+    let request = verifier.request(request.clone()).map_err(InvalidReceipt::Request)?;
+    let certificate =
+        verifier.certificate(certificate.clone()).map_err(InvalidReceipt::Certificate)?;
+    let (requested_by, certified_for) = (request.body.client, certificate.client());
+    if requested_by != certified_for {
+        return Err(InvalidReceipt::OtherClient { requested_by, certified_for });
+    }
+    let number = certificate.number();
+    let operation = operation(&request.body, number).ok_or(InvalidReceipt::OtherNumber(number))?;
+    if request.body.session.digest_of(operation) != certificate.operation() {
+        return Err(InvalidReceipt::OtherOperation(number));
+    }
+    if Digest::of(result) != certificate.result() {
+        return Err(InvalidReceipt::OtherResult);
+    }
+    // Anybody can sign for a weak key, and no client has one.
+    let key =
+        request.body.key.listed().map_err(|_| InvalidReceipt::Request(Reject::BadSignature))?;
+    let epoch = verifier.epoch();
+    let key = match epoch.genesis().clients.get(certified_for.0 as usize) {
+        Some(listed) if *listed == key => SigningKey::Listed(key),
+        Some(_) => SigningKey::Different(key),
+        None => SigningKey::Unlisted(key),
+    };
+    Ok(ProvedOperation {
+        cluster: epoch.cluster(),
+        epoch: epoch.number(),
+        client: certified_for,
+        key,
+        number,
+        seq: certificate.seq(),
+        operation: operation.clone(),
+        result: result.clone(),
+        voters: certificate.voters().collect(),
+    })
+}

@@ -1,0 +1,622 @@
+//! The session: the protocol of one client, without input and output (see [`super`]).
+
+use super::confirmation::Confirmation;
+use super::epochs::Epochs;
+use super::outcome::{Freshness, Outcome, ReadFailure, Recipient, SubmitError, Ticket};
+use super::output::Output;
+use super::proved::SavedProof;
+use super::reads::{MAX_READS, Query, Reads};
+use super::receipt_collection::ReceiptCollector;
+use super::requests::{Author, Config, Numbers, Requests};
+use super::resume::{Learned, Resume};
+use super::settings::Settings;
+use super::views::Views;
+use quorate_core::crypto::{Scheme, Signer};
+use quorate_core::types::{
+    ClientId, Committee, Epoch, Instant, Nonce, ReplicaId, RequestNumber, SessionId, Span, View,
+};
+use quorate_core::wire::Blob;
+use quorate_message as message;
+use quorate_message::{
+    ActiveEpoch, CheckedGenesis, CheckpointCertificate, ClientMessage, Link, Parameters, Receipt,
+    Reject, Signed, ToClient,
+};
+use quorate_state::Service;
+use quorate_state::tree::Proof;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Maximum outcomes that the caller has not taken. Above it, the session accepts no requests.
+pub const MAX_OUTCOMES: usize = 8_192;
+
+/// Maximum answers of one replica that wait for a confirmation.
+const MAX_UNCONFIRMED: usize = 512;
+
+/// Whether the session counts how many members send the same.
+fn counts_members(message: &ToClient) -> bool {
+    match message {
+        ToClient::Reply(_)
+        | ToClient::ReadAnswer { .. }
+        | ToClient::Refused(..)
+        | ToClient::Session { .. } => true,
+        ToClient::Proved { .. }
+        | ToClient::NotReady(_)
+        | ToClient::Receipt(..)
+        | ToClient::Links(_)
+        | ToClient::Confirmed(..) => false,
+    }
+}
+
+/// The request numbers with which a session starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// The client's first session ever.
+    New,
+    /// The client saved its numbers. Requests that were open then count as abandoned.
+    Continue {
+        /// The highest number assigned to an operation, with or without an outcome.
+        used: RequestNumber,
+        /// The highest number known to be executed.
+        executed: RequestNumber,
+    },
+    /// The client lost its numbers. The session first asks the replicas for them (CL-9, see
+    /// [`super::resume`]).
+    Lost,
+}
+
+/// The identity of a client and the cluster that it uses.
+pub struct Setup<S> {
+    /// The client.
+    pub client: ClientId,
+    /// Signs requests with the client's key.
+    pub signer: Box<dyn Signer>,
+    /// The genesis of the cluster.
+    pub genesis: Arc<CheckedGenesis>,
+    /// The replicated service. It computes the answers of proved reads.
+    pub service: Arc<dyn Service>,
+    /// The signature scheme of the cluster.
+    pub scheme: S,
+}
+
+/// The question for lost numbers, until enough replicas have answered.
+struct Resuming {
+    answers: Resume,
+    retry_at: Instant,
+    pause: Span,
+}
+
+/// The protocol state of one client.
+///
+/// The caller provides the time, delivers messages, and sends what the session returns:
+///
+/// ```no_run
+/// use quorate_session::{Recipient, Session};
+/// use quorate_core::crypto::Ed25519;
+/// use quorate_message::ClientMessage;
+/// use quorate_core::types::Instant;
+///
+/// /// Call this after each request and message, and when `next_deadline` has passed.
+/// fn drive(
+///     session: &mut Session<Ed25519>,
+///     now: Instant,
+///     send: impl Fn(Recipient, ClientMessage),
+/// ) {
+///     session.on_tick(now);
+///     for (to, message) in session.take_outgoing() {
+///         send(to, message);
+///     }
+///     for (ticket, outcome) in session.take_outcomes() {
+///         println!("{ticket:?}: {outcome:?}");
+///     }
+/// }
+/// ```
+pub struct Session<S> {
+    client: ClientId,
+    committee: Committee,
+    confirmation: Confirmation,
+    /// Answers that came before the confirmation.
+    unconfirmed: BTreeMap<ReplicaId, (usize, Vec<ToClient>)>,
+    settings: Settings,
+    service: Arc<dyn Service>,
+    epochs: Epochs<S>,
+    nonce: Nonce,
+    views: Views,
+    requests: Requests,
+    reads: Reads,
+    receipts: ReceiptCollector,
+    resuming: Option<Resuming>,
+    out: Output,
+}
+
+impl<S: Scheme> Session<S> {
+    /// Creates a session.
+    ///
+    /// Draw the nonce at random for each session, also for one that continues earlier numbers.
+    /// It becomes the session id in all requests (CL-2), and distinguishes replies to this
+    /// session from those to other sessions of the client.
+    pub fn new(
+        now: Instant,
+        setup: Setup<S>,
+        settings: Settings,
+        start: Start,
+        nonce: Nonce,
+    ) -> Session<S> {
+        let Setup { client, signer, genesis, service, scheme } = setup;
+        let committee = genesis.committee();
+        let session = SessionId(nonce.0);
+        let author = Author { client, session, cluster: genesis.cluster(), signer };
+        let parameters = genesis.parameters;
+        let config = Config { committee, parameters, settings };
+        let can_change = !genesis.admins.keys.is_empty();
+        let mut session = Session {
+            client,
+            committee,
+            confirmation: Confirmation::new(can_change, nonce, settings.retry_interval),
+            unconfirmed: BTreeMap::new(),
+            settings,
+            service,
+            epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
+            nonce,
+            views: Views::default(),
+            requests: Requests::new(author, config),
+            reads: Reads::new(committee, settings, nonce),
+            receipts: ReceiptCollector::new(client, committee, settings),
+            resuming: None,
+            out: Output::default(),
+        };
+        match start {
+            Start::New => {}
+            Start::Continue { used, executed } => {
+                session.requests.continue_from(Numbers { used: used.max(executed), executed });
+            }
+            Start::Lost => session.ask_for_numbers(now),
+        }
+        session
+    }
+
+    /// Whether the session accepts operations. False while it asks for lost numbers.
+    pub fn is_ready(&self) -> bool {
+        self.resuming.is_none()
+    }
+
+    /// The numbers with which a later session of this client can start.
+    ///
+    /// To use [`Start::Continue`], save this to disk before sending each request, also if it is
+    /// [`Start::Lost`]. A session that lost its numbers returns `Lost` until it has skipped all former ones (CL-9).
+    pub fn resume_point(&self) -> Start {
+        if !self.is_ready() || self.requests.must_skip_former_numbers() {
+            return Start::Lost;
+        }
+        let Numbers { used, executed } = self.requests.numbers();
+        Start::Continue { used, executed }
+    }
+
+    /// The acknowledged number: all operations up to it are answered or abandoned.
+    pub fn acknowledged(&self) -> RequestNumber {
+        self.requests.acknowledged()
+    }
+
+    /// The latest epoch that the session knows. The caller connects to its members.
+    pub fn epoch(&self) -> &Arc<ActiveEpoch> {
+        self.epochs.latest()
+    }
+
+    fn parameters(&self) -> &Parameters {
+        &self.epochs.latest().parameters
+    }
+
+    /// Whether the members of the latest known epoch have confirmed it.
+    pub fn is_confirmed(&self, now: Instant) -> bool {
+        self.confirmation.is_valid(now)
+    }
+
+    /// The replica that this session takes for the primary.
+    pub fn primary(&self) -> ReplicaId {
+        self.views.primary(self.committee)
+    }
+
+    /// Submits a bundle: operations that are executed in order, under one signature.
+    pub fn submit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
+        let ticket = self.enqueue(now, operations)?;
+        self.advance(now);
+        Ok(ticket)
+    }
+
+    /// Submits a bundle, and requests a receipt for each operation (CL-11).
+    ///
+    /// If the bundle is executed, its outcome is [`Outcome::Receipted`]. It comes when the
+    /// receipts are complete, or at the deadline without them.
+    pub fn submit_with_receipts(
+        &mut self,
+        now: Instant,
+        operations: Vec<Blob>,
+    ) -> Result<Ticket, SubmitError> {
+        let ticket = self.enqueue(now, operations)?;
+        self.requests.request_receipts();
+        self.advance(now);
+        Ok(ticket)
+    }
+
+    fn enqueue(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
+        self.requests.check_limits(&operations)?;
+        self.check_outcomes_taken()?;
+        if !self.is_ready() {
+            return Err(SubmitError::Resuming);
+        }
+        self.requests.check_room(&operations)?;
+        let deadline = now.plus(self.settings.timeout);
+        self.requests.enqueue(operations, None, deadline)
+    }
+
+    /// Starts a quorum read (RD-2). If the replicas do not agree in time, the read is ordered.
+    ///
+    /// The caller must make sure that the operation does not write.
+    pub fn read(&mut self, now: Instant, operation: Blob) -> Result<Ticket, SubmitError> {
+        self.ask(now, Query::Latest, operation)
+    }
+
+    /// Asks all replicas. The kind of the query decides which answers are enough.
+    pub fn ask(
+        &mut self,
+        now: Instant,
+        query: Query,
+        operation: Blob,
+    ) -> Result<Ticket, SubmitError> {
+        let watches = self.reads.waits();
+        if query == Query::Change && watches >= MAX_READS / 2 {
+            return Err(SubmitError::TooManyWatches(watches));
+        }
+        self.check_read(&operation)?;
+        let ticket = self.reads.ask(now, query, operation, &mut self.out);
+        if query != Query::Change {
+            self.confirm_if_busy(now);
+        }
+        Ok(ticket)
+    }
+
+    /// Starts a proved read (RD-6): one replica answers, with a proof that is recent enough.
+    pub fn read_proved(
+        &mut self,
+        now: Instant,
+        operation: Blob,
+        freshness: Freshness,
+    ) -> Result<Ticket, SubmitError> {
+        self.check_read(&operation)?;
+        if self.service.proof_range(&operation).is_none() {
+            return Err(SubmitError::NoSuchProof);
+        }
+        Ok(self.reads.read_proved(now, operation, freshness, &mut self.out))
+    }
+
+    /// Gives up a read or a bundle: its outcome is not reported, and its numbers can be acknowledged.
+    /// Returns false if the bundle is not open.
+    ///
+    /// Once [`Session::acknowledged`] has passed its numbers and a later request was executed,
+    /// the bundle was executed before that request or never will be.
+    ///
+    /// The state accepts no numbers more than two windows above the last execution (CL-4). If
+    /// that many are abandoned in between, the session asks for new numbers, and all other open
+    /// requests get an unknown outcome.
+    pub fn abandon(&mut self, now: Instant, ticket: Ticket) -> bool {
+        let was_open = match ticket {
+            Ticket::Submitted(..) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
+            Ticket::Read(number) => self.reads.abandon(number),
+            Ticket::Proof(_) => false,
+        };
+        self.advance(now);
+        was_open
+    }
+
+    /// Handles a message of a replica. A rejected message has no effect.
+    pub fn on_message(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        message: ToClient,
+    ) -> Result<(), Reject> {
+        // Replicas that joined later prove it by links.
+        let may_be_later = matches!(message, ToClient::Links(_) | ToClient::Confirmed(..));
+        if !may_be_later && !self.committee.has(from) {
+            return Err(Reject::UnknownAuthor);
+        }
+        if let ToClient::ReadAnswer { epoch, .. }
+        | ToClient::Session { epoch, .. }
+        | ToClient::Refused(epoch, ..) = &message
+        {
+            self.require_latest(now, from, *epoch)?;
+        }
+        if !self.confirmation.is_valid(now) && counts_members(&message) {
+            // An idle session expects no answers.
+            if self.is_busy() {
+                let max_bytes = self.parameters().client_kept_bytes;
+                let (bytes, waiting) = self.unconfirmed.entry(from).or_default();
+                *bytes = bytes.saturating_add(message.result_bytes());
+                if waiting.len() < MAX_UNCONFIRMED && *bytes as u64 <= max_bytes {
+                    waiting.push(message);
+                }
+            }
+            return Ok(());
+        }
+        let verdict = match message {
+            ToClient::Reply(reply) => {
+                if reply.client == self.client {
+                    self.views.record(from, reply.view);
+                }
+                self.requests.on_reply(now, from, reply, &mut self.out)
+            }
+            ToClient::Refused(_, number, refusal) => {
+                self.requests.on_not_queued(from, number, refusal, &mut self.out)
+            }
+            ToClient::ReadAnswer { result, .. }
+                if result.len() as u64 > self.parameters().result_bytes =>
+            {
+                Err(Reject::TooLarge)
+            }
+            ToClient::ReadAnswer { number, operation, result, changed, .. } => {
+                let answer = (result, changed);
+                self.reads.on_answer(now, from, number, operation, answer, &mut self.out)
+            }
+            ToClient::NotReady(number) => self.on_not_ready(now, from, number),
+            ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, receipt),
+            ToClient::Proved { number, epoch, certificate, proof, time } => {
+                self.on_proved(now, from, number, epoch, (certificate, proof, time))
+            }
+            ToClient::Links(links) => self.on_links(now, from, links.0),
+            ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
+            ToClient::Session { nonce, acknowledged, highest, view, .. } => {
+                self.views.record(from, view);
+                self.on_session(from, nonce, highest, acknowledged)
+            }
+        };
+        if self.requests.are_numbers_unusable() {
+            self.restart(now);
+        }
+        self.advance(now);
+        verdict
+    }
+
+    /// Rejects an answer from another epoch than the latest known one. Two quorums of different
+    /// epochs need not share a correct replica.
+    fn require_latest(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        epoch: Epoch,
+    ) -> Result<(), Reject> {
+        if epoch < self.epochs.latest().number() {
+            return Err(Reject::OtherEpoch);
+        }
+        self.epochs.verifier(now, from, epoch, &mut self.out).map(drop)
+    }
+
+    /// Handles a member's confirmation. The one that completes a quorum lets waiting answers count.
+    fn on_confirmed(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        epoch: Epoch,
+        signed: Signed<message::Confirmation>,
+    ) -> Result<(), Reject> {
+        if (signed.body.client, signed.body.by) != (self.client, from) {
+            return Err(Reject::NotFromAuthor);
+        }
+        self.require_latest(now, from, epoch)?;
+        self.confirmation.require_open(from, signed.body.nonce)?;
+        let signed = self.epochs.verifier(now, from, epoch, &mut self.out)?.signed(signed)?;
+        // The signature is that of a member.
+        self.confirmation.add(from, signed.body.nonce, self.committee)?;
+        if self.confirmation.is_valid(now) {
+            for (from, (_, waiting)) in std::mem::take(&mut self.unconfirmed) {
+                for message in waiting {
+                    // Rejected messages have no effect.
+                    let _ = self.on_message(now, from, message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for new numbers, because the replicas accept none of the present ones. Open requests
+    /// get an unknown outcome.
+    fn restart(&mut self, now: Instant) {
+        self.nonce = Nonce(self.nonce.0.wrapping_add(1));
+        self.requests.restart(SessionId(self.nonce.0), &mut self.out);
+        self.ask_for_numbers(now);
+    }
+
+    /// Asks the members for another confirmation, e.g. because the clock stood still.
+    pub fn forget_confirmation(&mut self) {
+        self.confirmation.begin_epoch();
+    }
+
+    /// Runs expired timers. Call it when [`Session::next_deadline`] has passed.
+    pub fn on_tick(&mut self, now: Instant) {
+        self.requests.on_tick(now, &mut self.out);
+        self.reads.on_tick(now, &mut self.out);
+        self.confirm_if_busy(now);
+        self.receipts.on_tick(now, &mut self.out);
+        if let Some(resuming) = self.resuming.as_mut().filter(|resuming| resuming.retry_at <= now) {
+            resuming.pause = resuming.pause.times(2).min(self.settings.max_retry_interval);
+            resuming.retry_at = now.plus(resuming.pause);
+            self.out.send(Recipient::All, ClientMessage::Session(self.nonce));
+        }
+        self.advance(now);
+    }
+
+    /// When the next timer expires; `None` if no timer runs.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let resuming = self.resuming.as_ref().map(|resuming| resuming.retry_at);
+        let confirmation = self.confirmation.due().filter(|_| self.is_busy());
+        let deadlines = [
+            self.requests.next_deadline(),
+            self.reads.next_deadline(),
+            self.receipts.next_deadline(),
+            resuming,
+            confirmation,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Takes the messages to send, in order.
+    pub fn take_outgoing(&mut self) -> Vec<(Recipient, ClientMessage)> {
+        std::mem::take(&mut self.out.outgoing)
+    }
+
+    /// Takes the outcomes since the last call, in order.
+    pub fn take_outcomes(&mut self) -> Vec<(Ticket, Outcome)> {
+        std::mem::take(&mut self.out.outcomes)
+    }
+
+    fn check_outcomes_taken(&self) -> Result<(), SubmitError> {
+        let untaken = self.out.outcomes.len();
+        if untaken >= MAX_OUTCOMES {
+            return Err(SubmitError::OutcomesNotTaken(untaken));
+        }
+        Ok(())
+    }
+
+    fn check_read(&self, operation: &Blob) -> Result<(), SubmitError> {
+        self.requests.check_limits(std::slice::from_ref(operation))?;
+        self.check_outcomes_taken()?;
+        let open = self.reads.open() + self.requests.reads();
+        if open >= MAX_READS {
+            return Err(SubmitError::TooManyReads(open));
+        }
+        Ok(())
+    }
+
+    fn ask_for_numbers(&mut self, now: Instant) {
+        let pause = self.settings.retry_interval;
+        let answers = Resume::default();
+        self.resuming = Some(Resuming { answers, retry_at: now.plus(pause), pause });
+        self.out.send(Recipient::All, ClientMessage::Session(self.nonce));
+    }
+
+    fn on_session(
+        &mut self,
+        from: ReplicaId,
+        nonce: Nonce,
+        executed: RequestNumber,
+        acknowledged: RequestNumber,
+    ) -> Result<(), Reject> {
+        if nonce != self.nonce {
+            return Err(Reject::WrongNonce);
+        }
+        let window = self.parameters().client_window;
+        let resuming = self.resuming.as_mut().ok_or(Reject::Unrequested)?;
+        resuming.answers.record(from, executed, acknowledged);
+        if let Learned::Reached(executed) = resuming.answers.learned(self.committee, window) {
+            let used = RequestNumber(executed.0.saturating_add(window));
+            self.requests.continue_from(Numbers { used, executed });
+            let former = RequestNumber(used.0.saturating_add(window));
+            self.requests.expect_former_numbers(former);
+            self.resuming = None;
+        }
+        Ok(())
+    }
+
+    fn on_proved(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+        epoch: Epoch,
+        (certificate, content, protocol): (CheckpointCertificate, Proof, Proof),
+    ) -> Result<(), Reject> {
+        self.reads.accept_answer(from, number)?;
+        let operation = self.reads.operation(number).expect("the read is open").clone();
+        let (client, links) = (self.client, self.epochs.links_to(epoch));
+        let proof = SavedProof { client, operation, links, certificate, content, protocol };
+        let verifier = self.epochs.verifier(now, from, epoch, &mut self.out);
+        let verifier = verifier.inspect_err(|_| self.reads.await_links(from, number))?;
+        let checked = proof.verify_in_epoch(&verifier, &*self.service);
+        self.reads.on_checked(now, from, number, checked, &mut self.out)
+    }
+
+    /// Handles links to later epochs. Receipts and proofs of these epochs were rejected before, so
+    /// asks for them again.
+    fn on_links(&mut self, now: Instant, from: ReplicaId, links: Vec<Link>) -> Result<(), Reject> {
+        self.epochs.on_links(now, from, links, &mut self.out)?;
+        // Answers of different members never count together.
+        // Replicas report views as if all belonged to epoch 0.
+        let latest = Arc::clone(self.epochs.latest());
+        self.committee = latest.committee().for_clients();
+        self.confirmation.begin_epoch();
+        self.unconfirmed.clear();
+        self.views = Views::since(latest.committee().view_for_clients(View::FIRST));
+        self.requests.begin_epoch(now, self.committee, latest.parameters);
+        self.reads.begin_epoch(self.committee, &mut self.out);
+        self.receipts.begin_epoch(now, self.committee, latest.number());
+        if let Some(resuming) = &mut self.resuming {
+            (resuming.answers, resuming.retry_at) = (Resume::default(), now);
+        }
+        self.reads.retry_now(&mut self.out);
+        Ok(())
+    }
+
+    /// Handles the message that a replica cannot answer a read, or sign a receipt, now.
+    fn on_not_ready(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        number: RequestNumber,
+    ) -> Result<(), Reject> {
+        match self.reads.on_not_ready(now, from, number, &mut self.out) {
+            Err(Reject::Unrequested) if self.receipts.is_needed(number) => {
+                self.receipts.schedule_early_retry(now, number);
+                Ok(())
+            }
+            verdict => verdict,
+        }
+    }
+
+    fn on_receipt(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        epoch: Epoch,
+        receipt: Signed<Receipt>,
+    ) -> Result<(), Reject> {
+        self.receipts.require_expected(from, epoch, &receipt.body)?;
+        let receipt = self.epochs.verifier(now, from, epoch, &mut self.out)?.signed(receipt)?;
+        self.receipts.add(receipt, &self.epochs, &mut self.out);
+        Ok(())
+    }
+
+    /// Whether the session waits for answers that need a confirmation.
+    fn is_busy(&self) -> bool {
+        self.resuming.is_some() || self.requests.has_open() || self.reads.open() > 0
+    }
+
+    fn confirm_if_busy(&mut self, now: Instant) {
+        if self.is_busy() {
+            self.confirmation.ask_if_due(now, &mut self.out);
+        }
+    }
+
+    /// Does all work that became possible: requests receipts, orders failed quorum reads, and
+    /// sends queued bundles.
+    fn advance(&mut self, now: Instant) {
+        self.confirm_if_busy(now);
+        if !self.is_ready() {
+            return;
+        }
+        for bundle in self.requests.take_executed() {
+            self.receipts.request(now, bundle, &mut self.out);
+        }
+        for first in self.receipts.take_closed() {
+            self.requests.release(first);
+        }
+        for read in self.reads.take_to_order() {
+            let ticket = read.ticket;
+            let queued = self.requests.enqueue(vec![read.operation], Some(ticket), read.deadline);
+            if queued.is_err() {
+                self.out.report(ticket, Outcome::ReadFailure(ReadFailure::NumbersEnd));
+            }
+        }
+        self.requests.send_queued(now, self.views.primary(self.committee), &mut self.out);
+        if self.requests.are_numbers_unusable() {
+            self.restart(now);
+        }
+    }
+}

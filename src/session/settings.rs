@@ -1,0 +1,39 @@
+//! Timeouts of a client.
+
+use quorate_core::types::Span;
+
+/// Timeouts of a client. They affect speed, not safety.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// How long the primary alone has to answer, before all replicas are asked. Doubles with each
+    /// retry.
+    pub retry_interval: Span,
+    /// Maximum time between two retries.
+    pub max_retry_interval: Span,
+    /// How long the caller waits for an outcome.
+    pub timeout: Span,
+    /// How long a quorum read waits after its first answer, before it is ordered (RD-2).
+    pub read_timeout: Span,
+    /// How long one replica has to send a proof, before the next one is asked.
+    pub proof_timeout: Span,
+}
+
+impl Settings {
+    /// How long a quorum read waits for its first answer, before it is ordered. Longer than for
+    /// further answers, because connections may still be opening.
+    pub(super) fn first_answer_timeout(&self) -> Span {
+        self.read_timeout.times(10).min(Span(self.timeout.0 / 2))
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            retry_interval: Span::milliseconds(500),
+            max_retry_interval: Span::seconds(5),
+            timeout: Span::seconds(30),
+            read_timeout: Span::milliseconds(300),
+            proof_timeout: Span::milliseconds(500),
+        }
+    }
+}

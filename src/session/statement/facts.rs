@@ -1,0 +1,92 @@
+//! The report of each kind of statement: what it proves, and what it does not.
+
+use super::report::{Describe, Fields, Report, Value, fields};
+use super::verification::{ProvedConflict, ProvedKeys, Statement};
+use super::{commands, evidence, operations};
+use crate::receipt::{ProvedOperation, SigningKey};
+use quorate_core::wire::Blob;
+
+impl Statement {
+    /// The statement as it is shown.
+    pub fn report(&self) -> Report {
+        match self {
+            Statement::Executed(receipt) => report_receipt(receipt),
+            Statement::Stored(proof) => report_proof(proof),
+        }
+    }
+}
+
+fn report_receipt(receipt: &ProvedOperation) -> Report {
+    let ProvedOperation { cluster, epoch, client, key, number, seq, operation, result, voters } =
+        receipt;
+    let author = "Managers and administrators can replace a client's keys and act as that\n\
+        client, and anybody can sign a copy of a request. Attribute the operation\n\
+        only to whoever you know to hold the signing key.";
+    let (key, name, doubt) = match key {
+        SigningKey::Listed(key) => {
+            let client_name = Blob::from(format!("client-{client}").as_str());
+            (key, fields! { client_name }, fields! {})
+        }
+        SigningKey::Different(key) => {
+            let client_name = "The cluster file lists ANOTHER key for this client.";
+            (key, fields! {}, fields! { client_name, author })
+        }
+        SigningKey::Unlisted(key) => {
+            let client_name = "The cluster file does not list this client.";
+            (key, fields! {}, fields! { client_name, author })
+        }
+    };
+    let (operation, result) = commands::describe(operation, result)
+        .unwrap_or_else(|| operations::describe(operation, result));
+    let proven = fields! { cluster, executed_as_client: client }.and(name).and(fields! {
+        signing_key: key,
+        request_number: number,
+        sequence_number: seq,
+        operation,
+        result,
+        signed_by_replicas: voters,
+        signed_in_epoch: epoch,
+    });
+    let not_proven = doubt.and(fields! {
+        agreed_time: "A receipt contains no time.",
+        current_state: "Later operations may have changed it.",
+    });
+    Report { kind: "receipt", proven, not_proven }
+}
+
+fn report_proof(proof: &ProvedKeys) -> Report {
+    let ProvedKeys { cluster, epoch, checkpoint, time, keys, items, voters } = proof;
+    let contents = fields! { range: keys }
+        .and_if(keys.is_single(), fields! { key_exists: !items.is_empty() })
+        .and(fields! { all_items_in_range: items });
+    let proven = fields! { cluster, checkpoint, agreed_time: time }
+        .and(contents)
+        .and(fields! { signed_by_replicas: voters, signed_in_epoch: epoch });
+    let not_proven = fields! {
+        query: "Nobody signed who asked, or with which options.",
+        store_revision: "A proof contains only the revisions of its keys.",
+        current_state: "Later operations may have changed it.",
+    };
+    Report { kind: "proof", proven, not_proven }
+}
+
+impl ProvedConflict {
+    /// The statement as it is shown.
+    pub fn report(&self) -> Report {
+        let ProvedConflict { cluster, epoch, key, evidence } = self;
+        let messages: Value = evidence::describe(evidence).into_iter().collect();
+        let proven = fields! {
+            cluster,
+            epoch,
+            replica: evidence.accused(),
+            voting_key: key,
+            signed_conflicting_messages: messages,
+        };
+        let not_proven = fields! {
+            claims: "The replica signed the messages; what they say may be false.",
+            cause: "The replica is faulty, runs twice, or its key was stolen.",
+            time: "The messages contain no time.",
+        };
+        Report { kind: "evidence", proven, not_proven }
+    }
+}

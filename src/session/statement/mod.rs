@@ -1,0 +1,35 @@
+//! Statements: what a receipt, a proof or an evidence file proves to a third party.
+//!
+//! [`verify`] and [`verify_evidence`] turn a file into a statement that contains only proven facts.
+//! Nothing that an unsigned byte of the file selects is part of it. A statement becomes a
+//! [`Report`], and both the text and the JSON output are rendered from that report.
+//!
+//! A report is built by exhaustive destructuring, without `..` and without wildcard arms. So a new
+//! field or variant of an operation or a result does not compile until the report shows it.
+//!
+//! ```no_run
+//! use quorate_session::statement;
+//! use quorate_core::crypto::Ed25519;
+//! use quorate_message::Verifier;
+//!
+//! # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
+//! let statement = statement::verify(verifier, &std::fs::read("invoice-7.receipt")?)?;
+//! print!("{}", statement.report().to_text());
+//! # Ok(())
+//! # }
+//! ```
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+mod commands;
+mod evidence;
+mod facts;
+mod operations;
+mod report;
+mod verification;
+
+pub use report::Report;
+pub use verification::{
+    ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,
+    verify_evidence_record,
+};

@@ -1,0 +1,342 @@
+//! Describes operations of the key-value store and their results.
+//!
+//! A result has a meaning only together with its operation: a count returns no items although keys
+//! exist, and a keys-only read returns empty values. A field that the operation did not ask for is left
+//! out. A result that does not fit its operation is shown as bytes.
+
+use super::report::{Describe, Fields, Value, fields, or_else};
+use quorate_core::wire::Blob;
+use quorate_kv::{
+    Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
+    KvRefusal, KvResult, LeaseOperation, Outcome, Put, Range, Relation, Sort, Target, Watch,
+};
+use quorate_state::{Denial, KeyRange};
+use std::collections::BTreeMap;
+
+/// Describes an operation and its result.
+pub(super) fn describe(operation: &Blob, result: &Blob) -> (Fields, Fields) {
+    let decoded = KvOperation::from_bytes(operation).ok();
+    let described = KvResult::from_bytes(result).ok().and_then(|result| match result {
+        KvResult::Done { revision, outcome } => {
+            let outcome = describe_outcome(decoded.as_ref()?, None, &outcome)?;
+            Some(outcome.and(fields! { store_revision: revision }))
+        }
+        KvResult::Refused(refusal) => Some(describe_refusal(&refusal)),
+    });
+    let operation = decoded.as_ref().map_or_else(|| undecoded(operation), describe_operation);
+    (operation, described.unwrap_or_else(|| undecoded(result)))
+}
+
+/// Bytes of another service or version.
+pub(super) fn undecoded(bytes: &Blob) -> Fields {
+    fields! { type: "unknown", bytes }
+}
+
+fn describe_operation(operation: &KvOperation) -> Fields {
+    match operation {
+        KvOperation::Do(action) => describe_action(action),
+        KvOperation::Txn(blocks) => {
+            // Blocks refer to each other by number: those of a refused transaction may form a cycle.
+            let blocks =
+                (0_u64..).zip(blocks).map(|(block, Block { compares, then, otherwise })| {
+                    fields! { block, if: compares, then, else: otherwise }
+                });
+            fields! { type: "txn", blocks: Value::from_iter(blocks) }
+        }
+        KvOperation::Compact(revision) => fields! { type: "compact", before_revision: revision },
+        KvOperation::Revision => fields! { type: "get revision" },
+        KvOperation::Size => fields! { type: "get size" },
+        KvOperation::Lease(operation) => describe_lease_operation(*operation),
+        KvOperation::Watch(Watch { keys, after, until, skip }) => fields! {
+            type: "watch",
+            range: keys,
+            after_revision: after,
+            through_revision: unless_zero(*until, "the next change"),
+            skip_events: skip,
+        },
+    }
+}
+
+fn describe_lease_operation(operation: LeaseOperation) -> Fields {
+    let on = |kind: &'static str, lease| fields! { type: kind, lease: Value::Lease(lease) };
+    match operation {
+        LeaseOperation::Grant(lease, ttl) => on("lease grant", lease).and(fields! { ttl }),
+        LeaseOperation::KeepAlive(lease) => on("lease keep-alive", lease),
+        LeaseOperation::Revoke(lease) => on("lease revoke", lease),
+        LeaseOperation::Info(lease) => on("lease info", lease),
+        LeaseOperation::List => fields! { type: "lease list" },
+    }
+}
+
+fn describe_action(action: &Action) -> Fields {
+    match action {
+        Action::Range(Range { keys, revision, limit, content, counts_all, filter, sort }) => {
+            fields! {
+                type: "get",
+                range: keys,
+                at_revision: unless_zero(*revision, "latest"),
+                returns: match content {
+                    Content::Items => "keys and values",
+                    Content::Keys => "keys only",
+                    Content::Count => "count only",
+                },
+                limit: unless_zero(u64::from(*limit), "none"),
+                counts_all,
+                filter: or_else(filter, "none"),
+                sort: or_else(sort, "by key"),
+            }
+        }
+        Action::Put(Put { key, value, lease, returns_previous }) => fields! {
+            type: "put",
+            key,
+            value: or_else(value, "unchanged"),
+            lease: or_else(&lease.map(Value::Lease), "unchanged"),
+            returns_previous,
+        },
+        Action::Delete(Delete { keys, returns_previous }) => {
+            fields! { type: "delete", range: keys, returns_previous }
+        }
+        Action::Nested(block) => fields! { type: "nested txn", block },
+    }
+}
+
+fn unless_zero(number: u64, meaning: &'static str) -> Value {
+    or_else(&Some(number).filter(|number| *number > 0), meaning)
+}
+
+impl Describe for Action {
+    fn describe(&self) -> Value {
+        Value::Fields(describe_action(self))
+    }
+}
+
+impl Describe for KeyRange {
+    fn describe(&self) -> Value {
+        let KeyRange { from, until } = self;
+        Value::Fields(if self.is_single() {
+            fields! { key: from }
+        } else {
+            fields! { from, until_excluding: or_else(until, "no end") }
+        })
+    }
+}
+
+impl Describe for Filter {
+    fn describe(&self) -> Value {
+        let Filter {
+            modified: (min_mod_revision, max_mod_revision),
+            created: (min_create_revision, max_create_revision),
+        } = self;
+        fields! { min_mod_revision, max_mod_revision, min_create_revision, max_create_revision }
+            .describe()
+    }
+}
+
+impl Describe for Sort {
+    fn describe(&self) -> Value {
+        let Sort { by, is_descending } = self;
+        let by = match by {
+            Field::Key => "key",
+            Field::Value => "value",
+            Field::Version => "version",
+            Field::Created => "create revision",
+            Field::Modified => "mod revision",
+        };
+        Value::Fields(fields! { by, descending: is_descending })
+    }
+}
+
+impl Describe for Compare {
+    fn describe(&self) -> Value {
+        let Compare { keys, target, relation } = self;
+        let (field, operand) = match target {
+            Target::Value(value) => ("value", value.describe()),
+            Target::Version(version) => ("version", version.describe()),
+            Target::Created(revision) => ("create revision", revision.describe()),
+            Target::Modified(revision) => ("mod revision", revision.describe()),
+            Target::Lease(lease) => ("lease", Value::Lease(*lease)),
+        };
+        let relation = match relation {
+            Relation::Equal => "=",
+            Relation::NotEqual => "!=",
+            Relation::Greater => ">",
+            Relation::Less => "<",
+        };
+        Value::Fields(fields! { range: keys, field, relation, operand })
+    }
+}
+
+impl Describe for Item {
+    fn describe(&self) -> Value {
+        Value::Fields(describe_item(self, true))
+    }
+}
+
+fn describe_item(item: &Item, has_value: bool) -> Fields {
+    let Item { key, value, created, modified, version, lease } = item;
+    fields! { key }
+        .and_if(has_value, fields! { value })
+        .and(fields! { create_revision: created, mod_revision: modified })
+        .and_if(*version > 0, fields! { version })
+        .and(fields! { lease: Value::Lease(*lease) })
+}
+
+impl Describe for Event {
+    fn describe(&self) -> Value {
+        let Event { revision, key, item, previous } = self;
+        // Version 0 marks a previous item whose value was too large to be included.
+        let previous = previous.as_ref().map(|item| describe_item(item, item.version > 0));
+        Value::Fields(fields! {
+            revision,
+            key,
+            item: or_else(item, "deleted"),
+            previous: or_else(&previous, "the key did not exist"),
+        })
+    }
+}
+
+/// Describes the outcome of an operation, or of one action in it. None if they do not fit.
+fn describe_outcome(
+    operation: &KvOperation,
+    action: Option<&Action>,
+    outcome: &Outcome,
+) -> Option<Fields> {
+    let action = if let KvOperation::Do(action) = operation { Some(action) } else { action };
+    Some(match outcome {
+        Outcome::Range { items, count, next } => {
+            let Action::Range(range) = action? else { return None };
+            describe_page(range, items, *count, next)
+        }
+        Outcome::Put { previous } => {
+            let Action::Put(put) = action? else { return None };
+            let previous = or_else(previous, "the key did not exist");
+            fields! { type: "written" }.and_if(put.returns_previous, fields! { previous })
+        }
+        Outcome::Deleted { count, previous } => {
+            let Action::Delete(delete) = action? else { return None };
+            fields! { type: "deleted", count }.and_if(delete.returns_previous, fields! { previous })
+        }
+        Outcome::Txn(outcomes) => {
+            let (KvOperation::Txn(blocks), None) = (operation, action) else { return None };
+            fields! { type: "txn", executed_blocks: describe_blocks(operation, blocks, outcomes)? }
+        }
+        // The place of the outcome is an internal detail. The executed block has the same number as in
+        // the operation.
+        Outcome::Nested(_place) => {
+            let Action::Nested(block) = action? else { return None };
+            fields! { type: "nested txn", block }
+        }
+        Outcome::Revision => fields! { type: "done" },
+        Outcome::Lease { ttl, remaining, keys } => {
+            let KvOperation::Lease(operation) = operation else { return None };
+            let (kind, lists_keys) = match operation {
+                LeaseOperation::Grant(_lease, _ttl) => ("lease granted", false),
+                LeaseOperation::KeepAlive(_lease) => ("lease renewed", false),
+                LeaseOperation::Revoke(_lease) => ("lease revoked", true),
+                LeaseOperation::Info(_lease) => ("lease", true),
+                LeaseOperation::List => return None,
+            };
+            // The result does not say whether the list was truncated.
+            let keys = Value::from_iter(keys.iter().map(|key| fields! { key }));
+            fields! { type: kind, ttl, remaining }.and_if(lists_keys, fields! { first_keys: keys })
+        }
+        Outcome::Leases(leases) => {
+            let leases = Value::from_iter(leases.iter().copied().map(Value::Lease));
+            fields! { type: "leases", visible_to_client: leases }
+        }
+        Outcome::Events { events, through } => {
+            fields! { type: "events", events, complete_through_revision: through }
+        }
+        Outcome::Size { first, data_bytes, history_bytes, leases } => {
+            let compacted_before_revision = unless_zero(*first, "none");
+            fields! { type: "size", compacted_before_revision, data_bytes, history_bytes, leases }
+        }
+    })
+}
+
+fn describe_page(range: &Range, items: &[Item], count: u64, next: &Option<Blob>) -> Fields {
+    let count = match (range.counts_all, next) {
+        (true, _) => fields! { count_ignoring_filter_and_limit: count },
+        (false, None) => fields! { count },
+        (false, Some(_)) => fields! { count_at_least: count },
+    };
+    let items =
+        |has_value| Value::from_iter(items.iter().map(|item| describe_item(item, has_value)));
+    let items = match range.content {
+        Content::Items => fields! { items: items(true) },
+        Content::Keys => fields! { items_without_values: items(false) },
+        Content::Count => fields! {},
+    };
+    // The store's revision follows, and must not be mistaken for that of the items.
+    fields! { type: "range" }
+        .and_if(range.revision > 0, fields! { as_of_revision: range.revision })
+        .and(count)
+        .and(items)
+        .and(fields! { truncated_before_key: or_else(next, "not truncated") })
+}
+
+/// Pairs the outcome of each executed block with its block. A block precedes those nested in it.
+fn describe_blocks(
+    operation: &KvOperation,
+    blocks: &[Block],
+    outcomes: &[BlockOutcome],
+) -> Option<Value> {
+    let mut block_at = BTreeMap::from([(0_u32, 0_u32)]);
+    let describe = |(place, BlockOutcome { has_matched, outcomes }): (u32, &BlockOutcome)| {
+        let number = *block_at.get(&place)?;
+        let block = blocks.get(usize::try_from(number).ok()?)?;
+        let (branch, actions) =
+            if *has_matched { ("then", &block.then) } else { ("else", &block.otherwise) };
+        let results = outcomes.iter().enumerate().map(|(index, outcome)| {
+            let action = actions.get(index)?;
+            if let (Action::Nested(block), Outcome::Nested(place)) = (action, outcome) {
+                block_at.insert(*place, *block);
+            }
+            describe_outcome(operation, Some(action), outcome)
+        });
+        Some(fields! { block: number, branch, results: results.collect::<Option<Value>>()? })
+    };
+    (0..).zip(outcomes).map(describe).collect()
+}
+
+fn describe_refusal(refusal: &KvRefusal) -> Fields {
+    let lease = |lease: &u64| fields! { lease: Value::Lease(*lease) };
+    let (reason, details) = match refusal {
+        KvRefusal::Unreadable => ("malformed operation", fields! {}),
+        KvRefusal::KeyEmpty => ("empty key", fields! {}),
+        KvRefusal::KeyTooLong { bytes } => ("key too long", fields! { bytes }),
+        KvRefusal::ValueTooLarge { bytes } => ("value too large", fields! { bytes }),
+        KvRefusal::WriteAsQuery => ("write sent as a query", fields! {}),
+        KvRefusal::TooManyActions => ("too many actions", fields! {}),
+        KvRefusal::Nesting => ("invalid nesting", fields! {}),
+        KvRefusal::ChangedTwice { key } => ("key changed twice", fields! { key }),
+        KvRefusal::Missing { key } => ("key not found", fields! { key }),
+        KvRefusal::NoLease { lease: id } => ("lease not found", lease(id)),
+        KvRefusal::LeaseExists { lease: id } => ("lease ID in use or 0", lease(id)),
+        KvRefusal::OtherLease { lease: id } => ("lease of another client", lease(id)),
+        KvRefusal::ReadOnly => ("a read-only client cannot have leases", fields! {}),
+        KvRefusal::Compacted => {
+            ("revision compacted, or a key changed too often since", fields! {})
+        }
+        KvRefusal::Future => ("future revision", fields! {}),
+        KvRefusal::TooMuch => ("operation reads or changes too much", fields! {}),
+        KvRefusal::Full { limit } => ("cluster full", fields! { limit_bytes: limit }),
+        KvRefusal::Quota { limit } => ("client quota exceeded", fields! { limit_bytes: limit }),
+        KvRefusal::Denied(denial) => match denial {
+            Denial::Unlisted => ("client not listed", fields! {}),
+            Denial::Forbidden { keys, is_write } => {
+                let access = if *is_write { "write" } else { "read" };
+                ("permission denied", fields! { access, range: keys })
+            }
+            Denial::RateLimited { retry_after } => ("rate limit exceeded", fields! { retry_after }),
+            Denial::QueryTooLarge { bytes, limit } => {
+                ("query too large", fields! { bytes, limit_bytes: limit })
+            }
+            // The operation took effect, so it must not be shown as refused.
+            Denial::ResultTooLarge { bytes, limit } => {
+                return fields! { type: "executed, result too large", bytes, limit_bytes: limit };
+            }
+        },
+    };
+    fields! { type: "refused", reason }.and(details)
+}

@@ -1,0 +1,201 @@
+//! Tests of a session with correct and faulty replicas.
+
+mod epochs;
+mod numbers;
+mod ordered;
+mod proofs;
+mod random;
+mod reads;
+mod receipts;
+
+use super::*;
+use quorate_core::crypto::{Ed25519, PublicKey, SecretKey};
+use quorate_core::types::{
+    ClientId, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
+};
+use quorate_core::wire::{Blob, List};
+use quorate_kv::KeyValue;
+use quorate_message::{
+    ClientMessage, Genesis, Parameters, Reject, Reply, ReplyOutcome, Request, ToClient,
+};
+use quorate_state::Refusal;
+use std::sync::Arc;
+
+const ME: ClientId = ClientId(0);
+const NONCE: Nonce = Nonce(u64::MAX);
+const SESSION: SessionId = SessionId(NONCE.0);
+
+/// The number of the first read. Reads are numbered from the nonce.
+const READ: RequestNumber = RequestNumber(NONCE.0);
+
+const WINDOW: u64 = 8;
+const BUNDLE: u64 = 4;
+const BUNDLE_BYTES: u64 = 64;
+const RESULT_BYTES: u64 = 256;
+
+const SETTINGS: Settings = Settings {
+    retry_interval: Span(100),
+    max_retry_interval: Span(400),
+    timeout: Span(10_000),
+    read_timeout: Span(50),
+    proof_timeout: Span(70),
+};
+
+/// A refusal after which the session signs the request again.
+const NO_ROOM: Refusal = Refusal::TooMuchKept { bytes: 7, limit: 7 };
+
+fn replica_key(number: u16) -> SecretKey {
+    SecretKey::from_seed(&[u8::try_from(number).expect("few replicas"); 32])
+}
+
+fn client_key() -> SecretKey {
+    SecretKey::from_seed(&[200; 32])
+}
+
+fn genesis(replicas: u16) -> Genesis {
+    let parameters = Parameters {
+        client_window: WINDOW,
+        bundle_operations: BUNDLE,
+        bundle_bytes: BUNDLE_BYTES,
+        result_bytes: RESULT_BYTES,
+        client_kept_bytes: 4 * RESULT_BYTES,
+        ..Parameters::default()
+    };
+    let keys: List<PublicKey> =
+        (0..replicas).map(|replica| replica_key(replica).public()).collect();
+    Genesis {
+        name: List(b"test".to_vec()),
+        replicas: keys.clone(),
+        identities: keys,
+        admins: Default::default(),
+        clients: vec![client_key().public()].into(),
+        client_identities: vec![client_key().public()].into(),
+        parameters,
+    }
+}
+
+/// A session and its clock.
+struct TestClient {
+    session: Session<Ed25519>,
+    now: Instant,
+}
+
+impl TestClient {
+    fn with_replicas(replicas: u16, start: Start) -> TestClient {
+        TestClient::with_settings(replicas, start, SETTINGS)
+    }
+
+    fn with_settings(replicas: u16, start: Start, settings: Settings) -> TestClient {
+        TestClient::with_genesis(genesis(replicas), start, settings)
+    }
+
+    fn with_genesis(genesis: Genesis, start: Start, settings: Settings) -> TestClient {
+        let setup = Setup {
+            client: ME,
+            signer: Box::new(client_key()),
+            genesis: genesis.checked().expect("a valid genesis"),
+            service: Arc::new(KeyValue),
+            scheme: Ed25519,
+        };
+        let now = Instant(1_000);
+        let session = Session::new(now, setup, settings, start, NONCE);
+        TestClient { session, now }
+    }
+
+    /// A client of four replicas that accept bundles of this size.
+    fn with_bundles(bytes: u64, settings: Settings) -> TestClient {
+        let mut genesis = genesis(4);
+        genesis.parameters.bundle_bytes = bytes;
+        TestClient::with_genesis(genesis, Start::New, settings)
+    }
+
+    /// A client of four replicas, one of which may be faulty.
+    fn new() -> TestClient {
+        TestClient::with_replicas(4, Start::New)
+    }
+
+    fn submit(&mut self, operations: &[&str]) -> Ticket {
+        self.try_submit(operations).expect("within the limits")
+    }
+
+    fn try_submit(&mut self, operations: &[&str]) -> Result<Ticket, SubmitError> {
+        let operations = operations.iter().map(|operation| Blob::from(*operation)).collect();
+        self.session.submit(self.now, operations)
+    }
+
+    fn read(&mut self, operation: &str) -> Ticket {
+        self.session.read(self.now, operation.into()).expect("within the limits")
+    }
+
+    fn deliver(&mut self, replica: u16, message: ToClient) -> Result<(), Reject> {
+        self.session.on_message(self.now, ReplicaId(replica), message)
+    }
+
+    /// Delivers the same reply from each of these replicas.
+    fn deliver_replies(&mut self, replicas: impl IntoIterator<Item = u16>, reply: &Reply) {
+        for replica in replicas {
+            let _ = self.deliver(replica, ToClient::Reply(reply.clone()));
+        }
+    }
+
+    fn wait(&mut self, span: Span) {
+        self.now = self.now.plus(span);
+        self.session.on_tick(self.now);
+    }
+
+    /// Waits until the next deadline, and returns how long that took.
+    fn wait_for_deadline(&mut self) -> Span {
+        let next = self.session.next_deadline().expect("a timer runs");
+        let span = next.since(self.now);
+        self.wait(span);
+        span
+    }
+
+    fn outcomes(&mut self) -> Vec<(Ticket, Outcome)> {
+        self.session.take_outcomes()
+    }
+
+    fn only_outcome(&mut self) -> (Ticket, Outcome) {
+        let mut outcomes = self.outcomes();
+        assert_eq!(outcomes.len(), 1, "{outcomes:?}");
+        outcomes.remove(0)
+    }
+
+    /// Takes the outgoing requests and their recipients.
+    fn requests(&mut self) -> Vec<(Recipient, Request)> {
+        let outgoing = self.session.take_outgoing();
+        let requests = outgoing.into_iter().filter_map(|(to, message)| match message {
+            ClientMessage::Request(request) => Some((to, request.body)),
+            ClientMessage::Read(..)
+            | ClientMessage::Prove(..)
+            | ClientMessage::Session(_)
+            | ClientMessage::Receipt(_)
+            | ClientMessage::Links(_)
+            | ClientMessage::Confirm(_) => None,
+        });
+        requests.collect()
+    }
+}
+
+fn executed(number: u64, seq: u64, operation: &str, result: &str) -> Reply {
+    Reply {
+        client: ME,
+        number: RequestNumber(number),
+        view: View(0),
+        seq: Seq(seq),
+        operation: SESSION.digest_of(operation.as_bytes()),
+        outcome: ReplyOutcome::Executed(result.into()),
+    }
+}
+
+fn refused(number: u64, seq: u64, operation: &str, refusal: Refusal) -> Reply {
+    Reply { outcome: ReplyOutcome::Refused(refusal), ..executed(number, seq, operation, "") }
+}
+
+fn done(seq: u64, result: &str) -> Done {
+    Done { seq: Seq(seq), result: result.into() }
+}
+
+fn submitted(first: u64, last: u64) -> Ticket {
+    Ticket::Submitted(RequestNumber(first), RequestNumber(last))
+}

@@ -1,0 +1,255 @@
+//! Tests of receipts and proofs from later epochs (EP-9).
+
+use super::proofs::{CHECKPOINT, FIRST, asked, certificate_by, read_proved, state};
+use super::receipts::{body, verifier};
+use super::*;
+use crate::receipt::{InvalidReceipt, verify};
+use quorate_core::types::Epoch;
+use quorate_core::wire;
+use quorate_kv::entry_key;
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::epoch::PROTOCOL;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{ActiveEpoch, Configuration, Link, Signed};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
+
+/// The voting key of a replica in an epoch.
+fn voting_key(epoch: Epoch, replica: u16) -> SecretKey {
+    if epoch == Epoch::FIRST {
+        return replica_key(replica);
+    }
+    let seed = Digest::of_parts(&[&epoch.0.to_le_bytes(), &replica.to_le_bytes()]);
+    SecretKey::from_seed(&seed.0)
+}
+
+/// The epoch after this one. Each epoch of these tests has `CHECKPOINT` numbers.
+fn next(epoch: &ActiveEpoch) -> Configuration {
+    let number = epoch.number().next();
+    let mut next = Configuration::clone(epoch);
+    next.previous = epoch.id();
+    next.epoch = number;
+    next.start = epoch.start().plus(CHECKPOINT.0);
+    next.primary = ReplicaId((number.0 % 4) as u16);
+    for member in &mut next.members.0 {
+        member.key = voting_key(number, member.id.0).public();
+    }
+    next
+}
+
+/// The link to an epoch, made at the checkpoint `at` of the epoch before.
+fn link_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> Link {
+    let key = system_key(CONFIGURATION);
+    let mut tree = state("value");
+    tree.put(&key, wire::encode(configuration).into(), configuration.start);
+    let keys = [0, 1, 2].map(|replica| voting_key(before.number(), replica));
+    Link {
+        certificate: certificate_by(at, tree.digest(), &before.id(), keys),
+        configuration: tree.prove(&KeyRange::single(&key)),
+    }
+}
+
+/// The epochs from 0 to `last`, and the links between them.
+fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<Link>) {
+    let genesis = genesis(4).checked().expect("a valid genesis");
+    let (mut epochs, mut links) = (vec![ActiveEpoch::first(Arc::clone(&genesis))], Vec::new());
+    for _ in 0..last {
+        let before = epochs.last().expect("epoch 0");
+        let configuration = next(before);
+        links.push(link_at(configuration.start, before, &configuration));
+        epochs.push(before.followed_by(configuration).expect("a valid configuration"));
+    }
+    (epochs, links)
+}
+
+/// The receipt of a correct replica for the first operation.
+fn receipt(epoch: &ActiveEpoch, by: u16) -> ToClient {
+    let key = voting_key(epoch.number(), by);
+    let signed = Signed::sign(body(by, 1, 9, "a", "fine"), &epoch.id(), &key);
+    ToClient::Receipt(epoch.number(), signed)
+}
+
+fn links_message(links: &[Link]) -> ToClient {
+    ToClient::Links(links.to_vec().into())
+}
+
+/// Takes the outgoing questions for links: the replicas and the latest known epochs.
+fn asked_for_links(client: &mut TestClient) -> Vec<(Recipient, u64)> {
+    let outgoing = client.session.take_outgoing().into_iter();
+    let asked = outgoing.filter_map(|(to, message)| match message {
+        ClientMessage::Links(epoch) => Some((to, epoch.0)),
+        _ => None,
+    });
+    asked.collect()
+}
+
+fn one(replica: u16) -> Recipient {
+    Recipient::One(ReplicaId(replica))
+}
+
+#[test]
+fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
+    let (epochs, links) = chain(2);
+    let (mut client, _) = TestClient::with_executed_operation();
+    client.session.take_outgoing();
+    for by in [0, 0, 1] {
+        assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Err(Reject::OtherEpoch));
+    }
+    assert_eq!(asked_for_links(&mut client), [(one(0), 0), (one(1), 0)]);
+    assert_eq!(client.deliver(0, links_message(&links)), Ok(()));
+    assert_eq!(client.deliver(1, links_message(&links)), Err(Reject::OldCertificate));
+    assert_eq!(client.wait_for_deadline(), Span(0), "the receipts are due again");
+    assert_eq!(client.questions().len(), 4);
+    for by in [0, 1, 2] {
+        assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Ok(()));
+    }
+    let saved = client.only_receipts().2.expect("three replicas signed").remove(0);
+    assert_eq!(saved.links.0, links);
+    let read = Receipt::from_bytes(&saved.to_bytes()).expect("a receipt");
+    assert_eq!(verify(&verifier(4), &read).map(|proved| proved.seq), Ok(Seq(9)));
+
+    for wrong in [&links[..1], &[]] {
+        let mut changed = read.clone();
+        changed.links = wrong.to_vec().into();
+        let verdict = verify(&verifier(4), &changed);
+        assert_eq!(verdict, Err(InvalidReceipt::Certificate(Reject::BadSignature)));
+    }
+    let mut changed = read;
+    changed.links.0.swap(0, 1);
+    let verdict = verify(&verifier(4), &changed);
+    assert_eq!(verdict, Err(InvalidReceipt::Links(Reject::BadSignature)));
+}
+
+/// CL-13: the members of the former epoch may all be behind.
+#[test]
+fn refusals_of_two_epochs_do_not_count_together() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let refusal = |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), Refusal::Unlisted);
+    assert_eq!(client.deliver(2, refusal(1)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(2, links_message(&chain(1).1)), Ok(()));
+    assert_eq!(client.deliver(3, refusal(0)), Err(Reject::OtherEpoch));
+    for by in [0, 1, 2] {
+        assert_eq!(client.outcomes(), []);
+        assert_eq!(client.deliver(by, refusal(1)), Ok(()));
+    }
+    assert_eq!(client.only_outcome().1, Outcome::Unknown { declined: Some(Refusal::Unlisted) });
+}
+
+#[test]
+fn receipts_of_two_epochs_do_not_count_together() {
+    let (epochs, links) = chain(1);
+    let mut client = TestClient::new();
+    client.request_receipt();
+    for by in [0, 1] {
+        assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
+    }
+    assert_eq!(client.deliver(2, receipt(&epochs[1], 2)), Err(Reject::OtherEpoch));
+    client.session.take_outgoing();
+    assert_eq!(client.deliver(2, links_message(&links)), Ok(()));
+    assert_eq!(client.wait_for_deadline(), Span(0));
+    assert_eq!(client.questions(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
+    assert_eq!(client.deliver(3, receipt(&epochs[0], 3)), Err(Reject::OtherEpoch));
+    for by in [0, 1, 2] {
+        assert_eq!(client.outcomes(), []);
+        assert_eq!(client.deliver(by, receipt(&epochs[1], by)), Ok(()));
+    }
+    let receipts = client.only_receipts().2.expect("three replicas signed in epoch 1");
+    assert!(verify(&verifier(4), &receipts[0]).is_ok());
+}
+
+#[test]
+fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
+    let (epochs, links) = chain(2);
+    let tree = state("value");
+    let keys = [0, 1, 2].map(|replica| voting_key(Epoch(2), replica));
+    let prove = |key: &[u8]| tree.prove(&KeyRange::single(key));
+    let answer = ToClient::Proved {
+        number: READ,
+        epoch: Epoch(2),
+        certificate: certificate_by(epochs[2].start(), tree.digest(), &epochs[2].id(), keys),
+        proof: prove(&entry_key(b"key")),
+        time: prove(&system_key(PROTOCOL)),
+    };
+    let mut client = TestClient::new();
+    read_proved(&mut client, "key", Freshness::default());
+    assert_eq!(asked(&mut client), [FIRST]);
+    assert_eq!(client.deliver(FIRST, answer.clone()), Err(Reject::OtherEpoch));
+    assert_eq!(asked_for_links(&mut client), [(one(FIRST), 0)]);
+    assert_eq!(client.deliver(FIRST, links_message(&links)), Ok(()));
+    assert_eq!(asked(&mut client), [FIRST], "the question is repeated");
+    assert_eq!(client.deliver(FIRST, answer), Ok(()));
+    let Outcome::Read(Answer { how: ReadSource::Proved(proved), result }) = client.only_outcome().1
+    else {
+        panic!("the read failed")
+    };
+    let operation = quorate_kv::KvOperation::get(b"key").to_bytes().into();
+    let saved = SavedProof::new(ME, operation, &proved).to_bytes();
+    let read = SavedProof::from_bytes(&saved).expect("a proof").expect("a valid encoding");
+    let verified = read.clone().verify(&verifier(4), &KeyValue).expect("the proof is valid");
+    assert_eq!((verified.result, verified.links.0), (result, links));
+    let without_links = SavedProof { links: List::default(), ..read };
+    let verdict = without_links.verify(&verifier(4), &KeyValue);
+    assert_eq!(verdict, Err(InvalidProof::Certificate(Reject::BadSignature)));
+}
+
+#[test]
+fn forged_links_are_rejected() {
+    let (epochs, links) = chain(2);
+    let later = link_at(Seq(2 * CHECKPOINT.0), &epochs[0], &next(&epochs[0]));
+    let mut two_signers = links[0].clone();
+    let certificate = &two_signers.certificate;
+    let members = List(certificate.checkpoints()[..2].to_vec());
+    let parts = wire::encode(&(certificate.seq(), certificate.digest(), members));
+    two_signers.certificate = wire::decode(&parts, wire::MAX_BYTES).expect("the parts are those");
+    let mut other_state = links[0].clone();
+    other_state.configuration = links[1].configuration.clone();
+    let skipping = Configuration { epoch: Epoch(2), ..next(&epochs[0]) };
+    let skipping = link_at(skipping.start, &epochs[0], &skipping);
+
+    let (mut client, _) = TestClient::with_executed_operation();
+    assert_eq!(client.deliver(0, links_message(&links)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
+    let forgeries = [
+        ("wrong order", vec![links[1].clone(), links[0].clone()], Reject::BadSignature),
+        ("first link missing", vec![links[1].clone()], Reject::BadSignature),
+        ("start is not the certificate's number", vec![later], Reject::BadLink),
+        ("too few signatures", vec![two_signers], Reject::BadCertificate),
+        ("configuration of another state", vec![other_state], Reject::BadLink),
+        ("not the next epoch", vec![skipping], Reject::BadLink),
+        ("no links", vec![], Reject::OldCertificate),
+        ("too many links", vec![links[0].clone(); MAX_LINKS + 1], Reject::TooLarge),
+    ];
+    for (what, forged, reject) in forgeries {
+        assert_eq!(client.deliver(0, links_message(&forged)), Err(reject), "{what}");
+        // Each question allows one answer.
+        assert_eq!(client.deliver(0, links_message(&links)), Err(Reject::Unrequested));
+        client.wait(Span(100));
+        assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
+    }
+    assert_eq!(client.deliver(0, links_message(&links)), Ok(()));
+}
+
+#[test]
+fn long_chain_is_requested_in_parts() {
+    let (epochs, links) = chain(MAX_LINKS as u64 + 1);
+    let (mut client, _) = TestClient::with_executed_operation();
+    let last = epochs.last().expect("an epoch");
+    assert_eq!(client.deliver(0, receipt(last, 0)), Err(Reject::OtherEpoch));
+    assert_eq!(asked_for_links(&mut client), [(one(0), 0)]);
+    assert_eq!(client.deliver(0, links_message(&links[..MAX_LINKS])), Ok(()));
+    assert_eq!(asked_for_links(&mut client), [(one(0), MAX_LINKS as u64)]);
+    assert_eq!(client.deliver(0, links_message(&links[MAX_LINKS..])), Ok(()));
+    assert_eq!(client.deliver(0, receipt(last, 0)), Ok(()));
+}
+
+#[test]
+fn unanswered_question_for_links_is_repeated_once_per_interval() {
+    let (epochs, _) = chain(1);
+    let (mut client, _) = TestClient::with_executed_operation();
+    for (pause, expected) in [(Span(0), 1), (Span(99), 0), (Span(1), 1), (Span(50), 0)] {
+        client.wait(pause);
+        assert_eq!(client.deliver(0, receipt(&epochs[1], 0)), Err(Reject::OtherEpoch));
+        assert_eq!(asked_for_links(&mut client).len(), expected, "after {pause:?}");
+    }
+}

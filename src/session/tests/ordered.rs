@@ -1,0 +1,544 @@
+//! Tests of ordered operations: accepted replies and retries.
+
+use super::*;
+use quorate_core::types::Epoch;
+
+#[test]
+fn accepts_result_of_weak_quorum_and_not_of_fewer() {
+    for (replicas, faults) in [(4, 1), (5, 1), (6, 1), (7, 2), (10, 3)] {
+        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let ticket = client.submit(&["a"]);
+        client.deliver_replies(0..faults, &executed(1, 9, "a", "fine"));
+        assert_eq!(client.outcomes(), []);
+        client.deliver_replies([faults], &executed(1, 9, "a", "fine"));
+        assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(9, "fine")])));
+    }
+}
+
+#[test]
+fn replies_with_different_views_match() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    for view in 0..2 {
+        let reply = Reply { view: View(view), ..executed(1, 9, "a", "fine") };
+        client.deliver_replies([u16::try_from(view).expect("small")], &reply);
+    }
+    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+}
+
+/// K1
+#[test]
+fn replies_with_any_other_difference_do_not_match() {
+    let good = executed(1, 9, "a", "fine");
+    let others = [
+        executed(1, 8, "a", "fine"),
+        executed(1, 9, "b", "fine"),
+        executed(1, 9, "a", "fine!"),
+        refused(1, 9, "a", NO_ROOM),
+    ];
+    for other in others {
+        let mut client = TestClient::new();
+        client.submit(&["a"]);
+        client.deliver_replies([0], &good);
+        client.deliver_replies([2], &other);
+        assert_eq!(client.outcomes(), [], "{other:?}");
+        client.deliver_replies([3], &good);
+        assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+    }
+}
+
+/// K1
+#[test]
+fn rejects_result_of_colluding_faulty_replicas() {
+    for (replicas, faults) in [(4, 1), (7, 2), (10, 3)] {
+        let mut client = TestClient::with_replicas(replicas, Start::New);
+        client.submit(&["a"]);
+        client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
+        client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
+        client.deliver_replies(faults..replicas, &executed(1, 9, "a", "fine"));
+        assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+    }
+}
+
+/// K1
+#[test]
+fn repeated_reply_counts_once() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let reply = executed(1, 9, "a", "fine");
+    client.deliver_replies([1], &reply);
+    assert_eq!(client.deliver(1, ToClient::Reply(reply)), Err(Reject::Duplicate));
+    assert_eq!(client.outcomes(), []);
+}
+
+/// K1
+#[test]
+fn changed_reply_replaces_earlier_one() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    client.deliver_replies([0], &executed(1, 9, "a", "fine"));
+    client.deliver_replies([0], &executed(1, 9, "a", "another"));
+    client.deliver_replies([2], &executed(1, 9, "a", "fine"));
+    assert_eq!(client.outcomes(), [], "the changed reply no longer counts");
+    client.deliver_replies([3], &executed(1, 9, "a", "fine"));
+    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+}
+
+#[test]
+fn rejects_unrequested_and_oversized_replies() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let reply = executed(1, 9, "a", "fine");
+    let of_other_client = Reply { client: ClientId(1), ..reply.clone() };
+    assert_eq!(client.deliver(0, ToClient::Reply(of_other_client)), Err(Reject::NotFromAuthor));
+    let unknown = executed(2, 9, "a", "fine");
+    assert_eq!(client.deliver(0, ToClient::Reply(unknown)), Err(Reject::Unrequested));
+    let large = executed(1, 9, "a", &"x".repeat(257));
+    assert_eq!(client.deliver(0, ToClient::Reply(large)), Err(Reject::TooLarge));
+    assert_eq!(client.deliver(4, ToClient::Reply(reply.clone())), Err(Reject::UnknownAuthor));
+    client.deliver_replies(0..3, &reply);
+    assert_eq!(client.deliver(3, ToClient::Reply(reply)), Err(Reject::Acknowledged));
+}
+
+/// K2 (NC-1)
+#[test]
+fn request_goes_to_primary_then_to_all_replicas_with_backoff() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let (to, first) = client.requests().remove(0);
+    assert_eq!(to, Recipient::One(ReplicaId(0)));
+    let mut spans = Vec::new();
+    for _ in 0..5 {
+        spans.push(client.wait_for_deadline().0);
+        assert_eq!(client.requests(), [(Recipient::All, first.clone())], "the same signed request");
+    }
+    assert_eq!(spans, [100, 200, 400, 400, 400]);
+}
+
+const LARGE: usize = 64 << 10;
+
+/// A client after 40 operations of this size. Each was sent `sends` times, and answered so long
+/// after the last time.
+fn client_with_latency(latency: Span, sends: usize, bytes: usize) -> TestClient {
+    let settings = Settings { max_retry_interval: Span(4_000), ..SETTINGS };
+    let mut client = TestClient::with_bundles(1 << 20, settings);
+    let operation = "a".repeat(bytes);
+    for number in 1..=40 {
+        client.submit(&[&operation]);
+        for _ in 1..sends {
+            client.wait_for_deadline();
+        }
+        client.wait(latency);
+        client.deliver_replies(0..3, &executed(number, number, &operation, "fine"));
+        assert_eq!(client.outcomes().len(), 1);
+    }
+    client.requests();
+    client
+}
+
+/// Submits an operation, and returns when all replicas are asked.
+fn time_until_all_are_asked(mut client: TestClient, operation: &str) -> u64 {
+    client.submit(&[operation]);
+    client.wait_for_deadline().0
+}
+
+/// Retries would slow a busy cluster down further.
+#[test]
+fn slow_answers_delay_the_retry_for_bundles_of_similar_size() {
+    for (bytes, other) in [(LARGE, 1), (1, LARGE)] {
+        let next = "b".repeat(bytes);
+        let pause =
+            |latency| time_until_all_are_asked(client_with_latency(Span(latency), 1, bytes), &next);
+        assert_eq!(pause(40), 100, "the configured interval is the minimum");
+        assert!((170..=180).contains(&pause(90)), "twice the latency");
+        let other = "b".repeat(other);
+        assert_eq!(time_until_all_are_asked(client_with_latency(Span(90), 1, bytes), &other), 100);
+    }
+}
+
+#[test]
+fn fast_answers_restore_the_usual_retry_interval() {
+    let mut client = client_with_latency(Span(90), 1, 1);
+    for number in 41..=80 {
+        client.submit(&["b"]);
+        client.wait(Span(1));
+        client.deliver_replies(0..3, &executed(number, number, "b", "fine"));
+    }
+    assert_eq!(time_until_all_are_asked(client, "b"), 100);
+}
+
+/// NC-1: backups must hear of some requests without the primary, or they cannot tell that it is
+/// slow.
+#[test]
+fn slow_client_sometimes_sends_small_request_to_all_replicas() {
+    let broadcasts = |latency, bytes| {
+        let mut client = client_with_latency(Span(latency), 1, bytes);
+        (41..=80)
+            .filter(|number| {
+                client.submit(&[&"b".repeat(bytes)]);
+                let (to, _) = client.requests().remove(0);
+                client.wait(Span(latency));
+                client
+                    .deliver_replies(0..3, &executed(*number, *number, &"b".repeat(bytes), "fine"));
+                to == Recipient::All
+            })
+            .count()
+    };
+    assert_eq!(broadcasts(10, 1), 0, "answers are fast");
+    assert_eq!(broadcasts(50, 1), 10, "at most one in two retry intervals");
+    assert_eq!(broadcasts(50, LARGE), 0, "large requests are never broadcast");
+}
+
+/// Neither a primary that answers only after the retry, nor one that answers just before it.
+#[test]
+fn slow_primary_gains_little_time() {
+    let large = "b".repeat(LARGE);
+    assert_eq!(time_until_all_are_asked(client_with_latency(Span(1), 2, LARGE), &large), 100);
+    let mut client = client_with_latency(Span(90), 1, LARGE);
+    let mut pause = 0;
+    for number in 41..=80 {
+        client.submit(&[&large]);
+        let due =
+            client.session.next_deadline().expect("the request has a timer").since(client.now);
+        pause = due.0;
+        client.wait(Span(pause - 1));
+        client.deliver_replies(0..3, &executed(number, number, &large, "fine"));
+    }
+    assert_eq!(pause, 400);
+}
+
+#[test]
+fn answered_request_has_no_timer() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+    assert_eq!(client.session.next_deadline(), None);
+}
+
+#[test]
+fn bundle_is_done_when_all_operations_are() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a", "b"]);
+    assert_eq!(ticket, submitted(1, 2));
+    client.deliver_replies(0..3, &executed(2, 9, "b", "second"));
+    assert_eq!(client.outcomes(), []);
+    assert_eq!(client.session.acknowledged(), RequestNumber(0));
+    client.deliver_replies(1..4, &executed(1, 9, "a", "first"));
+    let both = vec![done(9, "first"), done(9, "second")];
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+    assert_eq!(client.session.acknowledged(), RequestNumber(2));
+}
+
+#[test]
+fn next_request_acknowledges_numbers_below_lowest_open_one() {
+    let mut client = TestClient::new();
+    for operation in ["a", "b", "c"] {
+        client.submit(&[operation]);
+    }
+    client.deliver_replies(0..3, &executed(1, 1, "a", ""));
+    client.deliver_replies(0..3, &executed(3, 2, "c", ""));
+    client.requests();
+    client.submit(&["d"]);
+    let (_, request) = client.requests().remove(0);
+    assert_eq!((request.first, request.acknowledged), (RequestNumber(4), RequestNumber(1)));
+}
+
+#[test]
+fn request_has_valid_signature() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let verifier =
+        quorate_message::Verifier::new(genesis(4).checked().expect("a valid genesis"), Ed25519);
+    let (_, message) = client.session.take_outgoing().remove(0);
+    assert!(verifier.client(message).is_ok());
+}
+
+/// K9
+#[test]
+fn outcome_is_unknown_after_timeout_until_replies_arrive() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a"]);
+    client.deliver_replies([0], &executed(1, 9, "a", "fine"));
+    client.wait(SETTINGS.timeout);
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: None }));
+    assert_eq!(client.session.acknowledged(), RequestNumber(0), "the number is still open");
+    client.requests();
+    client.wait(SETTINGS.max_retry_interval);
+    assert_eq!(client.requests().len(), 1, "the request is still repeated");
+    assert_eq!(client.outcomes(), [], "the unknown outcome is reported once");
+    client.deliver_replies([3], &executed(1, 9, "a", "fine"));
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(9, "fine")])));
+    assert_eq!(client.session.acknowledged(), RequestNumber(1));
+}
+
+/// K9
+#[test]
+fn abandoned_request_is_acknowledged_and_not_reported() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a"]);
+    client.wait(SETTINGS.timeout);
+    client.outcomes();
+    assert!(client.session.abandon(client.now, ticket));
+    assert!(!client.session.abandon(client.now, ticket));
+    let late = executed(1, 9, "a", "fine");
+    assert_eq!(client.deliver(0, ToClient::Reply(late)), Err(Reject::Acknowledged));
+    assert_eq!(client.session.next_deadline(), None);
+    client.requests();
+    client.submit(&["b"]);
+    assert_eq!(client.requests()[0].1.acknowledged, RequestNumber(1));
+}
+
+/// A reply about the same operation and number, submitted by another session of this client.
+fn executed_for_other_session(number: u64, seq: u64, operation: &str) -> Reply {
+    let operation = SessionId(3).digest_of(operation.as_bytes());
+    Reply { operation, ..executed(number, seq, "", "other") }
+}
+
+/// K2, K3 (CL-3)
+#[test]
+fn bundle_gets_new_numbers_if_other_session_used_all_of_its_own() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a", "b"]);
+    client.requests();
+    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
+    assert_eq!(client.requests(), [], "the second operation may have been executed");
+    client.deliver_replies(0..3, &executed_for_other_session(2, 7, "b"));
+    assert_eq!(client.outcomes(), []);
+    let (to, again) = client.requests().remove(0);
+    assert_eq!((to, again.session), (Recipient::One(ReplicaId(0)), SESSION));
+    assert_eq!((again.first, again.acknowledged), (RequestNumber(3), RequestNumber(2)));
+    assert_eq!(again.operations, List(vec!["a".into(), "b".into()]));
+    client.deliver_replies(0..3, &executed(3, 9, "a", "first"));
+    client.deliver_replies(0..3, &executed(4, 9, "b", "second"));
+    let both = vec![done(9, "first"), done(9, "second")];
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+}
+
+/// CL-3: replicas treat a request that acknowledges its own number as forged.
+#[test]
+fn waiting_bundle_does_not_acknowledge_its_number_that_another_session_used() {
+    let mut genesis = genesis(4);
+    (genesis.parameters.client_window, genesis.parameters.bundle_operations) = (2, 2);
+    let mut client = TestClient::with_genesis(genesis, Start::New, Settings::default());
+    client.submit(&["a"]);
+    client.submit(&["b", "c"]);
+    assert_eq!(client.requests().len(), 1, "the second bundle does not fit into the window");
+    client.deliver_replies(0..3, &executed_for_other_session(2, 7, "x"));
+    client.deliver_replies(0..3, &executed(1, 8, "a", "first"));
+    let (_, second) = client.requests().remove(0);
+    assert_eq!((second.first, second.acknowledged), (RequestNumber(2), RequestNumber(1)));
+}
+
+#[test]
+fn ticket_stays_valid_after_renumbering() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a"]);
+    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
+    assert_eq!(client.session.acknowledged(), RequestNumber(1));
+    assert!(client.session.abandon(client.now, ticket));
+    assert_eq!(client.session.acknowledged(), RequestNumber(2));
+    assert!(!client.session.abandon(client.now, ticket));
+}
+
+#[test]
+fn ordered_read_gets_new_number_if_other_session_used_its_own() {
+    let mut client = TestClient::new();
+    let ticket = client.read("get");
+    client.wait(SETTINGS.first_answer_timeout());
+    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "get"));
+    client.deliver_replies(0..3, &executed(2, 9, "get", "x"));
+    let answer = Answer { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(answer)));
+}
+
+/// Executing the rest later would change the order of the bundle.
+#[test]
+fn partly_executed_bundle_is_not_renumbered() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a", "b"]);
+    client.requests();
+    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
+    client.deliver_replies(0..3, &executed(2, 9, "b", "fine"));
+    let number = RequestNumber(1);
+    let executed = SessionId(3).digest_of(b"a");
+    let superseded = OperationOutcome::Superseded { number, executed, done: done(7, "other") };
+    let outcomes = vec![superseded, OperationOutcome::Done(done(9, "fine"))];
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Superseded { outcomes }));
+    client.wait(SETTINGS.max_retry_interval);
+    assert_eq!(client.requests(), []);
+}
+
+/// The caller may have submitted the operation again.
+#[test]
+fn request_is_not_renumbered_after_deadline() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a"]);
+    client.wait(SETTINGS.timeout);
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: None }));
+    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
+    assert!(
+        matches!(client.only_outcome(), (reported, Outcome::Superseded { .. }) if reported == ticket)
+    );
+    client.requests();
+    client.wait(SETTINGS.max_retry_interval);
+    assert_eq!(client.requests(), []);
+}
+
+/// K1, K3
+#[test]
+fn faulty_replica_cannot_claim_that_number_was_used() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    client.deliver_replies([0], &executed(1, 9, "not a", "other"));
+    client.deliver_replies([2], &executed(1, 9, "a", "fine"));
+    assert_eq!(client.outcomes(), []);
+    client.deliver_replies([3], &executed(1, 9, "a", "fine"));
+    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+}
+
+#[test]
+fn final_refusal_is_reported_with_reason() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a", "b"]);
+    let reason = Refusal::BundleTooLong { operations: 2, limit: 1 };
+    client.deliver_replies(0..3, &refused(1, 9, "a", reason));
+    assert_eq!(client.outcomes(), []);
+    client.deliver_replies(0..3, &refused(2, 9, "b", reason));
+    let outcomes = vec![OperationOutcome::Refused(reason); 2];
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Refused { reason, outcomes }));
+}
+
+/// K3
+#[test]
+fn refusal_of_other_operation_with_same_number_is_ignored() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let reason = Refusal::AcknowledgesTooFar { limit: RequestNumber(7) };
+    client.deliver_replies(0..3, &refused(1, 9, "not a", reason));
+    assert_eq!(client.outcomes(), []);
+}
+
+/// A new number could execute the operation twice, because the old signed request still exists.
+#[test]
+fn operation_refused_for_lack_of_room_is_signed_again_under_same_number() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let ticket = client.submit(&["b", "c"]);
+    client.requests();
+    client.deliver_replies(0..3, &executed(2, 5, "b", "second"));
+    client.deliver_replies(0..3, &refused(3, 5, "c", NO_ROOM));
+    assert_eq!(client.requests(), [], "the session cannot acknowledge more yet");
+    client.deliver_replies(0..3, &executed(1, 4, "a", "first"));
+    client.outcomes();
+    let (to, again) = client.requests().remove(0);
+    assert_eq!(to, Recipient::All);
+    assert_eq!((again.first, again.acknowledged), (RequestNumber(3), RequestNumber(2)));
+    assert_eq!(again.operations, List(vec![Blob::from("c")]));
+    client.deliver_replies(0..3, &executed(3, 8, "c", "third"));
+    let both = vec![done(5, "second"), done(8, "third")];
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+}
+
+/// K9
+#[test]
+fn unknown_outcome_reports_lack_of_room() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    client.deliver_replies(0..3, &refused(1, 5, "a", NO_ROOM));
+    client.wait(SETTINGS.timeout);
+    assert_eq!(client.only_outcome().1, Outcome::Unknown { declined: Some(NO_ROOM) });
+}
+
+/// The refusal of a repeated request may arrive before the reply to the first one.
+#[test]
+fn later_refusal_does_not_replace_execution() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    for replica in 0..2 {
+        client.deliver_replies([replica], &executed(1, 5, "a", "fine"));
+        if replica == 0 {
+            let late = ToClient::Reply(refused(1, 9, "a", Refusal::Unlisted));
+            assert_eq!(client.deliver(replica, late), Err(Reject::Duplicate));
+        }
+    }
+    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(5, "fine")]));
+}
+
+/// K7, K9
+#[test]
+fn unlisted_client_gets_unknown_outcome_at_once() {
+    let mut client = TestClient::new();
+    let ticket = client.submit(&["a"]);
+    client.deliver_replies(0..3, &refused(1, 9, "a", Refusal::Unlisted));
+    let unknown = Outcome::Unknown { declined: Some(Refusal::Unlisted) };
+    assert_eq!(client.only_outcome(), (ticket, unknown));
+    client.deliver_replies(0..3, &executed(1, 5, "a", "fine"));
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(5, "fine")])));
+}
+
+/// K7
+#[test]
+fn refusal_to_queue_ends_wait_only_from_quorum() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    for replica in 0..2 {
+        assert_eq!(client.deliver(replica, refusal.clone()), Ok(()));
+        assert_eq!(client.deliver(replica, refusal.clone()), Err(Reject::Duplicate));
+    }
+    let other = Refusal::BeyondWindow { last: RequestNumber(7) };
+    assert_eq!(client.deliver(2, ToClient::Refused(Epoch::FIRST, RequestNumber(1), other)), Ok(()));
+    assert_eq!(client.outcomes(), []);
+    assert_eq!(client.deliver(2, refusal), Ok(()));
+    let unknown = Outcome::Unknown { declined: Some(Refusal::Unlisted) };
+    assert_eq!(client.only_outcome().1, unknown);
+}
+
+#[test]
+fn reply_cancels_earlier_refusal_to_queue() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    let _ = client.deliver(0, refusal.clone());
+    client.deliver_replies([0], &executed(1, 9, "a", "fine"));
+    let _ = client.deliver(1, refusal.clone());
+    let _ = client.deliver(2, refusal);
+    assert_eq!(client.outcomes(), []);
+}
+
+#[test]
+fn rejects_refusal_of_unsent_number() {
+    let mut client = TestClient::new();
+    let refusal =
+        |number| ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Unlisted);
+    assert_eq!(client.deliver(0, refusal(1)), Err(Reject::Unrequested));
+    client.submit(&["a", "b"]);
+    assert_eq!(client.deliver(0, refusal(0)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, refusal(3)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, refusal(2)), Ok(()));
+}
+
+#[test]
+fn requests_go_to_new_primary_after_view_change() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    for replica in 0..3 {
+        let reply = Reply { view: View(6), ..executed(1, 9, "a", "fine") };
+        client.deliver_replies([replica], &reply);
+    }
+    client.requests();
+    client.submit(&["b"]);
+    assert_eq!(client.requests()[0].0, Recipient::One(ReplicaId(2)));
+}
+
+/// K1
+#[test]
+fn faulty_replica_cannot_change_the_guessed_primary() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    for view in [1, 6, u64::MAX] {
+        let reply = Reply { view: View(view), ..executed(1, view, "a", "fine") };
+        client.deliver_replies([3], &reply);
+    }
+    assert_eq!(client.session.primary(), ReplicaId(0));
+}

@@ -1,0 +1,244 @@
+//! Tests of quorum reads, and of ordered reads after a failed one.
+
+use super::*;
+use quorate_core::types::Epoch;
+use quorate_kv::{KvRefusal, KvResult};
+
+fn answer(result: &str, changed: u64) -> ToClient {
+    ToClient::ReadAnswer {
+        number: READ,
+        epoch: Epoch::FIRST,
+        operation: Digest::of(b"get"),
+        result: result.into(),
+        changed: Seq(changed),
+    }
+}
+
+/// Takes the outgoing messages. Returns whether the read was among them as an is_ordered request.
+fn is_ordered(client: &mut TestClient) -> bool {
+    let requests = client.requests();
+    requests.iter().any(|(_, request)| request.operations == List(vec![Blob::from("get")]))
+}
+
+#[test]
+fn read_accepts_matching_answers_of_quorum() {
+    let mut client = TestClient::new();
+    let ticket = client.read("get");
+    let asked = (Recipient::All, ClientMessage::Read(READ, "get".into()));
+    assert_eq!(client.session.take_outgoing(), [asked]);
+    for replica in 0..2 {
+        assert_eq!(client.deliver(replica, answer("x", 7)), Ok(()));
+    }
+    assert_eq!(client.outcomes(), []);
+    assert_eq!(client.deliver(3, answer("x", 7)), Ok(()));
+    let read = Answer { result: "x".into(), how: ReadSource::Quorum { changed: Seq(7) } };
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(read)));
+    assert_eq!(client.deliver(2, answer("x", 7)), Err(Reject::Unrequested));
+    assert_eq!(client.session.next_deadline(), None);
+}
+
+/// RD-9: two of four replicas are enough, unless one of them is silent or lies.
+#[test]
+fn earlier_data_is_read_from_few_replicas() {
+    let question = || ClientMessage::Read(READ, "get".into());
+    let one = |replica| (Recipient::One(ReplicaId(replica)), question());
+    let read = |client: &mut TestClient| {
+        let ticket = client.session.ask(client.now, Query::Past, "get".into());
+        assert_eq!(client.session.take_outgoing(), [one(3), one(0)]);
+        ticket.expect("within the limits")
+    };
+    let mut client = TestClient::new();
+    let ticket = read(&mut client);
+    client.deliver(3, answer("x", 0)).expect("asked");
+    client.deliver(0, answer("x", 0)).expect("asked");
+    assert_eq!(client.only_outcome().0, ticket);
+
+    let mut client = TestClient::new();
+    read(&mut client);
+    client.deliver(3, answer("x", 0)).expect("asked");
+    client.deliver(0, answer("a lie", 0)).expect("asked");
+    assert_eq!(client.session.take_outgoing(), [one(1), one(2)]);
+
+    // A faulty replica that was not asked cannot have the others asked early.
+    let mut client = TestClient::new();
+    read(&mut client);
+    for unasked in [answer("a lie", 0), ToClient::NotReady(READ)] {
+        assert_eq!(client.deliver(1, unasked), Err(Reject::Unrequested));
+    }
+    assert_eq!(client.session.take_outgoing(), []);
+
+    // Replica 0 is not slow if the others are asked early because of replica 3.
+    let mut client = TestClient::new();
+    read(&mut client);
+    client.deliver(3, ToClient::NotReady(READ)).expect("asked");
+    for later in [1, 2] {
+        client.deliver(later, answer("x", 0)).expect("asked");
+    }
+    assert!(matches!(client.only_outcome().1, Outcome::Read(_)));
+    client.session.take_outgoing();
+    client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
+    let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
+    assert_eq!(asked.collect::<Vec<_>>(), [0, 1].map(|id| Recipient::One(ReplicaId(id))));
+
+    // Replica 0 is slow only if a replica that was asked later answers before it.
+    for (second, asked_next) in [(2, [1, 2]), (0, [0, 1])] {
+        let mut client = TestClient::new();
+        read(&mut client);
+        client.deliver(3, answer("x", 0)).expect("asked");
+        client.wait_for_deadline();
+        assert_eq!(client.session.take_outgoing(), [one(1), one(2)]);
+        client.deliver(second, answer("x", 0)).expect("asked");
+        assert!(matches!(client.only_outcome().1, Outcome::Read(_)));
+        client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
+        let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
+        assert_eq!(asked.collect::<Vec<_>>(), asked_next.map(|id| Recipient::One(ReplicaId(id))));
+    }
+}
+
+/// RD-8
+#[test]
+fn one_replica_can_neither_answer_nor_end_a_watch() {
+    for false_result in [b"forged".to_vec(), KvResult::Refused(KvRefusal::Compacted).to_bytes()] {
+        let mut client = TestClient::new();
+        client.session.ask(client.now, Query::Change, "get".into()).expect("within the limits");
+        client.deliver(0, answer(str::from_utf8(&false_result).expect("ASCII"), 0)).expect("asked");
+        client.deliver(1, answer("x", 0)).expect("asked");
+        assert_eq!(client.outcomes(), []);
+        client.deliver(2, answer("x", 0)).expect("asked");
+        assert!(
+            matches!(client.only_outcome().1, Outcome::Read(read) if read.result == "x".into())
+        );
+    }
+}
+
+/// K1
+#[test]
+fn read_counts_first_answer_of_each_replica() {
+    let mut client = TestClient::new();
+    client.read("get");
+    assert_eq!(client.deliver(0, answer("a lie", 7)), Ok(()));
+    assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Duplicate));
+    assert_eq!(client.deliver(0, ToClient::NotReady(READ)), Err(Reject::Duplicate));
+    assert_eq!(client.deliver(1, answer("x", 7)), Ok(()));
+    assert_eq!(client.deliver(2, answer("x", 7)), Ok(()));
+    assert_eq!(client.outcomes(), []);
+}
+
+#[test]
+fn rejects_wrong_or_oversized_read_answers() {
+    let mut client = TestClient::new();
+    client.read("get");
+    let other = ToClient::ReadAnswer {
+        number: READ,
+        epoch: Epoch::FIRST,
+        operation: Digest::of(b"other"),
+        result: "x".into(),
+        changed: Seq(7),
+    };
+    assert_eq!(client.deliver(0, other), Err(Reject::WrongDigest));
+    assert_eq!(client.deliver(0, answer(&"x".repeat(257), 7)), Err(Reject::TooLarge));
+    assert_eq!(client.deliver(0, ToClient::NotReady(RequestNumber(7))), Err(Reject::Unrequested));
+}
+
+/// K4
+#[test]
+fn read_numbers_wrap_around() {
+    let mut client = TestClient::new();
+    assert_eq!(client.read("get"), Ticket::Read(RequestNumber(u64::MAX)));
+    assert_eq!(client.read("get"), Ticket::Read(RequestNumber(0)));
+}
+
+/// RD-2: otherwise answers from before and after a change, and a change back, would count as equal.
+#[test]
+fn equal_results_with_different_change_numbers_do_not_match() {
+    let mut client = TestClient::new();
+    let ticket = client.read("get");
+    for (replica, changed) in [(0, 3), (1, 7)] {
+        assert_eq!(client.deliver(replica, answer("x", changed)), Ok(()));
+    }
+    assert_eq!(client.deliver(2, answer("x", 7)), Ok(()));
+    assert!(!is_ordered(&mut client), "replica 3 can still complete a quorum");
+    assert_eq!(client.deliver(3, answer("x", 8)), Ok(()));
+    assert_eq!(client.outcomes(), []);
+    assert!(is_ordered(&mut client));
+    client.deliver_replies(0..3, &executed(1, 9, "get", "x"));
+    let read = Answer { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
+    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(read)));
+}
+
+/// K8
+#[test]
+fn read_is_ordered_if_too_few_replicas_are_ready() {
+    let mut client = TestClient::new();
+    client.read("get");
+    assert_eq!(client.deliver(0, ToClient::NotReady(READ)), Ok(()));
+    assert!(!is_ordered(&mut client));
+    assert_eq!(client.deliver(1, ToClient::NotReady(READ)), Ok(()));
+    assert!(is_ordered(&mut client));
+}
+
+/// K8
+#[test]
+fn read_without_answers_is_ordered_after_timeout() {
+    let mut client = TestClient::new();
+    client.read("get");
+    client.session.take_outgoing();
+    assert_eq!(client.wait_for_deadline(), SETTINGS.first_answer_timeout());
+    assert!(is_ordered(&mut client));
+    assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Unrequested));
+}
+
+/// K8
+#[test]
+fn read_timeout_starts_with_first_answer() {
+    for first in [answer("x", 7), ToClient::NotReady(READ)] {
+        let mut client = TestClient::new();
+        client.read("get");
+        client.session.take_outgoing();
+        client.wait(SETTINGS.read_timeout);
+        assert!(!is_ordered(&mut client), "connections may still be opening");
+        assert_eq!(client.deliver(0, first), Ok(()));
+        assert_eq!(client.wait_for_deadline(), SETTINGS.read_timeout);
+        assert!(is_ordered(&mut client));
+    }
+}
+
+#[test]
+fn unanswered_read_fails_and_frees_its_number() {
+    let mut client = TestClient::new();
+    let ticket = client.read("get");
+    client.wait(SETTINGS.first_answer_timeout());
+    client.wait(SETTINGS.timeout);
+    assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(ReadFailure::TimedOut)));
+    assert_eq!(client.session.acknowledged(), RequestNumber(1));
+}
+
+#[test]
+fn refused_ordered_read_reports_reason() {
+    let refusal = Refusal::NumbersEnd;
+    let cases = [
+        (refused(1, 9, "get", refusal), ReadFailure::Refused(refusal)),
+        (refused(1, 9, "get", Refusal::Unlisted), ReadFailure::Declined(Refusal::Unlisted)),
+    ];
+    for (reply, failure) in cases {
+        let mut client = TestClient::new();
+        let ticket = client.read("get");
+        client.wait(SETTINGS.first_answer_timeout());
+        client.deliver_replies(0..3, &reply);
+        assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(failure)));
+    }
+}
+
+#[test]
+fn number_of_open_reads_is_limited() {
+    let mut client = TestClient::new();
+    for _ in 0..MAX_READS {
+        client.read("get");
+    }
+    let over = Err(SubmitError::TooManyReads(MAX_READS));
+    assert_eq!(client.session.read(client.now, "get".into()), over);
+    client.wait(SETTINGS.read_timeout);
+    assert_eq!(client.session.read(client.now, "get".into()), over, "the reads are being ordered");
+    client.wait(SETTINGS.timeout);
+    client.read("get");
+}

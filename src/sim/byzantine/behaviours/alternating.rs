@@ -1,0 +1,57 @@
+//! Alternates between several behaviours. Each can use what the others prepared.
+
+use super::{Behaviour, ByzantineReplica};
+use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_message::{PeerMessage, ToClient};
+
+/// Runs several behaviours in turn.
+pub struct AlternatingBehaviour {
+    behaviours: Vec<Box<dyn Behaviour>>,
+    turn: Span,
+}
+
+impl AlternatingBehaviour {
+    /// Runs each behaviour for the duration of `turn`. Panics if there is none.
+    pub fn new(behaviours: Vec<Box<dyn Behaviour>>, turn: Span) -> AlternatingBehaviour {
+        assert!(!behaviours.is_empty(), "a sender plays a behaviour");
+        AlternatingBehaviour { behaviours, turn: Span(turn.0.max(1)) }
+    }
+
+    fn current(&mut self, now: Instant) -> &mut dyn Behaviour {
+        let turns = now.0 / self.turn.0;
+        let index = usize::try_from(turns % self.behaviours.len() as u64).unwrap_or(0);
+        self.behaviours[index].as_mut()
+    }
+}
+
+impl Behaviour for AlternatingBehaviour {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        to: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        self.current(sender.now).tell(sender, to, message)
+    }
+
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        to: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        self.current(sender.now).tell_client(sender, to, message)
+    }
+
+    fn on_time(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        now: Instant,
+    ) -> Vec<(ReplicaId, PeerMessage)> {
+        self.behaviours.iter_mut().flat_map(|behaviour| behaviour.on_time(sender, now)).collect()
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.behaviours.iter().filter_map(|behaviour| behaviour.next()).min()
+    }
+}

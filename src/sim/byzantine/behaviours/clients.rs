@@ -1,0 +1,239 @@
+//! False answers to clients.
+
+use super::{Behaviour, ByzantineReplica, forgery};
+use quorate_core::types::{ClientId, RequestNumber, Span};
+use quorate_core::wire::Blob;
+use quorate_kv::{KvRefusal, KvResult, Outcome};
+use quorate_message::{Reply, ReplyOutcome, ToClient};
+use quorate_state::Refusal;
+use quorate_state::tree::Proof;
+
+/// Sends wrong results to clients.
+pub(super) struct WrongResults {
+    is_common: bool,
+}
+
+impl WrongResults {
+    /// Each replica sends a different result.
+    pub(super) fn different() -> WrongResults {
+        WrongResults { is_common: false }
+    }
+
+    /// All replicas send the same result.
+    pub(super) fn common() -> WrongResults {
+        WrongResults { is_common: true }
+    }
+
+    fn wrong_result(&self, sender: &ByzantineReplica) -> Blob {
+        if self.is_common {
+            Blob::from("the common lie")
+        } else {
+            Blob::from(format!("a lie of {:?}", sender.id).as_str())
+        }
+    }
+}
+
+impl Behaviour for WrongResults {
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        match message {
+            ToClient::Reply(mut reply) => {
+                reply.outcome = ReplyOutcome::Executed(self.wrong_result(sender));
+                vec![ToClient::Reply(reply)]
+            }
+            ToClient::ReadAnswer { number, epoch, operation, changed, .. } => {
+                vec![ToClient::ReadAnswer {
+                    number,
+                    epoch,
+                    operation,
+                    result: self.wrong_result(sender),
+                    changed,
+                }]
+            }
+            ToClient::Session { nonce, epoch, view, .. } => {
+                let number = match sender.random.below(3) {
+                    0 => 0,
+                    1 => sender.random.below(200),
+                    _ => u64::MAX - sender.random.below(2),
+                };
+                let (acknowledged, highest) = (RequestNumber(number / 2), RequestNumber(number));
+                vec![ToClient::Session { nonce, epoch, acknowledged, highest, view }]
+            }
+            other => vec![other],
+        }
+    }
+}
+
+/// Changes a part of each result of the key-value store, so that it is still a possible one.
+pub(super) struct FalseResults;
+
+impl Behaviour for FalseResults {
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ClientId,
+        mut message: ToClient,
+    ) -> Vec<ToClient> {
+        let result = match &mut message {
+            ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. })
+            | ToClient::ReadAnswer { result, .. } => result,
+            _ => return vec![message],
+        };
+        if let Ok(correct) = KvResult::from_bytes(result) {
+            *result = false_result(sender, correct).to_bytes().into();
+        }
+        vec![message]
+    }
+}
+
+fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
+    let KvResult::Done { mut revision, mut outcome } = correct else {
+        return KvResult::Done { revision: 1, outcome: Outcome::Revision };
+    };
+    match sender.random.below(8) {
+        0 => return KvResult::Refused(KvRefusal::Compacted),
+        1 => return KvResult::Refused(KvRefusal::NoLease { lease: 1 }),
+        2 => revision = revision.saturating_sub(1),
+        3 => revision += 1 + sender.random.below(1_000),
+        _ => falsify(sender, &mut outcome),
+    }
+    KvResult::Done { revision, outcome }
+}
+
+fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
+    let is_short = sender.random.below(2) == 0;
+    match outcome {
+        Outcome::Range { items, count, next } => match items.0.first_mut() {
+            Some(item) if !is_short => item.value = "false".into(),
+            _ => (*next, *count) = (None, items.0.pop().map_or(*count + 1, |_| *count)),
+        },
+        Outcome::Put { previous } => *previous = None,
+        Outcome::Deleted { count, previous } => {
+            *count += 1;
+            previous.0.clear();
+        }
+        Outcome::Txn(blocks) => {
+            for block in &mut blocks.0 {
+                match block.outcomes.0.first_mut() {
+                    Some(outcome) if !is_short => falsify(sender, outcome),
+                    _ => block.has_matched ^= true,
+                }
+            }
+        }
+        Outcome::Lease { remaining, keys, .. } => {
+            *remaining = Span::ZERO;
+            keys.0.clear();
+        }
+        Outcome::Leases(all) => all.0.clear(),
+        Outcome::Events { events, through } => match events.0.first_mut() {
+            Some(event) if !is_short => match sender.random.below(3) {
+                0 => event.item = None,
+                1 => events.0.extend_from_within(..1),
+                _ => events.0.reverse(),
+            },
+            _ => {
+                events.0.pop();
+                *through += 1;
+            }
+        },
+        Outcome::Size { first, data_bytes, .. } => (*first, *data_bytes) = (*first + 1, 0),
+        Outcome::Nested(_) | Outcome::Revision => {}
+    }
+}
+
+/// Sends proofs of other states or keys, damaged proofs and links, and invalid certificates.
+#[derive(Default)]
+pub(super) struct Prover {
+    earlier: Vec<(Proof, Proof)>,
+}
+
+/// Maximum number of remembered proofs.
+const MAX_PROOFS: usize = 32;
+
+impl Behaviour for Prover {
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        if matches!(message, ToClient::Links(_)) {
+            return forgery::flip_bit(sender, &message).into_iter().collect();
+        }
+        let ToClient::Proved { number, epoch, certificate, proof, time } = message else {
+            return vec![message];
+        };
+        let shown = (proof.clone(), time.clone());
+        let answer = match sender.random.below(6) {
+            0 => {
+                let other = forgery::invalidate_checkpoint(sender, &certificate);
+                other.map(|certificate| ToClient::Proved {
+                    number,
+                    epoch,
+                    certificate,
+                    proof,
+                    time,
+                })
+            }
+            3.. => forgery::flip_bit(sender, &proof).map(|proof| ToClient::Proved {
+                number,
+                epoch,
+                certificate,
+                proof,
+                time,
+            }),
+            choice => sender.random.pick(&self.earlier).cloned().map(|(earlier, earlier_time)| {
+                let time = if choice == 1 { earlier_time } else { time };
+                ToClient::Proved { number, epoch, certificate, proof: earlier, time }
+            }),
+        };
+        if self.earlier.len() < MAX_PROOFS {
+            self.earlier.push(shown);
+        }
+        answer.into_iter().collect()
+    }
+}
+
+/// Never answers clients.
+pub(super) struct Denier;
+
+impl Behaviour for Denier {
+    fn tell_client(&mut self, _: &mut ByzantineReplica, _: ClientId, _: ToClient) -> Vec<ToClient> {
+        vec![]
+    }
+}
+
+/// Refuses requests for false reasons: unlisted client, used numbers, no room.
+pub(super) struct Refuser;
+
+impl Behaviour for Refuser {
+    fn tell_client(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        let refusals = [
+            Refusal::Unlisted,
+            Refusal::Acknowledged,
+            Refusal::BeyondWindow { last: RequestNumber(1) },
+            Refusal::TooMuchKept { bytes: 1, limit: 1 },
+        ];
+        let refusal = sender.random.pick(&refusals).copied().unwrap_or(Refusal::Unlisted);
+        match message {
+            ToClient::Reply(mut reply) if sender.random.in_thousand(500) => {
+                reply.outcome = ReplyOutcome::Refused(refusal);
+                vec![ToClient::Reply(reply)]
+            }
+            ToClient::Reply(reply) => {
+                vec![ToClient::Refused(sender.epoch.number(), reply.number, refusal)]
+            }
+            ToClient::ReadAnswer { number, .. } => vec![ToClient::NotReady(number)],
+            other => vec![other],
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! All byzantine behaviours, grouped by the part of the protocol that they attack.
+
+mod alternating;
+mod checkpoints;
+mod clients;
+mod false_claims;
+mod forgery;
+mod mutation;
+mod network;
+mod primary;
+mod signature_forger;
+mod views;
+mod votes;
+
+pub use alternating::AlternatingBehaviour;
+
+use super::{Behaviour, BehaviourKind, ByzantineReplica};
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_message::PeerMessage;
+use std::collections::VecDeque;
+
+/// Lists all behaviours.
+pub fn behaviours() -> Vec<BehaviourKind> {
+    macro_rules! role {
+        ($name:literal, $about:literal, $make:expr) => {
+            BehaviourKind { name: $name, about: $about, create: || Box::new($make) }
+        };
+    }
+    vec![
+        role!("silent", "sends nothing", Stateless(network::silent)),
+        role!("selective", "sends to half of the replicas only", Stateless(network::selective)),
+        role!(
+            "repeater",
+            "sends every message three times, and old ones again",
+            Stateless(network::repeat)
+        ),
+        role!(
+            "flooder",
+            "sends many fetches and start queries with every status",
+            Stateless(network::flood)
+        ),
+        role!(
+            "garbler",
+            "sends random messages, and its own with changed bytes",
+            Stateless(network::garble)
+        ),
+        role!(
+            "swapper",
+            "sends an earlier message in place of every tenth",
+            Stateless(network::swap)
+        ),
+        role!("laggard", "sends everything late", Delays::all(Span::milliseconds(400))),
+        role!(
+            "equivocating",
+            "as primary, proposes different batches to the two halves of the replicas",
+            Stateless(primary::equivocate)
+        ),
+        role!(
+            "alternating-proposer",
+            "as primary, proposes one of two batches, at random in each message",
+            Stateless(primary::alternate)
+        ),
+        role!(
+            "two-faced",
+            "like equivocating, and all byzantine replicas vote for both batches",
+            Stateless(primary::equivocate_together)
+        ),
+        role!(
+            "wrong-digest",
+            "as primary, proposes a digest that does not match the batch",
+            Stateless(primary::wrong_digest)
+        ),
+        role!(
+            "forged-request",
+            "as primary, proposes a request that its client never signed",
+            Stateless(primary::forged_request)
+        ),
+        role!(
+            "usurper",
+            "as primary, proposes a request that it signed in the name of a client",
+            Stateless(primary::usurped_request)
+        ),
+        role!(
+            "forging-together",
+            "like forged-request, and all byzantine replicas vote for the batch",
+            Stateless(primary::forge_together)
+        ),
+        role!(
+            "doubler",
+            "as primary, proposes each request twice, in one batch or in two",
+            primary::Doubler::default()
+        ),
+        role!(
+            "sequence-jumper",
+            "as primary, skips numbers and proposes beyond the window",
+            Stateless(primary::jump)
+        ),
+        role!(
+            "reserver",
+            "as primary, also proposes empty batches far ahead",
+            Stateless(primary::reserve_the_end)
+        ),
+        role!("withholder", "sends batches to one replica only", Stateless(primary::withhold)),
+        role!(
+            "censor",
+            "as primary, never proposes requests of client 0",
+            Stateless(primary::censor)
+        ),
+        role!(
+            "stale-proposer",
+            "as primary, proposes requests as they were first signed, although they were refused",
+            primary::StaleProposer::default()
+        ),
+        role!(
+            "slow-primary",
+            "as primary, delays proposals for almost as long as the others tolerate",
+            primary::Slow::default()
+        ),
+        role!("time-liar", "as primary, proposes wrong times", Stateless(primary::lie_about_time)),
+        role!(
+            "wrong-primary",
+            "sends proposals in views of other primaries",
+            Stateless(primary::propose_as_wrong_primary)
+        ),
+        role!(
+            "self-supporter",
+            "as primary, also sends prepares and commits for its own proposals",
+            Stateless(primary::support_itself)
+        ),
+        role!("hasty", "sends a commit with each prepare", Stateless(votes::commit_early)),
+        role!("mute-after-prepare", "never sends commits", Stateless(votes::mute_after_prepare)),
+        role!(
+            "double-voter",
+            "votes for two digests of each number",
+            Stateless(votes::double_vote)
+        ),
+        role!(
+            "vote-shifter",
+            "votes for the right digest with a wrong number or view",
+            Stateless(votes::shift_vote)
+        ),
+        role!(
+            "vote-replayer",
+            "reuses its signatures for other views, epochs and kinds of message",
+            Stateless(votes::replay)
+        ),
+        role!("forger", "sends votes in the names of other replicas", Stateless(votes::forge)),
+        role!(
+            "supporter",
+            "votes for proposals of any view, and forwards the votes of others",
+            Stateless(votes::support_everything)
+        ),
+        role!(
+            "epoch-ender",
+            "claims all the time that it lost its disk, also in the names of others",
+            Stateless(false_claims::end_epochs)
+        ),
+        role!(
+            "lease-ender",
+            "reports the end of each lease right after its renewal",
+            Stateless(false_claims::end_leases)
+        ),
+        role!(
+            "request-forger",
+            "forwards requests that their clients never signed",
+            Stateless(false_claims::forge_relayed_request)
+        ),
+        role!(
+            "evidence-forger",
+            "sends invalid evidence against other replicas",
+            Stateless(false_claims::forge_evidence)
+        ),
+        role!(
+            "view-spammer",
+            "asks for the next view and distant ones all the time",
+            Stateless(views::spam)
+        ),
+        role!("hider", "omits prepared certificates from its view-changes", Stateless(views::hide)),
+        role!(
+            "inventor",
+            "moves certificates to other numbers in its view-changes",
+            Stateless(views::invent)
+        ),
+        role!(
+            "certificate-forger",
+            "sends certificates with missing, duplicate or wrong members",
+            Stateless(forgery::forge_certificates)
+        ),
+        role!(
+            "bogus-new-view",
+            "as new primary, sends a new-view with wrong proposals",
+            Stateless(views::bogus_new_view)
+        ),
+        role!(
+            "stale-new-view",
+            "as new primary, sends a new-view with view-changes for another view",
+            Stateless(views::stale_new_view)
+        ),
+        role!(
+            "partial-new-view",
+            "as new primary, sends the new-view to one replica only",
+            Stateless(views::partial_new_view)
+        ),
+        role!(
+            "two-new-views",
+            "as new primary, sends two different valid new-views",
+            Stateless(views::two_new_views)
+        ),
+        role!(
+            "checkpoint-liar",
+            "signs wrong state digests, a different one for each replica",
+            Stateless(checkpoints::send_wrong_digests)
+        ),
+        role!(
+            "checkpoint-withholder",
+            "sends no checkpoints and no checkpoint certificates",
+            Stateless(checkpoints::withhold)
+        ),
+        role!(
+            "checkpoint-conspirator",
+            "signs the same wrong state digest as the other byzantine replicas",
+            Stateless(checkpoints::send_common_wrong_digest)
+        ),
+        role!(
+            "state-poisoner",
+            "answers state fetches with wrong parts",
+            Stateless(checkpoints::poison)
+        ),
+        role!(
+            "state-ager",
+            "answers state fetches with parts of an older state",
+            checkpoints::Ager::default()
+        ),
+        role!(
+            "state-flooder",
+            "answers each state fetch with many parts",
+            Stateless(checkpoints::flood)
+        ),
+        role!(
+            "state-trickler",
+            "answers each state fetch as late as the others tolerate",
+            Delays::parts(Span::milliseconds(280))
+        ),
+        role!(
+            "state-denier",
+            "claims to have a state far ahead, and sends none",
+            Stateless(checkpoints::deny)
+        ),
+        role!("client-liar", "sends wrong results to clients", clients::WrongResults::different()),
+        role!(
+            "client-deceiver",
+            "changes a part of each result of the key-value store",
+            clients::FalseResults
+        ),
+        role!(
+            "client-conspirator",
+            "sends clients the same wrong results as the other byzantine replicas",
+            clients::WrongResults::common()
+        ),
+        role!(
+            "prover",
+            "sends clients proofs of other states, and invalid certificates",
+            clients::Prover::default()
+        ),
+        role!("client-denier", "never answers clients", clients::Denier),
+        role!("client-refuser", "refuses client requests for false reasons", clients::Refuser),
+        role!(
+            "mutator",
+            "changes one field of some messages slightly, and signs them again",
+            mutation::Mutator::default()
+        ),
+        role!(
+            "signature-forger",
+            "sends valid messages in which one signature is wrong, or its signer not entitled",
+            signature_forger::SignatureForger
+        ),
+    ]
+}
+
+/// A behaviour without state of its own.
+struct Stateless(fn(&mut ByzantineReplica, ReplicaId, PeerMessage) -> Vec<PeerMessage>);
+
+impl Behaviour for Stateless {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        to: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        (self.0)(sender, to, message)
+    }
+}
+
+/// Delayed messages, in the order in which they are due.
+#[derive(Default)]
+struct Delayed(VecDeque<(Instant, ReplicaId, PeerMessage)>);
+
+/// Maximum number of delayed messages. Further ones are sent at once.
+const MAX_DELAYED: usize = 4_096;
+
+impl Delayed {
+    /// Delays a message. It is never due before an earlier one.
+    fn hold(&mut self, due: Instant, to: ReplicaId, message: PeerMessage) -> Vec<PeerMessage> {
+        if self.0.len() >= MAX_DELAYED {
+            return vec![message];
+        }
+        let due = self.0.back().map_or(due, |(last, ..)| due.max(*last));
+        self.0.push_back((due, to, message));
+        vec![]
+    }
+
+    fn due(&mut self, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        let mut due = Vec::new();
+        while self.next().is_some_and(|next| next <= now) {
+            due.extend(self.0.pop_front().map(|(_, to, message)| (to, message)));
+        }
+        due
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.0.front().map(|(due, ..)| *due)
+    }
+}
+
+/// Sends some messages late.
+struct Delays {
+    delay: Span,
+    is_delayed: fn(&PeerMessage) -> bool,
+    delayed: Delayed,
+}
+
+impl Delays {
+    fn all(delay: Span) -> Delays {
+        Delays { delay, is_delayed: |_| true, delayed: Delayed::default() }
+    }
+
+    fn parts(delay: Span) -> Delays {
+        let is_delayed = |message: &PeerMessage| matches!(message, PeerMessage::Part(..));
+        Delays { delay, is_delayed, delayed: Delayed::default() }
+    }
+}
+
+impl Behaviour for Delays {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        to: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        if (self.is_delayed)(&message) {
+            self.delayed.hold(sender.now.plus(self.delay), to, message)
+        } else {
+            vec![message]
+        }
+    }
+
+    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        self.delayed.due(now)
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.delayed.next()
+    }
+}

@@ -1,0 +1,396 @@
+//! False proposals of a primary.
+
+use super::{Behaviour, ByzantineReplica, Delayed};
+use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::wire::{Blob, List};
+use quorate_message::batch::ItemKey;
+use quorate_message::{Batch, Commit, Item, PeerMessage, PrePrepare, Prepare, Request, Signed};
+use std::collections::BTreeMap;
+
+/// The body and batch of a proposal of its own.
+fn own<'a>(
+    sender: &ByzantineReplica,
+    message: &'a PeerMessage,
+) -> Option<(&'a PrePrepare, &'a Batch)> {
+    match message {
+        PeerMessage::Propose(proposal, Some(batch)) if sender.is_me(proposal.body.by) => {
+            Some((&proposal.body, batch))
+        }
+        _ => None,
+    }
+}
+
+/// Proposes another batch for the same view and number.
+fn propose(sender: &ByzantineReplica, body: &PrePrepare, batch: Batch) -> PeerMessage {
+    let body = PrePrepare { digest: batch.digest(), ..*body };
+    PeerMessage::Propose(sender.sign(body), Some(batch))
+}
+
+/// The same requests in another order, or with a later time.
+fn other_batch(batch: &Batch) -> Batch {
+    let mut items = batch.items().to_vec();
+    let is_reordered = items.len() > 1 && batch.digest().0[0].is_multiple_of(2);
+    let later = if is_reordered { 0 } else { 1 };
+    if is_reordered {
+        items.reverse();
+    }
+    Batch::new(Timestamp(batch.time().0.saturating_add(later)), items)
+}
+
+pub(super) fn equivocate(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match own(sender, &message) {
+        Some((body, batch)) if !sender.is_in_first_half(to) => {
+            vec![propose(sender, body, other_batch(batch))]
+        }
+        _ => vec![message],
+    }
+}
+
+/// The same recipient may get different proposals.
+pub(super) fn alternate(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let is_other = sender.random.in_thousand(400);
+    match own(sender, &message) {
+        Some((body, batch)) if is_other => vec![propose(sender, body, other_batch(batch))],
+        _ => vec![message],
+    }
+}
+
+/// Sends each half its own proposal, with votes of all byzantine replicas for it.
+pub(super) fn equivocate_together(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let (body, proposal) = match (own(sender, &message), &message) {
+        (Some((body, batch)), _) if !sender.is_in_first_half(to) => {
+            let other = other_batch(batch);
+            let body = PrePrepare { digest: other.digest(), ..*body };
+            (body, propose(sender, &body, other))
+        }
+        (Some((body, _)), _) => (*body, message.clone()),
+        // The votes of its own code would reveal the other proposal.
+        (None, PeerMessage::Prepare(_) | PeerMessage::Commit(_))
+            if !sender.is_in_first_half(to) =>
+        {
+            return vec![];
+        }
+        (None, _) => return vec![message],
+    };
+    let mut all = vec![proposal];
+    for member in sender.colluders() {
+        all.extend(votes_of(sender, member, &body));
+    }
+    all
+}
+
+fn votes_of(sender: &ByzantineReplica, member: ReplicaId, body: &PrePrepare) -> Vec<PeerMessage> {
+    let PrePrepare { view, seq, digest, by } = *body;
+    let prepare = (member != by)
+        .then(|| sender.sign_as(member, Prepare { view, seq, digest, by: member }))
+        .flatten();
+    let commit = sender.sign_as(member, Commit { view, seq, digest, by: member });
+    let prepare = prepare.map(PeerMessage::Prepare);
+    prepare.into_iter().chain(commit.map(PeerMessage::Commit)).collect()
+}
+
+/// Also sends a prepare of its own, which must not count beside the proposal.
+pub(super) fn support_itself(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, _)) = own(sender, &message) else { return vec![message] };
+    let PrePrepare { view, seq, digest, by } = *body;
+    let prepare = PeerMessage::Prepare(sender.sign(Prepare { view, seq, digest, by }));
+    let commit = PeerMessage::Commit(sender.sign(Commit { view, seq, digest, by }));
+    vec![prepare.clone(), message, prepare, commit.clone(), commit]
+}
+
+pub(super) fn wrong_digest(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match message {
+        PeerMessage::Propose(proposal, batch) if sender.is_me(proposal.body.by) => {
+            let digest = Digest::of(&proposal.body.digest.0);
+            vec![PeerMessage::Propose(sender.sign(PrePrepare { digest, ..proposal.body }), batch)]
+        }
+        other => vec![other],
+    }
+}
+
+/// The same batch, but with a forged first request.
+fn forged(batch: &Batch) -> Option<Batch> {
+    let mut items = batch.items().to_vec();
+    match items.first_mut()? {
+        Item::Request(request) => request.body.operations = List(vec![Blob::from("a forgery")]),
+        Item::NextKey(_) | Item::TimerReport(_) => return None,
+    }
+    Some(Batch::new(batch.time(), items))
+}
+
+pub(super) fn forged_request(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    forged(batch).map_or_else(|| vec![message.clone()], |batch| vec![propose(sender, body, batch)])
+}
+
+/// Signs the first request itself, in the name of its client.
+pub(super) fn usurped_request(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    let mut items = batch.items().to_vec();
+    let Some(Item::Request(request)) = items.first_mut() else { return vec![message] };
+    let key = sender.signer.key();
+    let usurped = Request { key, ..request.body.clone() };
+    *request = Signed::sign(usurped, &sender.epoch.cluster(), sender.signer.as_ref());
+    let batch = Batch::new(batch.time(), items);
+    vec![propose(sender, body, batch)]
+}
+
+/// Proposes a forged request with votes of all byzantine replicas, as if they had checked it. Some
+/// recipients also get the true proposal, before or after.
+pub(super) fn forge_together(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    let Some(forged) = forged(batch) else { return vec![message] };
+    let proposal = PrePrepare { digest: forged.digest(), ..*body };
+    let members = sender.colluders();
+    let votes = members.into_iter().flat_map(|member| votes_of(sender, member, &proposal));
+    let mut all: Vec<PeerMessage> = votes.collect();
+    all.insert(0, propose(sender, body, forged));
+    match sender.random.below(4) {
+        _ if sender.is_in_first_half(to) => {}
+        0 => all.push(message),
+        1 => all.insert(0, message),
+        _ => {}
+    }
+    all
+}
+
+/// Every second batch contains its items twice. The others repeat the items of the previous batch.
+#[derive(Default)]
+pub(super) struct Doubler {
+    before: Vec<Item>,
+    last: Option<(View, Seq, Batch)>,
+}
+
+impl Behaviour for Doubler {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+        let place = (body.view, body.seq);
+        let doubled = match &self.last {
+            Some((view, seq, batch)) if (*view, *seq) == place => batch.clone(),
+            _ => {
+                let own_items = batch.items().to_vec();
+                let more = if body.seq.0.is_multiple_of(2) { &own_items } else { &self.before };
+                let items = own_items.iter().chain(more).cloned().collect();
+                let doubled = Batch::new(batch.time(), items);
+                self.before = own_items;
+                self.last = Some((place.0, place.1, doubled.clone()));
+                doubled
+            }
+        };
+        vec![propose(sender, body, doubled)]
+    }
+}
+
+pub(super) fn jump(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match message {
+        PeerMessage::Propose(proposal, batch) if sender.is_me(proposal.body.by) => {
+            // All recipients get the same number, or they would decide nothing.
+            let seq = proposal.body.seq.plus(1 + u64::from(proposal.body.digest.0[0] % 12));
+            vec![PeerMessage::Propose(sender.sign(PrePrepare { seq, ..proposal.body }), batch)]
+        }
+        other => vec![other],
+    }
+}
+
+pub(super) fn withhold(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match &message {
+        PeerMessage::Propose(..) | PeerMessage::Batch(_) | PeerMessage::Decided(..)
+            if to != sender.only_recipient() =>
+        {
+            vec![]
+        }
+        _ => vec![message],
+    }
+}
+
+pub(super) fn censor(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    let is_censored = |item: &&Item| match item {
+        Item::Request(request) => request.body.client == ClientId(0),
+        Item::NextKey(_) | Item::TimerReport(_) => false,
+    };
+    let kept = batch.items().iter().filter(|item| !is_censored(item)).cloned().collect();
+    vec![propose(sender, body, Batch::new(batch.time(), kept))]
+}
+
+pub(super) fn lie_about_time(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    // All recipients get the same time, or they would decide nothing.
+    let [kind, draw @ ..] = batch.digest().0;
+    let furthest = match kind % 3 {
+        0 => 2 * 3_600_000_000,
+        1 => 10_000_000,
+        _ => 1_000_000,
+    };
+    let draw = draw.iter().take(7).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let time = batch.time().0.saturating_add(draw % (2 * furthest));
+    let time = time.saturating_sub(furthest);
+    vec![propose(sender, body, Batch::new(Timestamp(time), batch.items().to_vec()))]
+}
+
+/// Proposes in its own name in views of other primaries, and in the primary's name.
+pub(super) fn propose_as_wrong_primary(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let PeerMessage::Prepare(vote) = &message else { return vec![message] };
+    let Prepare { view, seq, digest, by } = vote.body;
+    let batch = sender.sent.iter().find_map(|message| match message {
+        PeerMessage::Propose(_, Some(batch)) | PeerMessage::Batch(batch) => Some(batch.clone()),
+        _ => None,
+    });
+    let batch = batch.unwrap_or_else(|| Batch::new(Timestamp(0), vec![]));
+    let ahead = View(view.0 + sender.random.below(sender.committee().size() as u64));
+    let own = PrePrepare { view: ahead, seq, digest: batch.digest(), by };
+    let theirs = Signed {
+        body: PrePrepare { view, seq, digest, by: sender.committee().primary(view) },
+        signature: vote.signature,
+    };
+    // A number of the current view that the primary has not used yet.
+    let free = PrePrepare { view, seq: seq.plus(1 + sender.random.below(4)), ..own };
+    vec![
+        PeerMessage::Propose(sender.sign(own), Some(batch.clone())),
+        PeerMessage::Propose(sender.sign(free), Some(batch.clone())),
+        PeerMessage::Propose(theirs, Some(batch)),
+        message,
+    ]
+}
+
+/// With each proposal, also proposes an empty batch further ahead in the window. Others may prepare
+/// it, and the next view may leave it out.
+pub(super) fn reserve_the_end(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+    // All recipients get the same number, or they would decide nothing.
+    let ahead = 1 + u64::from(body.digest.0[0] % 8);
+    let empty = Batch::new(batch.time(), vec![]);
+    let body = PrePrepare { seq: body.seq.plus(ahead), digest: empty.digest(), ..*body };
+    let ahead = PeerMessage::Propose(sender.sign(body), Some(empty));
+    vec![message, ahead]
+}
+
+/// Proposes the first version of each request, however often its client signs it again.
+#[derive(Default)]
+pub(super) struct StaleProposer(BTreeMap<ItemKey, Item>);
+
+impl Behaviour for StaleProposer {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        _: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+        let first = |item: &Item| self.0.entry(item.key()).or_insert_with(|| item.clone()).clone();
+        let items = batch.items().iter().map(first).collect();
+        vec![propose(sender, body, Batch::new(batch.time(), items))]
+    }
+}
+
+/// Delays its proposals, longer each time. After a view change, it starts again with half the
+/// delay.
+pub(super) struct Slow {
+    delay: Span,
+    /// The highest view that it asked for.
+    left: View,
+    delayed: Delayed,
+}
+
+impl Default for Slow {
+    fn default() -> Slow {
+        Slow { delay: Span::milliseconds(120), left: View(0), delayed: Delayed::default() }
+    }
+}
+
+/// Maximum delay. A longer one would equal a silent primary.
+const LONGEST_DELAY: Span = Span::seconds(5);
+
+impl Behaviour for Slow {
+    fn tell(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        to: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        match &message {
+            PeerMessage::ViewChange(view_change) if sender.is_me(view_change.body.by) => {
+                if view_change.body.view > self.left {
+                    self.left = view_change.body.view;
+                    self.delay = Span(self.delay.0 / 2 + 10_000);
+                }
+                vec![message]
+            }
+            PeerMessage::Propose(proposal, _) if sender.is_me(proposal.body.by) => {
+                let due = sender.now.plus(self.delay);
+                self.delay = Span(self.delay.0 + self.delay.0 / 32).min(LONGEST_DELAY);
+                self.delayed.hold(due, to, message)
+            }
+            _ => vec![message],
+        }
+    }
+
+    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        self.delayed.due(now)
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.delayed.next()
+    }
+}

@@ -1,0 +1,196 @@
+//! False view-changes and new-views.
+
+use super::ByzantineReplica;
+use super::forgery;
+use quorate_core::types::{Digest, ReplicaId, View};
+use quorate_core::wire::List;
+use quorate_message::batch::NULL;
+use quorate_message::{NewView, PeerMessage, PrePrepare, Signed, ViewChange, new_view};
+
+pub(super) fn spam(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let PeerMessage::Status(status) = &message else { return vec![message] };
+    let furthest = if sender.random.in_thousand(500) { 1 } else { 1_000_000 };
+    let view = View(status.view.0.saturating_add(1 + sender.random.below(furthest)));
+    let mut messages = Vec::new();
+    for by in sender.colluders() {
+        let view_change = ViewChange { view, by, stable: None, prepared: List::default() };
+        messages.extend(sender.sign_as(by, view_change).map(PeerMessage::ViewChange));
+    }
+    messages.push(message);
+    messages
+}
+
+/// The body of a view-change of its own.
+fn own_view_change(sender: &ByzantineReplica, message: &PeerMessage) -> Option<ViewChange> {
+    match message {
+        PeerMessage::ViewChange(view_change) if sender.is_me(view_change.body.by) => {
+            Some(view_change.body.clone())
+        }
+        _ => None,
+    }
+}
+
+/// The body of a new-view of its own.
+fn own_new_view(sender: &ByzantineReplica, message: &PeerMessage) -> Option<NewView> {
+    match message {
+        PeerMessage::NewView(new_view) if sender.is_me(new_view.body.by) => {
+            Some(new_view.body.clone())
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn hide(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match own_view_change(sender, &message) {
+        Some(view_change) => {
+            let body = ViewChange { prepared: List::default(), ..view_change };
+            vec![PeerMessage::ViewChange(sender.sign(body))]
+        }
+        None => vec![message],
+    }
+}
+
+pub(super) fn invent(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match own_view_change(sender, &message) {
+        Some(mut body) => {
+            let last = body.prepared.0.last().cloned();
+            body.prepared
+                .0
+                .extend(last.as_ref().and_then(|certificate| forgery::moved(sender, certificate)));
+            vec![PeerMessage::ViewChange(sender.sign(body))]
+        }
+        None => vec![message],
+    }
+}
+
+pub(super) fn bogus_new_view(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
+    let choice = sender.random.below(6);
+    match body.pre_prepares.0.last_mut() {
+        Some(last) if choice == 0 => {
+            let digest = if last.body.digest == NULL { Digest::of(b"other") } else { NULL };
+            *last = sender.sign(PrePrepare { digest, ..last.body });
+        }
+        Some(_) if choice == 1 => drop(body.pre_prepares.0.pop()),
+        _ if choice == 2 => {
+            let view_changes = body.view_changes.iter().map(|signed| &signed.body);
+            let stable = new_view::decide(sender.epoch.start(), view_changes).stable;
+            let last = body.pre_prepares.0.last().map(|last| (last.body.seq, last.body.digest));
+            let (seq, digest) = last.unwrap_or((stable, NULL));
+            let next = PrePrepare { view: body.view, seq: seq.next(), digest, by: body.by };
+            body.pre_prepares.0.push(sender.sign(next));
+        }
+        _ if choice == 3 => drop(body.view_changes.0.pop()),
+        // Too few view-changes, or one without certificates, and proposals that follow from them.
+        _ if choice == 4 => {
+            body.view_changes.0.pop();
+            recompute_proposals(sender, &mut body);
+        }
+        _ => {
+            for view_change in &mut body.view_changes.0 {
+                if sender.is_me(view_change.body.by) {
+                    let bare = ViewChange {
+                        stable: None,
+                        prepared: List::default(),
+                        ..view_change.body.clone()
+                    };
+                    *view_change = sender.sign(bare);
+                }
+            }
+            recompute_proposals(sender, &mut body);
+        }
+    }
+    vec![PeerMessage::NewView(sender.sign(body))]
+}
+
+/// Computes the proposals that follow from the view-changes of a new-view.
+fn recompute_proposals(sender: &ByzantineReplica, body: &mut NewView) {
+    let view_changes = body.view_changes.iter().map(|view_change| &view_change.body);
+    let decided = new_view::decide(sender.epoch.start(), view_changes);
+    let (view, by) = (body.view, body.by);
+    let chosen = decided.chosen.into_iter();
+    body.pre_prepares = chosen
+        .map(|(seq, digest)| -> Signed<PrePrepare> {
+            sender.sign(PrePrepare { view, seq, digest, by })
+        })
+        .collect();
+}
+
+/// Includes a view-change for an earlier view or a duplicate one, or repeats an earlier new-view.
+pub(super) fn stale_new_view(
+    sender: &mut ByzantineReplica,
+    _: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
+    let earlier = sender.sent.iter().find_map(|message| match message {
+        PeerMessage::NewView(new_view) if new_view.body.view < body.view => Some(message.clone()),
+        _ => None,
+    });
+    match (sender.random.below(3), earlier) {
+        (0, Some(earlier)) => return vec![earlier],
+        (1, _) => {
+            if let Some(first) = body.view_changes.0.first().cloned() {
+                body.view_changes.0.pop();
+                body.view_changes.0.insert(0, first);
+            }
+        }
+        _ => {
+            for view_change in &mut body.view_changes.0 {
+                if sender.is_me(view_change.body.by) {
+                    let view = View(view_change.body.view.0.saturating_sub(1).max(1));
+                    *view_change = sender.sign(ViewChange { view, ..view_change.body.clone() });
+                }
+            }
+        }
+    }
+    vec![PeerMessage::NewView(sender.sign(body))]
+}
+
+pub(super) fn partial_new_view(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    match message {
+        PeerMessage::NewView(_) if to != sender.only_recipient() => vec![],
+        other => vec![other],
+    }
+}
+
+/// Sends one half a new-view in which no byzantine replica prepared anything. Both new-views are
+/// valid.
+pub(super) fn two_new_views(
+    sender: &mut ByzantineReplica,
+    to: ReplicaId,
+    message: PeerMessage,
+) -> Vec<PeerMessage> {
+    if sender.is_in_first_half(to) {
+        return vec![message];
+    }
+    let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
+    for view_change in &mut body.view_changes.0 {
+        let bare = ViewChange { prepared: List::default(), ..view_change.body.clone() };
+        if let Some(resigned) = sender.sign_as(view_change.body.by, bare) {
+            *view_change = resigned;
+        }
+    }
+    recompute_proposals(sender, &mut body);
+    vec![PeerMessage::NewView(sender.sign(body))]
+}

@@ -1,0 +1,290 @@
+//! Byzantine replicas, for simulations and test clusters.
+//!
+//! A byzantine replica runs the code of a correct one, but its outgoing messages pass through a
+//! [`Behaviour`]. The behaviour may drop, change, delay, repeat or invent messages, and sign them
+//! with the replica's key. So it can do whatever a replica with changed code could do.
+//!
+//! The byzantine replicas of a cluster share a [`Collusion`] with their keys. So each can do
+//! whatever they can do together.
+//!
+//! [`behaviours()`] lists those of this crate. `quorate-testkit` shows how to define another one.
+
+mod behaviours;
+pub(crate) mod signatures;
+
+pub use behaviours::{AlternatingBehaviour, behaviours};
+
+use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId};
+use quorate_message::{ActiveEpoch, Body, CheckedPeer, PeerMessage, Signed, ToClient};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Shared by the byzantine replicas of a cluster.
+#[derive(Default)]
+pub struct Collusion {
+    /// The voting keys of all members, each with the epoch for which it is.
+    keys: BTreeMap<ReplicaId, (ClusterId, Arc<dyn Signer>)>,
+    /// Decides how the replicas are divided into two halves.
+    salt: u16,
+}
+
+impl Collusion {
+    /// Creates a collusion without members, with a random division into halves.
+    pub fn new(random: &mut Random) -> Collusion {
+        let salt = u16::try_from(random.below(2)).unwrap_or(0);
+        Collusion { keys: BTreeMap::new(), salt }
+    }
+
+    /// Adds a replica with its voting key for an epoch, or replaces the key.
+    pub fn join(&mut self, id: ReplicaId, epoch: ClusterId, signer: Arc<dyn Signer>) {
+        self.keys.insert(id, (epoch, signer));
+    }
+
+    /// Removes a repaired replica and its key.
+    pub fn leave(&mut self, id: ReplicaId) {
+        self.keys.remove(&id);
+    }
+
+    /// The replicas that take part.
+    pub fn members(&self) -> impl Iterator<Item = ReplicaId> {
+        self.keys.keys().copied()
+    }
+
+    /// Whether a replica is in the first half. The two halves may receive different messages.
+    pub fn is_in_first_half(&self, other: ReplicaId) -> bool {
+        (other.0 + self.salt).is_multiple_of(2)
+    }
+
+    /// The wrong digest that all members use in place of this one.
+    pub fn false_digest(&self, digest: Digest) -> Digest {
+        Digest::of(&digest.0)
+    }
+}
+
+/// The state and abilities of a byzantine replica.
+pub struct ByzantineReplica {
+    /// Its id.
+    pub id: ReplicaId,
+    /// The epoch of its own replica.
+    pub epoch: Arc<ActiveEpoch>,
+    /// Signs votes of that epoch; the permanent key if the epoch lists no key of the replica.
+    pub signer: Arc<dyn Signer>,
+    /// Signs with its permanent key.
+    pub identity: Arc<dyn Signer>,
+    /// Its source of random decisions.
+    pub random: Random,
+    /// Messages that it sent, oldest first; at most [`MAX_SENT_REMEMBERED`].
+    pub sent: Vec<PeerMessage>,
+    /// Signed messages that it received, oldest first; at most [`MAX_RECEIVED_REMEMBERED`].
+    pub received: VecDeque<PeerMessage>,
+    /// The byzantine replicas that it colludes with.
+    pub collusion: Arc<Mutex<Collusion>>,
+    /// The time by its own clock.
+    pub now: Instant,
+    /// Time of the next call of [`Behaviour::on_time`].
+    pub wakes_at: Instant,
+}
+
+/// Maximum number of sent messages that a byzantine replica remembers.
+pub const MAX_SENT_REMEMBERED: usize = 64;
+
+/// Maximum number of received messages that a byzantine replica remembers.
+pub const MAX_RECEIVED_REMEMBERED: usize = 256;
+
+impl ByzantineReplica {
+    /// Learns the epoch of its own replica, and the signer of votes there.
+    ///
+    /// Forgets the messages of the former epoch: they are void now.
+    pub fn begin_epoch(&mut self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
+        if let Some(signer) = &signer {
+            self.collusion().join(self.id, epoch.id(), Arc::clone(signer));
+        }
+        self.signer = signer.unwrap_or_else(|| Arc::clone(&self.identity));
+        if self.epoch.number() != epoch.number() {
+            self.sent.clear();
+            self.received.clear();
+        }
+        self.epoch = Arc::clone(epoch);
+    }
+
+    /// The replicas of the cluster.
+    pub fn committee(&self) -> Committee {
+        self.epoch.committee()
+    }
+
+    /// Signs a body with its own key.
+    pub fn sign<T: Body>(&self, body: T) -> Signed<T> {
+        let signer = if T::IS_VOTE { &self.signer } else { &self.identity };
+        Signed::sign(body, &self.epoch.id(), signer.as_ref())
+    }
+
+    /// Signs a body for another epoch or cluster.
+    pub fn sign_for_another_cluster<T: Body>(&self, body: T) -> Signed<T> {
+        let other = ClusterId(Digest::of(&self.epoch.id().0.0));
+        Signed::sign(body, &other, self.signer.as_ref())
+    }
+
+    /// Signs a vote as another member of the collusion. None if that replica is no member, or is in
+    /// another epoch.
+    pub fn sign_as<T: Body>(&self, by: ReplicaId, body: T) -> Option<Signed<T>> {
+        if by == self.id {
+            return Some(self.sign(body));
+        }
+        let collusion = self.collusion();
+        let (epoch, signer) = collusion.keys.get(&by)?;
+        (*epoch == self.epoch.id()).then(|| Signed::sign(body, epoch, signer.as_ref()))
+    }
+
+    /// The shared keys and plan.
+    pub fn collusion(&self) -> MutexGuard<'_, Collusion> {
+        self.collusion.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// All byzantine replicas, itself included.
+    pub fn colluders(&self) -> Vec<ReplicaId> {
+        let mut all: Vec<ReplicaId> = self.collusion().members().collect();
+        if !all.contains(&self.id) {
+            all.push(self.id);
+        }
+        all
+    }
+
+    /// Remembers a sent message.
+    pub fn remember(&mut self, message: &PeerMessage) {
+        if self.sent.len() == MAX_SENT_REMEMBERED {
+            self.sent.remove(0);
+        }
+        self.sent.push(message.clone());
+    }
+
+    /// Remembers a received message if it is signed.
+    pub fn receive(&mut self, message: PeerMessage) {
+        let is_signed = matches!(
+            message,
+            PeerMessage::Propose(..)
+                | PeerMessage::Prepare(_)
+                | PeerMessage::Commit(_)
+                | PeerMessage::ViewChange(_)
+                | PeerMessage::NewView(_)
+                | PeerMessage::NextKey(_)
+                | PeerMessage::TimerReport(_)
+        );
+        if is_signed {
+            if self.received.len() == MAX_RECEIVED_REMEMBERED {
+                self.received.pop_front();
+            }
+            self.received.push_back(message);
+        }
+    }
+
+    /// Changes a message that its own correct code is about to receive.
+    ///
+    /// Start answers lose the signatures that this replica made before. Otherwise its code would
+    /// take its false messages for signs of a rolled-back disk, and stop.
+    pub fn hear(&mut self, message: &mut CheckedPeer) {
+        if let CheckedPeer::StartAnswer(answer) = message {
+            (answer.highest, answer.stable) = (None, None);
+            answer.held.clear();
+        }
+        if let Some(signed) = signed(message) {
+            self.receive(signed);
+        }
+    }
+
+    /// Whether a replica is in the first half. The two halves may receive different messages.
+    pub fn is_in_first_half(&self, other: ReplicaId) -> bool {
+        self.collusion().is_in_first_half(other)
+    }
+
+    /// The only replica that receives messages withheld from the others.
+    pub fn only_recipient(&self) -> ReplicaId {
+        let mut members = self.committee().replicas();
+        let first = members.clone().next().unwrap_or(self.id);
+        members.find(|id| *id > self.id).unwrap_or(first)
+    }
+
+    /// Whether a voter is this replica.
+    pub fn is_me(&self, by: ReplicaId) -> bool {
+        by == self.id
+    }
+}
+
+/// Converts a received message back to its signed form, if it has one.
+fn signed(message: &CheckedPeer) -> Option<PeerMessage> {
+    Some(match message {
+        CheckedPeer::Propose(proposal, batch) => {
+            PeerMessage::Propose(Signed::clone(proposal), batch.clone().exempt())
+        }
+        CheckedPeer::Prepare(vote) => PeerMessage::Prepare(Signed::clone(vote)),
+        CheckedPeer::Commit(vote) => PeerMessage::Commit(Signed::clone(vote)),
+        CheckedPeer::ViewChange(view_change) => PeerMessage::ViewChange(Signed::clone(view_change)),
+        CheckedPeer::NewView(new_view) => PeerMessage::NewView(Signed::clone(new_view)),
+        CheckedPeer::NextKey(next) => PeerMessage::NextKey(Signed::clone(next)),
+        CheckedPeer::TimerReport(report) => PeerMessage::TimerReport(Signed::clone(report)),
+        _ => return None,
+    })
+}
+
+/// A way to deviate from the protocol.
+pub trait Behaviour: Send {
+    /// Returns the messages to send to one replica in place of a correct one.
+    fn tell(
+        &mut self,
+        _: &mut ByzantineReplica,
+        _: ReplicaId,
+        message: PeerMessage,
+    ) -> Vec<PeerMessage> {
+        vec![message]
+    }
+
+    /// Returns the messages to send to a client in place of a correct one.
+    fn tell_client(
+        &mut self,
+        _: &mut ByzantineReplica,
+        _: ClientId,
+        message: ToClient,
+    ) -> Vec<ToClient> {
+        vec![message]
+    }
+
+    /// Returns delayed messages that are due.
+    fn on_time(&mut self, _: &mut ByzantineReplica, _: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        vec![]
+    }
+
+    /// Time of the next call of [`Behaviour::on_time`].
+    fn next(&self) -> Option<Instant> {
+        None
+    }
+}
+
+/// An available behaviour.
+#[derive(Clone, Copy, Debug)]
+pub struct BehaviourKind {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// A one-line description.
+    pub about: &'static str,
+    /// Creates it.
+    pub create: fn() -> Box<dyn Behaviour>,
+}
+
+/// The requested behaviour does not exist.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("unknown behaviour {name:?}: choose one of {}", names().join(", "))]
+pub struct UnknownBehaviour {
+    /// The requested name.
+    pub name: String,
+}
+
+/// Finds a behaviour by name.
+pub fn find_behaviour(name: &str) -> Result<BehaviourKind, UnknownBehaviour> {
+    let found = behaviours().into_iter().find(|role| role.name == name);
+    found.ok_or_else(|| UnknownBehaviour { name: name.to_owned() })
+}
+
+fn names() -> Vec<&'static str> {
+    behaviours().iter().map(|role| role.name).collect()
+}

@@ -1,0 +1,18 @@
+//! The first byte of a key in the tree names its owner: the system, the sessions or the service.
+
+/// The first byte of system keys.
+pub const SYSTEM: u8 = 0x00;
+
+/// The first byte of session keys.
+pub const SESSIONS: u8 = 0x01;
+
+/// The first byte of the service's keys.
+pub const DATA: u8 = 0x02;
+
+/// A key of the tree: the first byte of its owner, and the concatenated parts.
+pub fn key_in(namespace: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
+    key.push(namespace);
+    parts.iter().for_each(|part| key.extend_from_slice(part));
+    key
+}

@@ -1,0 +1,272 @@
+//! An ordered, authenticated map with cheap snapshots. It stores the replicated state.
+//!
+//! # Structure
+//!
+//! The tree is a radix trie over the nibbles of the keys, with path compression. A branch stores
+//! the nibbles that it skips (its *prefix*) and a *slot* for each nibble that follows in some key.
+//! An extra first slot holds the key that ends at the branch. A slot contains a leaf (one complete
+//! key) or another branch. Every branch but the root has at least two slots.
+//!
+//! The shape depends only on the set of keys, not on the order of insertion, so replicas with the
+//! same content have the same tree. The depth is bounded by [`MAX_KEY_BYTES`], whatever keys
+//! clients choose. Treaps and prolly trees have no such bound: they are balanced by hashes of the
+//! keys, and a client can search for keys whose hashes unbalance them. The tree is ordered by
+//! keys, not by their hashes, so it can prove ranges.
+//!
+//! # Snapshots
+//!
+//! A tree and its clones share nodes. A clone copies one pointer. Later changes copy only the
+//! shared nodes on their path.
+//!
+//! # Stamps
+//!
+//! A leaf's *stamp* is the sequence number that last wrote it. A branch's stamp is that of the
+//! latest change below it, including removals. So [`Tree::last_change`] can tell that a range has
+//! not changed since a number. Digests cover the stamps, so a transfer verifies them.
+//!
+//! # Digests
+//!
+//! Digests are SHA-256. Integers have eight little-endian bytes; the set of steps has four. `H` is
+//! the digest of the concatenated fields:
+//!
+//! ```text
+//! value   H("quorate tree value", value)
+//! leaf    H("quorate tree leaf", stamp, length of key, key, digest of value)
+//! branch  H("quorate tree branch", stamp, length of prefix, prefix, steps, digests of slots)
+//! ```
+//!
+//! The prefix has one byte for each nibble. In the set of steps, bit 0 stands for the key that
+//! ends at the branch, and bit `1 + n` for nibble `n`. The digests of the slots follow in the same
+//! order. The digest of the tree is that of its root. Digests are computed on demand, once after
+//! each change.
+//!
+//! # Proofs and transfer
+//!
+//! Both send outlines: nodes in preorder, with digests in place of omitted subtrees.
+//!
+//! - A [`Proof`] shows the complete content of a range to a client that knows the tree's digest.
+//! - A [`Part`] is a piece of the tree for another replica. A [`TreeDownload`] verifies each part
+//!   on arrival, and reuses what the replica already has.
+//!
+//! Only freeing a tree recurses by its depth.
+
+mod build;
+mod diff;
+mod download;
+mod node;
+mod outline;
+mod part;
+mod path;
+mod proof;
+mod range;
+
+pub use build::{InvalidEntries, Stamps};
+pub use diff::{Changes, Difference};
+pub use download::{Accepted, PartError, Progress, TreeDownload};
+pub use node::Entry;
+pub use outline::InvalidShape;
+pub use part::Part;
+pub use path::{MAX_KEY_BYTES, Path};
+pub use proof::{Proof, ProofError};
+pub use range::{Entries, KeyRange};
+
+use node::{Branch, Node};
+use path::Step;
+use quorate_core::types::{Digest, Seq};
+use quorate_core::wire::Blob;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+/// An ordered, authenticated map from keys to [`Entry`]s. A clone is a cheap snapshot.
+#[derive(Clone, Default)]
+pub struct Tree {
+    root: Arc<Branch>,
+    digest: OnceLock<Digest>,
+    len: usize,
+}
+
+impl Tree {
+    /// An empty tree.
+    pub fn new() -> Tree {
+        Tree::default()
+    }
+
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The entry of a key.
+    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.root.get(key)
+    }
+
+    /// Sets the value of a key at sequence number `changed`, and returns the previous entry.
+    ///
+    /// Sequence numbers must not decrease from one change to the next.
+    ///
+    /// # Panics
+    ///
+    /// If the key exceeds [`MAX_KEY_BYTES`]. Callers must refuse longer keys from clients.
+    pub fn put(&mut self, key: &[u8], value: Blob, changed: Seq) -> Option<Entry> {
+        assert!(
+            key.len() <= MAX_KEY_BYTES,
+            "the key has {} bytes, which exceeds the limit",
+            key.len()
+        );
+        self.digest.take();
+        let old = Arc::make_mut(&mut self.root).put(key, Entry { value, changed });
+        self.len += usize::from(old.is_none());
+        old
+    }
+
+    /// Removes a key at sequence number `changed`, and returns its value. Has no effect on a
+    /// missing key.
+    pub fn remove(&mut self, key: &[u8], changed: Seq) -> Option<Blob> {
+        self.get(key)?;
+        self.digest.take();
+        self.len -= 1;
+        Some(Arc::make_mut(&mut self.root).remove(key, changed))
+    }
+
+    /// The digest of the tree. The cost depends on the changes since the last call.
+    pub fn digest(&self) -> Digest {
+        *self.digest.get_or_init(|| self.root.compute_digest())
+    }
+
+    /// The entries of a range in the order of their keys.
+    pub fn range(&self, range: &KeyRange) -> Entries<'_> {
+        Entries::new(&self.root, range)
+    }
+
+    /// A sequence number after which no key of the range was written or removed.
+    ///
+    /// It may be later than the last change, because neighbouring keys share a stamp, but it is
+    /// never earlier.
+    pub fn last_change(&self, range: &KeyRange) -> Seq {
+        self.stamps_towards(range).last().unwrap_or(self.root.changed)
+    }
+
+    /// Whether [`Tree::last_change`] is later than `seq`, and the number of nodes visited to find that
+    /// out. The walk ends at the first unchanged node, so an idle range is cheap at any depth.
+    pub fn has_changed_since(&self, range: &KeyRange, seq: Seq) -> (bool, u64) {
+        if self.root.changed <= seq {
+            return (false, 0);
+        }
+        let mut visited = 0;
+        let mut stamps = self.stamps_towards(range).inspect(|_| visited += 1);
+        (stamps.all(|stamp| stamp > seq), visited)
+    }
+
+    /// The stamps of the nodes below the root that cover the whole range, from the top down.
+    fn stamps_towards<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = Seq> + 'a {
+        let shared = range.shared_nibbles();
+        let (mut next, mut depth) = (Some(&*self.root), 0);
+        std::iter::from_fn(move || {
+            match &next.take()?.slot(Step::after(&range.from, depth))?.node {
+                Node::Leaf(leaf) if range.is_single() && *leaf.key == range.from[..] => {
+                    Some(leaf.entry.changed)
+                }
+                Node::Branch(child)
+                    if depth + 1 + child.prefix.len() <= shared
+                        && child.prefix.order(&range.from, depth + 1).is_eq() =>
+                {
+                    depth += 1 + child.prefix.len();
+                    next = Some(child);
+                    Some(child.changed)
+                }
+                _ => None,
+            }
+        })
+    }
+
+    /// Proves the complete content of a range.
+    pub fn prove(&self, range: &KeyRange) -> Proof {
+        self.prove_with_limit(range, usize::MAX).expect("no proof exceeds the maximum of usize")
+    }
+
+    /// Like [`Tree::prove`], but returns none if the proof exceeds `max_bytes`.
+    pub fn prove_with_limit(&self, range: &KeyRange, max_bytes: usize) -> Option<Proof> {
+        self.digest();
+        Proof::build(self, range, max_bytes)
+    }
+
+    /// The subtree at a path, cut to about `budget_bytes`. None if no subtree begins there.
+    ///
+    /// Digests replace what is omitted. The top node is always included.
+    pub fn part(&self, path: &Path, budget_bytes: usize) -> Option<Part> {
+        self.part_since(path, None, budget_bytes)
+    }
+
+    /// Like [`Tree::part`], but also omits everything that has not changed since a sequence
+    /// number.
+    pub fn part_since(&self, path: &Path, since: Option<Seq>, budget_bytes: usize) -> Option<Part> {
+        self.digest();
+        Some(Part::new(&self.node_at(path)?, since, budget_bytes))
+    }
+
+    /// Whether both trees are the same object in memory.
+    pub fn ptr_eq(&self, other: &Tree) -> bool {
+        Arc::ptr_eq(&self.root, &other.root)
+    }
+
+    /// The number of nodes that both trees share in memory.
+    pub fn count_shared_nodes(&self, other: &Tree) -> usize {
+        let others: BTreeSet<*const ()> = other.addresses().collect();
+        self.addresses().filter(|address| others.contains(address)).count()
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = *const ()> {
+        let mut nodes = vec![Node::Branch(self.root.clone())];
+        std::iter::from_fn(move || {
+            Some(match nodes.pop()? {
+                Node::Leaf(leaf) => Arc::as_ptr(&leaf).cast(),
+                Node::Branch(branch) => {
+                    nodes.extend(branch.slots.iter().map(|slot| slot.node.clone()));
+                    Arc::as_ptr(&branch).cast()
+                }
+            })
+        })
+    }
+
+    /// A tree with this root and digest.
+    fn with_root(root: Arc<Branch>, digest: Digest) -> Tree {
+        let len = root.count_leaves();
+        Tree { root, digest: digest.into(), len }
+    }
+
+    /// The node at a path.
+    fn node_at(&self, path: &Path) -> Option<Node> {
+        if path.is_root() {
+            return Some(Node::Branch(self.root.clone()));
+        }
+        let (mut branch, mut depth) = (&self.root, 0);
+        loop {
+            let slot = branch.slot(path.step(depth)?)?;
+            depth += 1;
+            match &slot.node {
+                node if depth == path.depth() => return Some(node.clone()),
+                Node::Branch(child) if path.continues_with(&child.prefix, depth) => {
+                    depth += child.prefix.len();
+                    branch = child;
+                }
+                _ => return None,
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Tree {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "a tree of {} entries", self.len)
+    }
+}
+
+#[cfg(test)]
+mod tests;

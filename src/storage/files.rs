@@ -1,0 +1,760 @@
+//! A simulated file system in memory, with the faults of real ones.
+//!
+//! - A power failure loses any sectors and file names that were not synced. The end of a process
+//!   loses nothing.
+//! - Data of a failed sync may stay unwritten, although later syncs succeed.
+//! - Other operations can fail, too.
+//! - A full disk accepts no new pages and cuts writes short.
+//! - Disks may ignore syncs, and sectors may be damaged.
+//!
+//! A process can end after any operation: see [`Files::end_after`].
+
+use crate::file_system::{FileSystem, Handle};
+use quorate_core::random::Random;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Bytes of a page. Free space is counted in pages.
+const PAGE_BYTES: usize = 4096;
+
+/// Bytes that are written completely or not at all.
+const SECTOR_BYTES: usize = 512;
+
+/// Chance that the system writes an unsynced page to disk before its next change, per thousand.
+const WRITTEN_BACK: u64 = 100;
+
+type Page = [u8; PAGE_BYTES];
+
+/// Contents of a file. Copies share pages. A missing page reads as zeros.
+#[derive(Clone, Default)]
+struct Content {
+    length: usize,
+    pages: Vec<Option<Arc<Page>>>,
+}
+
+/// Contents of a file in memory and on disk.
+#[derive(Clone, Default)]
+struct File {
+    now: Content,
+    durable: Content,
+    /// Pages that the next sync writes.
+    dirty: BTreeSet<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Entry {
+    Directory,
+    File(u64),
+}
+
+type Names = BTreeMap<PathBuf, Entry>;
+
+/// An atomic change of file names.
+#[derive(Clone)]
+struct Change {
+    removed: Vec<PathBuf>,
+    added: Vec<(PathBuf, Entry)>,
+}
+
+/// A disk, and the cache of its system.
+#[derive(Clone)]
+struct Machine {
+    files: BTreeMap<u64, File>,
+    next_file: u64,
+    names: Names,
+    durable_names: Names,
+    /// Changes of names that are not synced.
+    changes: Vec<Change>,
+    /// Number of the current process. Operations of earlier processes fail.
+    process: u64,
+    /// Operations left until the process ends; none for no limit.
+    operations_left: Option<u64>,
+    /// Free pages; none for no limit.
+    free: Option<usize>,
+    /// Whether overwriting a page needs a free page.
+    copies_on_write: bool,
+    /// Syncs that succeed before one fails.
+    good_syncs: Option<u64>,
+    /// Other operations that succeed before one fails.
+    good_operations: Option<u64>,
+    ignores_syncs: bool,
+    syncs: u64,
+    random: Random,
+}
+
+/// The file system as one process sees it.
+#[derive(Clone)]
+pub struct Files {
+    machine: Arc<Mutex<Machine>>,
+    process: u64,
+}
+
+struct Open {
+    files: Files,
+    file: u64,
+}
+
+impl Files {
+    /// Creates an empty disk. The seed decides which data faults destroy.
+    pub fn new(seed: u64) -> Files {
+        let machine = Machine {
+            files: BTreeMap::new(),
+            next_file: 0,
+            names: Names::new(),
+            durable_names: Names::new(),
+            changes: Vec::new(),
+            process: 0,
+            operations_left: None,
+            free: None,
+            copies_on_write: false,
+            good_syncs: None,
+            good_operations: None,
+            ignores_syncs: false,
+            syncs: 0,
+            random: Random::new(seed),
+        };
+        Files { machine: Arc::new(Mutex::new(machine)), process: 0 }
+    }
+
+    fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the machine, if this process is still running.
+    fn running(&self) -> io::Result<MutexGuard<'_, Machine>> {
+        let machine = self.machine();
+        if machine.process == self.process { Ok(machine) } else { Err(ended()) }
+    }
+
+    /// Counts an operation and returns the machine, unless the operation fails.
+    fn operate(&self) -> io::Result<MutexGuard<'_, Machine>> {
+        let mut machine = self.running()?;
+        machine.count()?;
+        if runs_out(&mut machine.good_operations) {
+            return Err(failed());
+        }
+        Ok(machine)
+    }
+
+    /// Counts a sync and returns the machine. Failures of syncs are decided later.
+    fn operate_sync(&self) -> io::Result<MutexGuard<'_, Machine>> {
+        let mut machine = self.running()?;
+        machine.count()?;
+        Ok(machine)
+    }
+
+    /// Ends the current process, and returns the file system for the next one.
+    pub fn restart(&self) -> Files {
+        let mut machine = self.machine();
+        machine.process += 1;
+        machine.operations_left = None;
+        Files { machine: Arc::clone(&self.machine), process: machine.process }
+    }
+
+    /// Ends the process during the operation after this many.
+    pub fn end_after(&self, operations: u64) {
+        self.machine().operations_left = Some(operations);
+    }
+
+    /// Simulates a power failure. `kept` is the share of unsynced sectors and names that remain,
+    /// per thousand.
+    pub fn lose_power(&self, kept: u64) {
+        let machine = &mut *self.machine();
+        machine.process += 1;
+        (machine.operations_left, machine.ignores_syncs) = (None, false);
+        for change in std::mem::take(&mut machine.changes) {
+            if machine.random.in_thousand(kept) {
+                change.apply(&mut machine.durable_names);
+            }
+        }
+        let names = &machine.durable_names;
+        let is_reachable = |path: &Path| {
+            let directories = path.ancestors().skip(1).filter(|path| path.parent().is_some());
+            directories.into_iter().all(|directory| names.contains_key(directory))
+        };
+        let left = names.iter().filter(|(path, _)| is_reachable(path));
+        machine.names = left.map(|(path, entry)| (path.clone(), *entry)).collect();
+        machine.durable_names = machine.names.clone();
+        let used: BTreeSet<u64> = machine.names.values().filter_map(|entry| entry.file()).collect();
+        machine.files.retain(|id, _| used.contains(id));
+        for file in machine.files.values_mut() {
+            file.lose_power(&mut machine.random, kept);
+        }
+    }
+
+    /// Copies the disk. The seed decides which data faults destroy on the copy.
+    pub fn copy(&self, seed: u64) -> Files {
+        let machine = Machine { random: Random::new(seed), ..self.machine().clone() };
+        let process = machine.process;
+        Files { machine: Arc::new(Mutex::new(machine)), process }
+    }
+
+    /// Sets the number of free pages; none for no limit.
+    ///
+    /// With `copies_on_write`, overwriting a page needs a free page too.
+    pub fn set_free(&self, pages: Option<usize>, copies_on_write: bool) {
+        let mut machine = self.machine();
+        (machine.free, machine.copies_on_write) = (pages, copies_on_write);
+    }
+
+    /// Makes the sync after this many fail; none for no failure.
+    pub fn fail_sync(&self, after: Option<u64>) {
+        self.machine().good_syncs = after;
+    }
+
+    /// Makes the operation after this many fail, not counting syncs; none for no failure.
+    pub fn fail_operation(&self, after: Option<u64>) {
+        self.machine().good_operations = after;
+    }
+
+    /// Makes the disk ignore syncs. `false` writes everything and ends that.
+    pub fn ignore_syncs(&self, ignores: bool) {
+        let machine = &mut *self.machine();
+        if machine.ignores_syncs && !ignores {
+            machine.files.values_mut().for_each(File::sync);
+            for change in std::mem::take(&mut machine.changes) {
+                change.apply(&mut machine.durable_names);
+            }
+        }
+        machine.ignores_syncs = ignores;
+    }
+
+    /// Damages a random sector of a file in this path: flips a bit or fills it with zeros.
+    pub fn corrupt(&self, path: &Path) {
+        let machine = &mut *self.machine();
+        let below = machine.names.iter().filter(|(name, _)| name.starts_with(path));
+        let mut used: Vec<(u64, usize)> = Vec::new();
+        for id in below.filter_map(|(_, entry)| entry.file()) {
+            let content = &machine.files[&id].now;
+            let sectors = 0..content.length.div_ceil(SECTOR_BYTES);
+            let written = sectors.filter(|sector| content.sector(*sector).iter().any(|b| *b != 0));
+            used.extend(written.map(|sector| (id, sector)));
+        }
+        let Some((id, sector)) = machine.random.pick(&used).copied() else { return };
+        let file = machine.files.get_mut(&id).expect("listed above");
+        let mut bytes = *file.now.sector(sector);
+        match machine.random.below(2) {
+            0 => bytes.fill(0),
+            _ => {
+                let written: Vec<usize> = (0..SECTOR_BYTES).filter(|at| bytes[*at] != 0).collect();
+                let at = machine.random.pick(&written).copied().unwrap_or(0);
+                bytes[at] ^= 1 << machine.random.below(8);
+            }
+        }
+        file.now.put_sector(sector, &bytes);
+        file.durable.put_sector(sector, &bytes);
+    }
+
+    /// Returns the number of syncs so far.
+    pub fn syncs(&self) -> u64 {
+        self.machine().syncs
+    }
+
+    /// Returns the paths of all files.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let machine = self.machine();
+        let files = machine.names.iter().filter(|(_, entry)| entry.file().is_some());
+        files.map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Writes a file and syncs it.
+    pub fn put(&self, path: &Path, bytes: &[u8]) {
+        let file = self.create(path).expect("the process runs");
+        file.write_at(0, bytes).expect("there is space");
+        file.sync().expect("the disk works");
+        self.sync_directory(path.parent().expect("a file has a directory"))
+            .expect("the disk works");
+    }
+}
+
+impl Machine {
+    /// Counts an operation, and ends the process if its limit is reached.
+    fn count(&mut self) -> io::Result<()> {
+        if runs_out(&mut self.operations_left) {
+            self.process += 1;
+            return Err(ended());
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, removed: Vec<PathBuf>, added: Vec<(PathBuf, Entry)>) {
+        let change = Change { removed, added };
+        change.apply(&mut self.names);
+        self.changes.push(change);
+    }
+
+    /// Makes the changes within a directory durable before the directory is renamed.
+    ///
+    /// A change has only paths. Later, these may belong to a new directory with the old name.
+    fn sync_names_below(&mut self, directory: &Path) {
+        let is_below = |change: &mut Change| {
+            change.paths().any(|path| path != directory && path.starts_with(directory))
+        };
+        for change in self.changes.extract_if(.., is_below) {
+            change.apply(&mut self.durable_names);
+        }
+    }
+
+    fn file(&self, path: &Path) -> io::Result<u64> {
+        let entry = self.names.get(path).and_then(|entry| entry.file());
+        entry.ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    /// Frees the pages of a deleted file.
+    fn release(&mut self, id: u64) {
+        let pages = self.files[&id].now.pages.iter().flatten().count();
+        self.free = self.free.map(|free| free + pages);
+    }
+
+    /// Writes until the disk is full.
+    fn write(&mut self, id: u64, mut offset: usize, mut bytes: &[u8]) -> io::Result<()> {
+        let file = self.files.get_mut(&id).ok_or(ErrorKind::NotFound)?;
+        while !bytes.is_empty() {
+            let (index, from) = (offset / PAGE_BYTES, offset % PAGE_BYTES);
+            if !self.ignores_syncs && self.random.in_thousand(WRITTEN_BACK) {
+                file.write_back(index);
+            }
+            let (chunk, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES - from));
+            let is_there = file.now.pages.get(index).is_some_and(Option::is_some);
+            if self.free == Some(0) && (!is_there || self.copies_on_write) {
+                if is_there {
+                    file.write(index, from, &chunk[..interrupted_length(from, chunk.len() / 2)]);
+                }
+                return Err(ErrorKind::StorageFull.into());
+            }
+            if !is_there {
+                self.free = self.free.map(|free| free - 1);
+            }
+            file.write(index, from, chunk);
+            (offset, bytes) = (offset + chunk.len(), rest);
+        }
+        Ok(())
+    }
+
+    /// Counts a sync. Returns whether it writes data; a disk that ignores syncs does not.
+    fn sync(&mut self) -> io::Result<bool> {
+        self.syncs += 1;
+        if runs_out(&mut self.good_syncs) {
+            // Like file systems that allocate space only at a sync. Retrying does not help.
+            return Err(ErrorKind::StorageFull.into());
+        }
+        Ok(!self.ignores_syncs)
+    }
+}
+
+impl Entry {
+    fn file(self) -> Option<u64> {
+        match self {
+            Entry::File(id) => Some(id),
+            Entry::Directory => None,
+        }
+    }
+}
+
+impl Change {
+    fn apply(&self, names: &mut Names) {
+        names.retain(|path, _| !self.removed.contains(path));
+        names.extend(self.added.iter().cloned());
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.removed.iter().chain(self.added.iter().map(|(path, _)| path))
+    }
+
+    fn is_in(&self, directory: &Path) -> bool {
+        self.paths().any(|path| path.parent() == Some(directory))
+    }
+}
+
+impl File {
+    fn write(&mut self, index: usize, from: usize, bytes: &[u8]) {
+        let end = index * PAGE_BYTES + from + bytes.len();
+        if end > self.now.length {
+            self.now.resize(end);
+        }
+        self.now.page(index)[from..from + bytes.len()].copy_from_slice(bytes);
+        self.dirty.insert(index);
+    }
+
+    fn resize(&mut self, length: usize) {
+        let before = self.now.pages.len();
+        self.now.resize(length);
+        // A page that was cut off may be written again, and old contents may remain until the sync.
+        self.dirty.extend(length / PAGE_BYTES..before);
+    }
+
+    fn sync(&mut self) {
+        self.durable.resize(self.now.length);
+        for index in std::mem::take(&mut self.dirty) {
+            if let Some(page) = self.now.pages.get(index) {
+                self.durable.pages[index] = page.clone();
+            }
+        }
+    }
+
+    /// Writes a page to disk before its sync.
+    fn write_back(&mut self, index: usize) {
+        let (now, durable) = (self.now.pages.get(index), self.durable.pages.get_mut(index));
+        if let (Some(now), Some(durable), true) = (now, durable, self.dirty.contains(&index)) {
+            durable.clone_from(now);
+        }
+    }
+
+    /// Simulates a failed sync: a part is written, but all pages count as clean.
+    fn fail_sync(&mut self, random: &mut Random) {
+        self.durable = self.after_power_failure(random, 500);
+        self.dirty.clear();
+    }
+
+    fn lose_power(&mut self, random: &mut Random, kept: u64) {
+        self.durable = self.after_power_failure(random, kept);
+        self.now = self.durable.clone();
+        self.dirty.clear();
+    }
+
+    fn after_power_failure(&self, random: &mut Random, kept: u64) -> Content {
+        let mut left = self.durable.clone();
+        if self.now.length != left.length && random.in_thousand(kept) {
+            left.resize(self.now.length);
+        }
+        for index in &self.dirty {
+            for sector in index * PAGE_BYTES / SECTOR_BYTES..(index + 1) * PAGE_BYTES / SECTOR_BYTES
+            {
+                if random.in_thousand(kept) {
+                    left.put_sector(sector, self.now.sector(sector));
+                }
+            }
+        }
+        left
+    }
+}
+
+impl Content {
+    /// Sets the length. Bytes after the end read as zeros.
+    fn resize(&mut self, length: usize) {
+        self.pages.resize(length.div_ceil(PAGE_BYTES), None);
+        let used = length % PAGE_BYTES;
+        if length < self.length && used > 0 && self.pages[length / PAGE_BYTES].is_some() {
+            self.page(length / PAGE_BYTES)[used..].fill(0);
+        }
+        self.length = length;
+    }
+
+    fn page(&mut self, index: usize) -> &mut Page {
+        Arc::make_mut(self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE_BYTES])))
+    }
+
+    fn sector(&self, sector: usize) -> &[u8; SECTOR_BYTES] {
+        let at = sector * SECTOR_BYTES;
+        let page = self.pages.get(at / PAGE_BYTES).and_then(Option::as_ref);
+        let bytes = page.and_then(|page| page[at % PAGE_BYTES..].first_chunk());
+        bytes.unwrap_or(&[0; SECTOR_BYTES])
+    }
+
+    /// Overwrites a sector, up to the end of the file.
+    fn put_sector(&mut self, sector: usize, bytes: &[u8; SECTOR_BYTES]) {
+        let at = sector * SECTOR_BYTES;
+        let end = self.length.min(at + SECTOR_BYTES);
+        if at < end {
+            let from = at % PAGE_BYTES;
+            self.page(at / PAGE_BYTES)[from..from + end - at].copy_from_slice(&bytes[..end - at]);
+        }
+    }
+
+    fn read(&self, mut offset: usize, mut out: &mut [u8]) -> io::Result<()> {
+        if offset.checked_add(out.len()).is_none_or(|end| end > self.length) {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        while !out.is_empty() {
+            let from = offset % PAGE_BYTES;
+            let (chunk, rest) = out.split_at_mut(out.len().min(PAGE_BYTES - from));
+            match &self.pages[offset / PAGE_BYTES] {
+                Some(page) => chunk.copy_from_slice(&page[from..from + chunk.len()]),
+                None => chunk.fill(0),
+            }
+            (offset, out) = (offset + chunk.len(), rest);
+        }
+        Ok(())
+    }
+}
+
+fn ended() -> io::Error {
+    io::Error::other("the process has ended")
+}
+
+fn failed() -> io::Error {
+    io::Error::other("simulated disk failure")
+}
+
+/// Counts down to a planned failure. Returns whether this operation fails.
+fn runs_out(left: &mut Option<u64>) -> bool {
+    let is_out = *left == Some(0);
+    *left = left.and_then(|left| left.checked_sub(1));
+    is_out
+}
+
+/// Returns the length of an interrupted write: it ends at a sector boundary.
+fn interrupted_length(offset: usize, length: usize) -> usize {
+    let end = (offset + length) / SECTOR_BYTES * SECTOR_BYTES;
+    end.saturating_sub(offset)
+}
+
+fn position(offset: u64) -> io::Result<usize> {
+    usize::try_from(offset).map_err(|_| ErrorKind::FileTooLarge.into())
+}
+
+impl FileSystem for Files {
+    fn create(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        let mut machine = self.operate()?;
+        let file = match machine.file(path) {
+            Ok(file) => {
+                machine.release(file);
+                machine.files.get_mut(&file).expect("named files exist").resize(0);
+                file
+            }
+            Err(_) => {
+                let file = machine.next_file;
+                machine.next_file += 1;
+                machine.files.insert(file, File::default());
+                machine.change(Vec::new(), vec![(path.to_owned(), Entry::File(file))]);
+                file
+            }
+        };
+        Ok(Box::new(Open { files: self.clone(), file }))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        let file = self.operate()?.file(path)?;
+        Ok(Box::new(Open { files: self.clone(), file }))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let machine = self.operate()?;
+        let content = &machine.files[&machine.file(path)?].now;
+        let mut bytes = vec![0; content.length];
+        content.read(0, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        Ok(path.parent().is_none() || self.operate()?.names.contains_key(path))
+    }
+
+    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
+        let machine = self.operate()?;
+        let paths = machine.names.keys().filter(|path| path.parent() == Some(directory));
+        let names = paths.filter_map(|path| path.file_name());
+        Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut machine = self.operate()?;
+        if let Ok(replaced) = machine.file(to) {
+            machine.release(replaced);
+        }
+        let moved = |(path, entry): (&PathBuf, &Entry)| {
+            let rest = path.strip_prefix(from).ok()?;
+            let new = if rest == Path::new("") { to.to_owned() } else { to.join(rest) };
+            Some((path.clone(), (new, *entry)))
+        };
+        let (removed, added): (Vec<_>, Vec<_>) = machine.names.iter().filter_map(moved).unzip();
+        if removed.is_empty() {
+            return Err(ErrorKind::NotFound.into());
+        }
+        machine.sync_names_below(from);
+        machine.change(removed, added);
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let mut machine = self.operate()?;
+        let file = machine.file(path)?;
+        machine.release(file);
+        machine.change(vec![path.to_owned()], Vec::new());
+        Ok(())
+    }
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        let mut machine = self.operate()?;
+        if machine.names.contains_key(path) {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        machine.change(Vec::new(), vec![(path.to_owned(), Entry::Directory)]);
+        Ok(())
+    }
+
+    fn remove_directory(&self, path: &Path) -> io::Result<()> {
+        let mut machine = self.operate()?;
+        if machine.names.keys().any(|name| name.parent() == Some(path)) {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        machine.change(vec![path.to_owned()], Vec::new());
+        Ok(())
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        let machine = &mut *self.operate_sync()?;
+        let synced = machine.sync();
+        if matches!(synced, Ok(false)) {
+            return Ok(());
+        }
+        for change in machine.changes.extract_if(.., |change| change.is_in(path)) {
+            if synced.is_ok() || machine.random.in_thousand(500) {
+                change.apply(&mut machine.durable_names);
+            }
+        }
+        synced.map(drop)
+    }
+
+    fn randomize(&self, bytes: &mut [u8]) {
+        let mut machine = self.machine();
+        bytes.iter_mut().for_each(|byte| *byte = machine.random.below(256) as u8);
+    }
+}
+
+impl std::fmt::Debug for Open {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "file {}", self.file)
+    }
+}
+
+impl Open {
+    fn with<T>(&self, look: impl FnOnce(&mut File) -> T) -> io::Result<T> {
+        let mut machine = self.files.operate()?;
+        let file = machine.files.get_mut(&self.file).ok_or(ErrorKind::NotFound)?;
+        Ok(look(file))
+    }
+}
+
+impl Handle for Open {
+    fn length(&self) -> io::Result<u64> {
+        self.with(|file| file.now.length as u64)
+    }
+
+    fn resize(&self, length: u64) -> io::Result<()> {
+        let length = position(length)?;
+        self.with(|file| file.resize(length))
+    }
+
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let offset = position(offset)?;
+        self.with(|file| file.now.read(offset, bytes))?
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut machine = self.files.running()?;
+        let fails = runs_out(&mut machine.good_operations);
+        let (offset, mut written) = (position(offset)?, bytes.len());
+        if fails || machine.operations_left == Some(0) {
+            written = interrupted_length(offset, machine.random.below(written as u64) as usize);
+        }
+        machine.write(self.file, offset, &bytes[..written])?;
+        machine.count()?;
+        if fails { Err(failed()) } else { Ok(()) }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let machine = &mut *self.files.operate_sync()?;
+        let synced = machine.sync();
+        let file = machine.files.get_mut(&self.file).ok_or(ErrorKind::NotFound)?;
+        match synced {
+            Ok(true) => file.sync(),
+            Ok(false) => {}
+            Err(_) => file.fail_sync(&mut machine.random),
+        }
+        synced.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(name: &str) -> PathBuf {
+        Path::new("/").join(name)
+    }
+
+    fn write(files: &Files, name: &str, byte: u8) -> Box<dyn Handle> {
+        let file = files.create(&path(name)).expect("the process runs");
+        file.write_at(0, &[byte; 3 * SECTOR_BYTES]).expect("there is space");
+        file
+    }
+
+    /// Returns the possible contents of a file after a power failure, from many seeds.
+    fn contents_after_power_failure(files: &Files, name: &str) -> BTreeSet<Option<Vec<u8>>> {
+        let after = |seed| {
+            let copy = files.copy(seed);
+            copy.lose_power(500);
+            copy.restart().read(&path(name)).ok()
+        };
+        (0..200).map(after).collect()
+    }
+
+    /// Found by `quorate simulate --schedule 30558.567908`.
+    #[test]
+    fn unsynced_name_does_not_appear_in_new_directory_with_the_old_name() {
+        let files = Files::new(0);
+        let (root, log) = (Path::new("/"), Path::new("/log"));
+        files.create_directory(log).expect("a new name");
+        files.create(&log.join("segment")).expect("a new name");
+        files.rename(log, Path::new("/lost")).expect("the directory exists");
+        files.create_directory(log).expect("a new name");
+        files.sync_directory(root).expect("the disk works");
+        files.sync_directory(log).expect("the disk works");
+        files.lose_power(0);
+        assert_eq!(files.paths(), [Path::new("/lost/segment")]);
+    }
+
+    #[test]
+    fn power_failure_loses_any_unsynced_sectors() {
+        let files = Files::new(0);
+        let file = write(&files, "a", 1);
+        file.sync().expect("the disk works");
+        assert_eq!(
+            contents_after_power_failure(&files, "a").len(),
+            2,
+            "the file, or none if its name is lost"
+        );
+        files.sync_directory(Path::new("/")).expect("the disk works");
+        assert_eq!(contents_after_power_failure(&files, "a").len(), 1);
+        file.write_at(0, &[2; 3 * SECTOR_BYTES]).expect("there is space");
+        assert_eq!(contents_after_power_failure(&files, "a").len(), 8);
+        files.restart();
+        assert_eq!(
+            contents_after_power_failure(&files, "a").len(),
+            8,
+            "the end of a process lost data"
+        );
+    }
+
+    #[test]
+    fn later_sync_does_not_write_data_of_failed_sync() {
+        let files = Files::new(0);
+        files.put(&path("a"), &[1; 3 * SECTOR_BYTES]);
+        let file = files.open(&path("a")).expect("the file exists");
+        file.write_at(0, &[2; 3 * SECTOR_BYTES]).expect("there is space");
+        files.fail_sync(Some(0));
+        file.sync().expect_err("the sync fails");
+        file.sync().expect("later syncs succeed");
+        let seen = files.read(&path("a")).expect("the file exists");
+        assert_eq!(seen, [2; 3 * SECTOR_BYTES]);
+        assert!(!contents_after_power_failure(&files, "a").contains(&Some(seen)));
+    }
+
+    #[test]
+    fn file_name_is_durable_after_directory_sync() {
+        let files = Files::new(0);
+        files.put(&path("a"), &[1]);
+        files.put(&path("b"), &[2]);
+        files.rename(&path("b"), &path("a")).expect("the file exists");
+        assert_eq!(
+            contents_after_power_failure(&files, "a"),
+            [Some(vec![1]), Some(vec![2])].into()
+        );
+        files.sync_directory(Path::new("/")).expect("the disk works");
+        assert_eq!(contents_after_power_failure(&files, "a"), [Some(vec![2])].into());
+        assert_eq!(contents_after_power_failure(&files, "b"), [None].into());
+    }
+}

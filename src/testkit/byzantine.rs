@@ -1,0 +1,265 @@
+//! Makes the replica of a real node byzantine.
+//!
+//! Each outgoing message passes through a [`Behaviour`], once for each recipient. The log shows the
+//! first deviations from the protocol.
+
+use quorate_core::crypto::Signer;
+use quorate_core::random::Random;
+use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, View};
+use quorate_kv::{KvResult, Outcome};
+use quorate_message::{
+    ActiveEpoch, CheckedPeer, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
+    ToClient, ViewChange,
+};
+use quorate_net::Directory;
+use quorate_node::Interceptor;
+use quorate_replica::{Outgoing, To};
+use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Precedes each deviation in the log.
+pub const DEVIATION: &str = "deviated from the protocol: ";
+
+/// Maximum deviations in the log.
+const MAX_LOGGED: usize = 64;
+
+/// Changes the messages of a node. See the [module](self).
+pub struct ByzantineInterceptor(Mutex<Sender>);
+
+struct Sender {
+    replica: ByzantineReplica,
+    behaviour: Box<dyn Behaviour>,
+    /// Number of deviations in the log.
+    logged: usize,
+}
+
+impl ByzantineInterceptor {
+    /// Creates the interceptor of a replica with this behaviour and permanent key. Replicas with the
+    /// same collusion cooperate.
+    pub fn new(
+        role: &BehaviourKind,
+        id: ReplicaId,
+        directory: &Directory,
+        identity: Arc<dyn Signer>,
+        collusion: Arc<Mutex<Collusion>>,
+    ) -> ByzantineInterceptor {
+        let replica = ByzantineReplica {
+            id,
+            epoch: ActiveEpoch::first(Arc::clone(directory.genesis())),
+            signer: Arc::clone(&identity),
+            identity,
+            random: Random::new(u64::from(id.0) + 1),
+            sent: Vec::new(),
+            received: Default::default(),
+            collusion,
+            now: Instant(0),
+            wakes_at: Instant(u64::MAX),
+        };
+        let behaviour = (role.create)();
+        ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0 }))
+    }
+
+    fn sender(&self) -> MutexGuard<'_, Sender> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Interceptor for ByzantineInterceptor {
+    fn on_send(&self, message: Outgoing, send: &mut dyn FnMut(Outgoing)) {
+        let mut sender = self.sender();
+        match message {
+            Outgoing::Peer(To::Peer(to), epoch, message) => {
+                sender.send_to_peer(to, epoch, *message, send);
+            }
+            Outgoing::Peer(To::Everyone, epoch, message) => {
+                let own = sender.replica.id;
+                let peers = sender.replica.committee().replicas().filter(|peer| *peer != own);
+                for peer in peers {
+                    sender.send_to_peer(peer, epoch, PeerMessage::clone(&message), send);
+                }
+            }
+            Outgoing::Client(to, message) => sender.send_to_client(to, message, send),
+            Outgoing::Reserved(..) => send(message),
+        }
+    }
+
+    fn on_receive(&self, message: &mut CheckedPeer) {
+        self.sender().replica.hear(message);
+    }
+
+    fn on_epoch(&self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
+        self.sender().replica.begin_epoch(epoch, signer);
+    }
+
+    fn on_tick(&self, now: Instant, send: &mut dyn FnMut(Outgoing)) {
+        let mut sender = self.sender();
+        let Sender { replica, behaviour, .. } = &mut *sender;
+        replica.now = now;
+        if behaviour.next().is_none_or(|due| due > now) {
+            return;
+        }
+        let (epoch, delayed) = (replica.epoch.number(), behaviour.on_time(replica, now));
+        replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
+        for (to, message) in delayed {
+            sender.log(&format!("replica {to}"), "nothing", &[describe_message(&message)]);
+            send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.sender().behaviour.next()
+    }
+}
+
+impl Sender {
+    fn send_to_peer(
+        &mut self,
+        to: ReplicaId,
+        epoch: Epoch,
+        message: PeerMessage,
+        send: &mut dyn FnMut(Outgoing),
+    ) {
+        self.replica.remember(&message);
+        let sent = self.behaviour.tell(&mut self.replica, to, message.clone());
+        if sent.as_slice() != [message.clone()] {
+            let sent: Vec<String> = sent.iter().map(describe_message).collect();
+            self.log(&format!("replica {to}"), &describe_message(&message), &sent);
+        }
+        for message in sent {
+            send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
+        }
+    }
+
+    fn send_to_client(&mut self, to: ClientId, message: ToClient, send: &mut dyn FnMut(Outgoing)) {
+        let sent = self.behaviour.tell_client(&mut self.replica, to, message.clone());
+        if sent.as_slice() != [message.clone()] {
+            let sent: Vec<String> = sent.iter().map(describe_answer).collect();
+            self.log(&format!("client {to}"), &describe_answer(&message), &sent);
+        }
+        for message in sent {
+            send(Outgoing::Client(to, message));
+        }
+    }
+
+    /// Logs a deviation if it is one of the first.
+    fn log(&mut self, to: &str, honest: &str, sent: &[String]) {
+        if self.logged == MAX_LOGGED {
+            return;
+        }
+        self.logged += 1;
+        match sent {
+            [] => tracing::warn!("{DEVIATION}sent nothing to {to}, instead of {honest}"),
+            sent => {
+                tracing::warn!("{DEVIATION}sent {to} {}, instead of {honest}", sent.join(" and "));
+            }
+        }
+    }
+}
+
+/// Describes a message to a replica in one line.
+fn describe_message(message: &PeerMessage) -> String {
+    match message {
+        PeerMessage::Propose(proposal, batch) => {
+            let PrePrepare { digest, seq, view, .. } = &proposal.body;
+            let with = if batch.is_some() { "with" } else { "without" };
+            format!("{}, {with} the batch", describe_vote("pre-prepare", *digest, *seq, *view))
+        }
+        PeerMessage::Prepare(vote) => {
+            let Prepare { digest, seq, view, .. } = vote.body;
+            describe_vote("prepare", digest, seq, view)
+        }
+        PeerMessage::Commit(vote) => {
+            let Commit { digest, seq, view, .. } = vote.body;
+            describe_vote("commit", digest, seq, view)
+        }
+        PeerMessage::Checkpoint(vote) => {
+            format!("a checkpoint of state {} at {}", vote.body.digest.short(), vote.body.seq)
+        }
+        PeerMessage::ViewChange(view_change) => {
+            let ViewChange { view, prepared, .. } = &view_change.body;
+            format!("a view-change for view {view} with {} certificates", prepared.len())
+        }
+        PeerMessage::NewView(new_view) => {
+            let NewView { view, pre_prepares, .. } = &new_view.body;
+            format!("a new-view for view {view} with {} pre-prepares", pre_prepares.len())
+        }
+        PeerMessage::Status(status) => {
+            format!("a status with view {} and executed number {}", status.view, status.executed)
+        }
+        PeerMessage::Relay(_) => "a client's request".to_owned(),
+        PeerMessage::NextKey(_) => "a voting key for the next epoch".to_owned(),
+        PeerMessage::TimerReport(_) => "a report of ended timers".to_owned(),
+        PeerMessage::Links(_) => "the links to later epochs".to_owned(),
+        PeerMessage::Stable(certificate) => {
+            format!("the certificate of checkpoint {}", certificate.seq())
+        }
+        PeerMessage::Fetch(_) => "a fetch".to_owned(),
+        PeerMessage::Batch(batch) => format!("batch {}", batch.digest().short()),
+        PeerMessage::Decided(certificate, _) => format!("the decided batch {}", certificate.seq()),
+        PeerMessage::Part(seq, ..) => format!("a part of the state at {seq}"),
+        PeerMessage::NoState(seq) => format!("that it has no state at {seq}"),
+        PeerMessage::StartQuery(_) => "a start query".to_owned(),
+        PeerMessage::StartAnswer(_) => "a start answer".to_owned(),
+        PeerMessage::Evidence(_) => "evidence".to_owned(),
+    }
+}
+
+fn describe_vote(kind: &str, digest: Digest, seq: Seq, view: View) -> String {
+    format!("a {kind} of batch {} at {seq} in view {view}", digest.short())
+}
+
+/// Describes an answer to a client in one line.
+pub fn describe_answer(message: &ToClient) -> String {
+    match message {
+        ToClient::Reply(reply) => match &reply.outcome {
+            ReplyOutcome::Executed(result) => {
+                format!("{} at {}", describe_result(result), reply.seq)
+            }
+            ReplyOutcome::Refused(refusal) => format!("refused at {}: {refusal}", reply.seq),
+        },
+        ToClient::ReadAnswer { result, changed, .. } => {
+            format!("{}, last changed at {changed}", describe_result(result))
+        }
+        ToClient::Proved { certificate, .. } => {
+            format!("a proof against checkpoint {}", certificate.seq())
+        }
+        ToClient::NotReady(_) => "not ready".to_owned(),
+        ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
+        ToClient::Session { highest, .. } => format!("executed requests up to {highest}"),
+        ToClient::Links(_) => "the links to later epochs".to_owned(),
+        ToClient::Confirmed(epoch, _) => format!("a member of epoch {epoch}"),
+        ToClient::Receipt(_, receipt) => format!("a receipt for a result at {}", receipt.body.seq),
+    }
+}
+
+fn describe_result(result: &[u8]) -> String {
+    let shortened = |bytes: &[u8]| -> String {
+        let text = String::from_utf8_lossy(bytes);
+        text.chars().take(40).flat_map(char::escape_debug).collect()
+    };
+    let Ok(result) = KvResult::from_bytes(result) else {
+        return format!("the bytes \"{}\"", shortened(result));
+    };
+    match result {
+        KvResult::Refused(refusal) => format!("refused: {refusal}"),
+        KvResult::Done { outcome, .. } => match outcome {
+            Outcome::Range { items, .. } => match &items[..] {
+                [] => "not found".to_owned(),
+                [item] => format!("the value \"{}\"", shortened(&item.value)),
+                items => format!("a list of {} entries", items.len()),
+            },
+            Outcome::Put { .. } => "written".to_owned(),
+            Outcome::Deleted { .. } => "deleted".to_owned(),
+            Outcome::Txn(blocks) if blocks.first().is_some_and(|block| block.has_matched) => {
+                "compared and executed".to_owned()
+            }
+            Outcome::Txn(_) => "compared and not executed".to_owned(),
+            Outcome::Nested(_)
+            | Outcome::Revision
+            | Outcome::Size { .. }
+            | Outcome::Lease { .. }
+            | Outcome::Leases(_)
+            | Outcome::Events { .. } => "done".to_owned(),
+        },
+    }
+}

@@ -1,0 +1,313 @@
+//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary folder
+//! and on local ports.
+
+use super::byzantine::ByzantineInterceptor;
+use super::temporary_folder;
+use quorate_client::ClientConfig;
+use quorate_client::{Access, Client, ConnectError, KeyValueClient};
+use quorate_config as config;
+use quorate_config::ports;
+use quorate_config::{ConfigError, InitError, InitOptions, Layout, Ports};
+use quorate_core::random::Random;
+use quorate_core::types::{Committee, Span};
+use quorate_kv::KeyValue;
+use quorate_message::Parameters;
+use quorate_net::status::Status;
+use quorate_node::ReplicaConfig;
+use quorate_node::{Handle, Node, NodeError, Options, Setup};
+use quorate_sim::byzantine::{
+    Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
+};
+use quorate_state::Service;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// Maximum attempts to start the cluster. Another process may take a port first.
+const MAX_ATTEMPTS: usize = 8;
+
+/// Time limit for a replica to become ready, and for an operation. Test machines may be busy.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Why a cluster does not start, or a command to it fails.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// There is no byzantine behaviour of this name.
+    #[error(transparent)]
+    Behaviour(#[from] UnknownBehaviour),
+    /// There is no replica or client of this number.
+    #[error("{kind} {id} does not exist: the cluster has {count}, numbered from 0")]
+    Unknown {
+        /// `replica` or `client`.
+        kind: &'static str,
+        /// Requested number.
+        id: usize,
+        /// Number of replicas or clients in the cluster.
+        count: usize,
+    },
+    /// The files cannot be written.
+    #[error(transparent)]
+    Init(#[from] InitError),
+    /// A file is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A node does not start, or failed.
+    #[error("replica {id}: {error}")]
+    Node {
+        /// Number of the replica.
+        id: u16,
+        /// Its error.
+        error: NodeError,
+    },
+    /// A client cannot connect.
+    #[error(transparent)]
+    Client(#[from] ConnectError),
+    /// The temporary folder cannot be created.
+    #[error("cannot create a temporary folder ({0}): free disk space, or set TMPDIR")]
+    Folder(#[from] io::Error),
+    /// A replica does not become ready.
+    #[error("replica {id} was not ready within {TIMEOUT:?}: {}", why.join("; "))]
+    NotReady {
+        /// Number of the replica.
+        id: u16,
+        /// The reasons that it reports.
+        why: Vec<String>,
+    },
+}
+
+/// Options of a cluster.
+pub struct Builder {
+    replicas: u16,
+    clients: u32,
+    byzantine: BTreeMap<u16, Result<BehaviourKind, UnknownBehaviour>>,
+    parameters: Parameters,
+    service: Arc<dyn Service>,
+}
+
+impl Builder {
+    /// Sets the number of replicas. Default: 4.
+    pub fn replicas(mut self, replicas: u16) -> Builder {
+        self.replicas = replicas;
+        self
+    }
+
+    /// Sets the number of clients. Default: 4.
+    pub fn clients(mut self, clients: u32) -> Builder {
+        self.clients = clients;
+        self
+    }
+
+    /// Makes a replica byzantine, each time it starts. [`quorate_sim::byzantine::behaviours()`] lists the
+    /// behaviours. All byzantine replicas of the cluster cooperate.
+    pub fn byzantine(mut self, id: u16, behaviour: &str) -> Builder {
+        self.byzantine.insert(id, find_behaviour(behaviour));
+        self
+    }
+
+    /// Makes a replica byzantine with a behaviour of your own. [`quorate_sim::byzantine`] has an example.
+    pub fn behaviour(mut self, id: u16, create: fn() -> Box<dyn Behaviour>) -> Builder {
+        let kind = BehaviourKind { name: "custom", about: "a behaviour of this program", create };
+        self.byzantine.insert(id, Ok(kind));
+        self
+    }
+
+    /// Sets the parameters of the cluster.
+    pub fn parameters(mut self, parameters: Parameters) -> Builder {
+        self.parameters = parameters;
+        self
+    }
+
+    /// Sets the replicated service. Default: the key-value service.
+    pub fn service(mut self, service: Arc<dyn Service>) -> Builder {
+        self.service = service;
+        self
+    }
+
+    /// Starts all replicas on the current runtime, and waits until the honest ones are ready.
+    pub async fn start(self) -> Result<Cluster, ClusterError> {
+        let byzantine = self.byzantine.iter().map(|(id, kind)| Ok((*id, kind.clone()?)));
+        let byzantine: BTreeMap<_, _> = byzantine.collect::<Result<_, UnknownBehaviour>>()?;
+        let mut attempts = 1;
+        loop {
+            let mut cluster = self.write_files(&byzantine)?;
+            match cluster.start_all().await {
+                Ok(()) => return Ok(cluster),
+                Err(ClusterError::Node { error: NodeError::Listen { .. }, .. })
+                    if attempts < MAX_ATTEMPTS =>
+                {
+                    attempts += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn write_files(
+        &self,
+        byzantine: &BTreeMap<u16, BehaviourKind>,
+    ) -> Result<Cluster, ClusterError> {
+        let folder = temporary_folder()?;
+        let options = InitOptions {
+            directory: folder.path().to_path_buf(),
+            replicas: self.replicas,
+            clients: self.clients,
+            ports: Ports::Given(ports::free(usize::from(self.replicas))),
+            parameters: self.parameters,
+            ..InitOptions::default()
+        };
+        let layout = config::init(&options)?;
+        if let Some(id) = byzantine.keys().find(|id| **id >= self.replicas) {
+            let (id, count) = (usize::from(*id), layout.replicas.len());
+            return Err(ClusterError::Unknown { kind: "replica", id, count });
+        }
+        let seed = getrandom::u64().map_err(io::Error::other)?;
+        Ok(Cluster {
+            layout,
+            byzantine: byzantine.clone(),
+            service: Arc::clone(&self.service),
+            collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
+            nodes: BTreeMap::new(),
+            next_client: AtomicUsize::new(0),
+            _folder: folder,
+        })
+    }
+}
+
+/// A cluster in this process. Dropping it stops the nodes without waiting; [`Cluster::shutdown`]
+/// waits.
+pub struct Cluster {
+    nodes: BTreeMap<u16, Handle>,
+    layout: Layout,
+    byzantine: BTreeMap<u16, BehaviourKind>,
+    service: Arc<dyn Service>,
+    collusion: Arc<Mutex<Collusion>>,
+    next_client: AtomicUsize,
+    _folder: TempDir,
+}
+
+impl Cluster {
+    /// Options for a cluster of four honest replicas.
+    pub fn builder() -> Builder {
+        Builder {
+            replicas: quorate_core::types::MIN_REPLICAS,
+            clients: 4,
+            byzantine: BTreeMap::new(),
+            parameters: Parameters::default(),
+            service: Arc::new(KeyValue),
+        }
+    }
+
+    /// Paths of the cluster's files.
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// Connects a client of the key-value service. Each call uses the next client of the cluster,
+    /// and starts again after the last one. Two connections of one client must wait for each other.
+    pub async fn key_value(&self) -> Result<KeyValueClient, ClusterError> {
+        Ok(KeyValueClient::new(self.client().await?))
+    }
+
+    /// Connects a client of any service. See [`Cluster::key_value`].
+    pub async fn client(&self) -> Result<Client, ClusterError> {
+        let number = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let access = self.access(number % self.layout.clients.len().max(1))?;
+        Ok(Client::connect(access).await?)
+    }
+
+    /// Options for connecting a client. Tests may change them first.
+    pub fn access(&self, client: usize) -> Result<Access, ClusterError> {
+        let count = self.layout.clients.len();
+        let unknown = ClusterError::Unknown { kind: "client", id: client, count };
+        let path = self.layout.clients.get(client).ok_or(unknown)?;
+        let mut access = Access::load(&ClientConfig::load(path)?)?;
+        access.service = Arc::clone(&self.service);
+        access.settings.timeout = Span::seconds(TIMEOUT.as_secs());
+        Ok(access)
+    }
+
+    /// Starts a replica, unless it runs already.
+    pub async fn start(&mut self, id: u16) -> Result<(), ClusterError> {
+        if self.nodes.contains_key(&id) {
+            return Ok(());
+        }
+        let count = self.layout.replicas.len();
+        let unknown = ClusterError::Unknown { kind: "replica", id: usize::from(id), count };
+        let path = self.layout.replicas.get(usize::from(id)).ok_or(unknown)?;
+        let config = ReplicaConfig::load(path)?;
+        let mut options = Options { service: Arc::clone(&self.service), ..Options::default() };
+        if let Some(behaviour) = self.byzantine.get(&id) {
+            options.interceptor = Arc::new(self.interceptor(behaviour, &config)?);
+        }
+        let started = Node::start(Setup::load(&config)?, options).await;
+        let node = started.map_err(|error| ClusterError::Node { id, error })?;
+        self.nodes.insert(id, node);
+        Ok(())
+    }
+
+    /// Stops a replica in order, if it runs.
+    pub async fn stop(&mut self, id: u16) -> Result<(), ClusterError> {
+        match self.nodes.remove(&id) {
+            None => Ok(()),
+            Some(node) => node.stop().await.map_err(|error| ClusterError::Node { id, error }),
+        }
+    }
+
+    /// The node of a replica, if it runs.
+    pub fn node(&self, id: u16) -> Option<&Handle> {
+        self.nodes.get(&id)
+    }
+
+    /// The latest status of a replica, if it runs.
+    pub fn status(&self, id: u16) -> Option<Arc<Status>> {
+        self.nodes.get(&id).map(Handle::status)
+    }
+
+    /// Stops all replicas in order, and deletes the files.
+    pub async fn shutdown(mut self) -> Result<(), ClusterError> {
+        let running: Vec<u16> = self.nodes.keys().copied().collect();
+        for id in running {
+            self.stop(id).await?;
+        }
+        Ok(())
+    }
+
+    async fn start_all(&mut self) -> Result<(), ClusterError> {
+        let ids = 0..u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX);
+        for id in ids.clone() {
+            self.start(id).await?;
+        }
+        for id in ids.filter(|id| !self.byzantine.contains_key(id)) {
+            self.wait_ready(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a replica serves clients.
+    pub async fn wait_ready(&self, id: u16) -> Result<(), ClusterError> {
+        let Some(node) = self.nodes.get(&id) else {
+            return Err(ClusterError::NotReady { id, why: vec!["it is stopped".to_owned()] });
+        };
+        let size = u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX);
+        let quorum = Committee::new(size).map_or(usize::from(size), |committee| committee.quorum());
+        let is_ready = |status: &Status| status.not_ready_reasons(quorum).is_empty();
+        if tokio::time::timeout(TIMEOUT, node.wait_for(is_ready)).await.is_err() {
+            let why = node.status().not_ready_reasons(quorum);
+            return Err(ClusterError::NotReady { id, why });
+        }
+        Ok(())
+    }
+
+    fn interceptor(
+        &self,
+        behaviour: &BehaviourKind,
+        config: &ReplicaConfig,
+    ) -> Result<ByzantineInterceptor, ClusterError> {
+        let collusion = Arc::clone(&self.collusion);
+        let identity = Arc::new(config.keys().map_err(ConfigError::from)?.permanent);
+        Ok(ByzantineInterceptor::new(behaviour, config.id, &config.directory, identity, collusion))
+    }
+}

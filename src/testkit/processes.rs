@@ -1,0 +1,308 @@
+//! A cluster of processes on this machine. Each replica runs in its own `quorate` process, which
+//! can be paused or killed.
+//!
+//! Dropping [`Processes`] kills all of them. They also stop when their standard input closes, which
+//! the system does even if the parent process is killed.
+
+use super::admin;
+use quorate_config::paths::CONFIG;
+use quorate_config::{ConfigError, Layout};
+use quorate_node::ReplicaConfig;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+/// Time between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
+
+/// Maximum log lines in an error.
+const TAIL_LINES: usize = 8;
+
+/// Maximum bytes read from the end of a log for an error.
+const TAIL_BYTES: u64 = 16 << 10;
+
+/// Why a command to the processes fails.
+#[derive(Debug, thiserror::Error)]
+pub enum ProcessError {
+    /// A configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A process cannot be started, or a file cannot be written.
+    #[error("{what} ({error})")]
+    System {
+        /// The failed action.
+        what: String,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// A replica stopped by itself.
+    #[error(
+        "replica {id} stopped by itself ({status}); the end of its log {}:\n{tail}",
+        log.display()
+    )]
+    Ended {
+        /// Number of the replica.
+        id: u16,
+        /// Exit status of the process.
+        status: ExitStatus,
+        /// Path of its log.
+        log: PathBuf,
+        /// Last lines of the log.
+        tail: String,
+    },
+    /// A replica did not become ready.
+    #[error(
+        "replica {id} was not ready within {waited:?}: {why}; the end of its log {}:\n{tail}",
+        log.display()
+    )]
+    NotReady {
+        /// Number of the replica.
+        id: u16,
+        /// Elapsed time.
+        waited: Duration,
+        /// The reasons that it reports.
+        why: String,
+        /// Path of its log.
+        log: PathBuf,
+        /// Last lines of the log.
+        tail: String,
+    },
+}
+
+/// The processes of a cluster. See the [module](self).
+pub struct Processes {
+    program: PathBuf,
+    layout: Layout,
+    logs: PathBuf,
+    admins: Vec<SocketAddr>,
+    behaviours: BTreeMap<u16, String>,
+    children: BTreeMap<u16, Child>,
+}
+
+impl Processes {
+    /// Prepares the replicas of these files, and starts none of them.
+    pub fn new(program: PathBuf, layout: Layout) -> Result<Processes, ProcessError> {
+        let admin = |path: &PathBuf| ReplicaConfig::load(path).map(|config| config.admin);
+        let admins = layout.replicas.iter().map(admin).collect::<Result<_, _>>()?;
+        let logs = layout.directory.join("logs");
+        fs::create_dir_all(&logs).map_err(|error| ProcessError::System {
+            what: format!("cannot create {}", logs.display()),
+            error,
+        })?;
+        let (behaviours, children) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Processes { program, layout, logs, admins, behaviours, children })
+    }
+
+    /// Prepares a replica that joins later, from its configuration. It must have the next number.
+    pub fn add(&mut self, config: PathBuf) -> Result<(), ProcessError> {
+        self.admins.push(ReplicaConfig::load(&config)?.admin);
+        self.layout.replicas.push(config);
+        Ok(())
+    }
+
+    /// Makes a replica byzantine, from its next start on.
+    pub fn make_byzantine(&mut self, id: u16, behaviour: &str) {
+        self.behaviours.insert(id, behaviour.to_owned());
+    }
+
+    /// Paths of the cluster's files.
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// The numbers of all replicas.
+    pub fn ids(&self) -> impl Iterator<Item = u16> + use<> {
+        0..u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX)
+    }
+
+    /// Admin address of a replica.
+    pub fn admin(&self, id: u16) -> SocketAddr {
+        self.admins[usize::from(id)]
+    }
+
+    /// Path of a replica's text log.
+    pub fn log(&self, id: u16) -> PathBuf {
+        self.logs.join(format!("replica-{id}.log"))
+    }
+
+    /// Process id of a replica, if it runs.
+    pub fn process(&self, id: u16) -> Option<u32> {
+        self.children.get(&id).map(Child::id)
+    }
+
+    /// Starts a replica, unless it runs already.
+    pub fn start(&mut self, id: u16) -> Result<(), ProcessError> {
+        self.start_with(id, &[])
+    }
+
+    /// Starts a replica with more arguments, such as `--recover`, unless it runs already.
+    pub fn start_with(&mut self, id: u16, arguments: &[&str]) -> Result<(), ProcessError> {
+        if self.children.contains_key(&id) {
+            return Ok(());
+        }
+        let log = self.log(id);
+        let mut command = Command::new(&self.program);
+        match self.behaviours.get(&id) {
+            None => command.arg("node"),
+            Some(behaviour) => command.args(["byzantine-node", "--behaviour", behaviour]),
+        };
+        command.arg("--config").arg(&self.layout.replicas[usize::from(id)]);
+        command.arg("--until-stdin-closes").args(arguments);
+        command.env_remove("QUORATE_CONFIG").stdin(Stdio::piped()).stdout(Stdio::null());
+        let opened = OpenOptions::new().create(true).append(true).open(&log);
+        let opened = opened.map_err(|error| ProcessError::System {
+            what: format!("cannot write {}", log.display()),
+            error,
+        })?;
+        let child = command.stderr(opened).spawn().map_err(|error| ProcessError::System {
+            what: format!("cannot start {}", self.program.display()),
+            error,
+        })?;
+        self.children.insert(id, child);
+        Ok(())
+    }
+
+    /// The behaviour of a replica that [`Processes::make_byzantine`] made byzantine.
+    pub fn behaviour(&self, id: u16) -> Option<&str> {
+        self.behaviours.get(&id).map(String::as_str)
+    }
+
+    /// Waits until a replica serves clients.
+    pub fn wait_ready(&mut self, id: u16, timeout: Duration) -> Result<(), ProcessError> {
+        self.wait_for(id, "/readyz?verbose", timeout)
+    }
+
+    /// Waits until a replica serves its admin address.
+    pub fn wait_alive(&mut self, id: u16, timeout: Duration) -> Result<(), ProcessError> {
+        self.wait_for(id, "/livez", timeout)
+    }
+
+    fn wait_for(&mut self, id: u16, page: &str, timeout: Duration) -> Result<(), ProcessError> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            self.require_alive(id)?;
+            let why = match admin::get(self.admin(id), page) {
+                Ok((200, _)) => return Ok(()),
+                Ok((_, text)) => text.replace('\n', " "),
+                Err(error) => error.to_string(),
+            };
+            if Instant::now() >= deadline {
+                let (log, tail) = (self.log(id), self.tail(id));
+                return Err(ProcessError::NotReady { id, waited: timeout, why, log, tail });
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// An error if the process of this replica has stopped by itself.
+    pub fn require_alive(&mut self, id: u16) -> Result<(), ProcessError> {
+        let Some(child) = self.children.get_mut(&id) else { return Ok(()) };
+        let Ok(Some(status)) = child.try_wait() else { return Ok(()) };
+        self.children.remove(&id);
+        let (log, tail) = (self.log(id), self.tail(id));
+        Err(ProcessError::Ended { id, status, log, tail })
+    }
+
+    /// Kills a replica, and waits until its process has ended.
+    pub fn kill(&mut self, id: u16) {
+        if let Some(mut child) = self.children.remove(&id) {
+            // These calls fail if the process has ended already.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// Stops a replica in order, and waits until its process has ended.
+    pub fn terminate(&mut self, id: u16) -> Option<ExitStatus> {
+        self.signal(id, Signal::TERM);
+        self.children.remove(&id)?.wait().ok()
+    }
+
+    /// Pauses a replica, and waits until its process stands still.
+    pub fn pause(&self, id: u16) {
+        self.signal(id, Signal::STOP);
+        if let Some(pid) = self.pid(id) {
+            // On a busy machine, a process may run on for a while after the signal. `NOWAIT` leaves
+            // the exit status of an ended process for later calls.
+            let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let _ = waitid(WaitId::Pid(pid), stopped);
+        }
+    }
+
+    /// Resumes a paused replica.
+    pub fn resume(&self, id: u16) {
+        self.signal(id, Signal::CONT);
+    }
+
+    fn signal(&self, id: u16, signal: Signal) {
+        if let Some(pid) = self.pid(id) {
+            let _ = kill_process(pid, signal);
+        }
+    }
+
+    /// Process id of a replica. The system cannot reuse it before this struct waits for the
+    /// process.
+    fn pid(&self, id: u16) -> Option<Pid> {
+        let child = self.children.get(&id)?;
+        Pid::from_raw(i32::try_from(child.id()).ok()?)
+    }
+
+    /// Stops all replicas in order, and waits until their processes have ended.
+    pub fn terminate_all(&mut self) {
+        let running: Vec<u16> = self.children.keys().copied().collect();
+        running.iter().for_each(|id| self.signal(*id, Signal::TERM));
+        for id in running {
+            self.terminate(id);
+        }
+    }
+
+    fn tail(&self, id: u16) -> String {
+        let text = tail_of(&self.log(id)).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        let from = lines.len().saturating_sub(TAIL_LINES);
+        lines[from..].iter().map(|line| format!("  {line}\n")).collect()
+    }
+}
+
+fn tail_of(path: &Path) -> io::Result<String> {
+    use std::io::{Read, Seek, SeekFrom};
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        let running: Vec<u16> = self.children.keys().copied().collect();
+        running.into_iter().for_each(|id| self.kill(id));
+    }
+}
+
+/// Finds the files of an existing cluster in a folder.
+pub fn existing(directory: &Path) -> Result<Option<Layout>, ConfigError> {
+    let folder = directory.join(CONFIG);
+    let cluster = folder.join("cluster.toml");
+    if !cluster.exists() {
+        return Ok(None);
+    }
+    let file = quorate_config::ClusterFile::load(&cluster)?;
+    let named = |stem: &str, count: usize| -> Vec<PathBuf> {
+        (0..count).map(|id| folder.join(format!("{stem}-{id}.toml"))).collect()
+    };
+    Ok(Some(Layout {
+        directory: directory.to_path_buf(),
+        id: file.id(),
+        replicas: named("replica", file.replicas.len()),
+        clients: named("client", file.clients.len()),
+        admins: Vec::new(),
+        cluster,
+    }))
+}
