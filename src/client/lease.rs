@@ -15,6 +15,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+/// Maximum length of a queue that a waiter reads whole. Such a read is free of charge (CM-9).
+const SHORT_QUEUE: u32 = 32;
+
 /// Pause before a repetition, after too few replicas have answered.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -195,11 +198,34 @@ impl KeyValueClient {
         }
     }
 
-    /// Reads at a revision (RD-9), because each ordered read of a long queue would count as many operations (CM-9).
     async fn read_place(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
         let revision = self.revision().await?;
+        let head = Range { limit: SHORT_QUEUE, sort: None, content: Content::Keys, ..queue(name) };
+        let mut head = self.range(head, ReadMode::Quorum).await?.found;
+        if head.next.is_none() {
+            head.items.sort_by_key(|item| item.created);
+            return Ok(Place::of(name, &entry.key, &head.items, revision));
+        }
+        // A long queue changes too often for quorum reads, and each ordered read of it counts as many
+        // operations (CM-9). A read at a revision is never ordered (RD-9), but scans deleted keys, too.
+        match self.search_queue(name, entry, revision, revision).await {
+            Err(Error::Service(KvRefusal::TooMuch)) => {
+                self.search_queue(name, entry, 0, revision).await
+            }
+            place => place,
+        }
+    }
+
+    /// Reads a queue at revision `at`, or the latest one for 0. The answer includes all changes up to `revision`.
+    async fn search_queue(
+        &self,
+        name: &[u8],
+        entry: &Entry,
+        at: u64,
+        revision: u64,
+    ) -> Result<Place, Error> {
         let read = |range| {
-            self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
+            self.range(Range { revision: at, content: Content::Keys, ..range }, ReadMode::Quorum)
         };
         let newest = read(newest_in_queue(name, entry.revision)).await?.found;
         match Place::among_newest(name, &entry.key, newest.items, newest.next.is_some(), revision) {
