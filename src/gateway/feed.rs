@@ -252,7 +252,8 @@ impl Feeds {
 
     async fn readable_range_around(&self, keys: &KeyRange) -> Result<KeyRange, Error> {
         let prefix = |length: usize| KeyRange::prefix(&keys.from[..length]);
-        let covering = (0..=keys.from.len()).take_while(|length| prefix(*length).covers(keys));
+        let covering = (0..=keys.from.len().min(quorate_kv::MAX_KEY_BYTES))
+            .take_while(|length| prefix(*length).covers(keys));
         // A binary search for the length, which starts with the usual case: all keys.
         let (mut lengths, mut length, mut widest) = (0..covering.count(), 0, None);
         while !lengths.is_empty() {
