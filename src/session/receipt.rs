@@ -19,7 +19,7 @@ use quorate_message::{Link, ReceiptCertificate, Reject, Request, Signed, Verifie
 const HEAD: &[u8; 15] = b"quorate receipt";
 
 /// The version of the format; it follows the head.
-const VERSION: u8 = b'2';
+const VERSION: u8 = b'3';
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///

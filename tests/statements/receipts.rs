@@ -189,7 +189,7 @@ fn changed_receipt_of_list_is_invalid_or_true() {
             "{list} limit: none counts all: yes filter: min mod revision: 4 max mod revision: 9
             min create revision: 1 max create revision: 8 sort: by: mod revision descending: yes"
         ),
-        &page(&format!("count ignoring filter and limit: 2 items: - {OPEN}")),
+        &page(&format!("only keys that match the filter: yes count ignoring filter and limit: 2 items: - {OPEN}")),
     );
     store.check(
         KvOperation::Watch(Watch { keys: KeyRange::all(), after: 2, until: 3, skip: 0 }),
@@ -199,6 +199,12 @@ fn changed_receipt_of_list_is_invalid_or_true() {
             r#"type: events events: - revision: 3 key: "a/1" item: {REFUNDED} previous: {PAID}
         complete through revision: 3 store revision: 4"#
         ),
+    );
+    store.check(
+        KvOperation::Watch(Watch { keys: KeyRange::all(), after: 2, until: 3, skip: 1 }),
+        r#"type: watch range: from: "" until excluding: no end after revision: 2 through revision: 3
+        skip events: 1"#,
+        "type: events events: none first events omitted up to: 1 through revision: 3 store revision: 4",
     );
 }
 

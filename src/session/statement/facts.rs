@@ -25,7 +25,9 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     let (key, name, doubt) = match key {
         SigningKey::Listed(key) => {
             let client_name = Blob::from(format!("client-{client}").as_str());
-            (key, fields! { client_name }, fields! {})
+            let key_still_valid =
+                "The key may have been replaced or revoked before this operation.";
+            (key, fields! { client_name }, fields! { key_still_valid })
         }
         SigningKey::Different(key) => {
             let client_name = "The cluster file lists ANOTHER key for this client.";

@@ -245,7 +245,14 @@ fn describe_outcome(
             fields! { type: "leases", visible_to_client: leases }
         }
         Outcome::Events { events, through } => {
-            fields! { type: "events", events, complete_through_revision: through }
+            let KvOperation::Watch(watch) = operation else { return None };
+            let rest = match watch.skip {
+                0 => fields! { complete_through_revision: through },
+                skip => {
+                    fields! { first_events_omitted_up_to: u64::from(skip), through_revision: through }
+                }
+            };
+            fields! { type: "events", events }.and(rest)
         }
         Outcome::Size { first, data_bytes, history_bytes, leases } => {
             let compacted_before_revision = unless_zero(*first, "none");
@@ -270,6 +277,7 @@ fn describe_page(range: &Range, items: &[Item], count: u64, next: &Option<Blob>)
     // The store's revision follows, and must not be mistaken for that of the items.
     fields! { type: "range" }
         .and_if(range.revision > 0, fields! { as_of_revision: range.revision })
+        .and_if(range.filter.is_some(), fields! { only_keys_that_match_the_filter: true })
         .and(count)
         .and(items)
         .and(fields! { truncated_before_key: or_else(next, "not truncated") })
