@@ -360,7 +360,7 @@ pub fn print_json(value: &Value) -> Result<(), Failure> {
 
 /// Serializes a value in printable ASCII. JSON allows raw C1 controls and bidirectional overrides in
 /// strings, and a terminal would act on them.
-fn json_in_ascii(value: &Value) -> String {
+pub(super) fn json_in_ascii(value: &Value) -> String {
     let mut text = String::new();
     for unit in value.to_string().encode_utf16() {
         match u8::try_from(unit) {

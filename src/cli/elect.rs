@@ -109,7 +109,9 @@ impl Elect {
             Output::Json => {
                 let (value, value_hex) = leader.map(|leader| json_bytes(&leader.value)).unzip();
                 let token = leader.map(|leader| leader.created);
-                json!({ "token": token, "value": value, "value_hex": value_hex }).to_string()
+                super::access::json_in_ascii(
+                    &json!({ "token": token, "value": value, "value_hex": value_hex }),
+                )
             }
         };
         print_to_reader(format!("{line}\n").as_bytes())

@@ -191,7 +191,10 @@ impl Failure {
     /// Prints the failure and returns the exit code. JSON output gets exactly one object.
     fn report(self, output: Output) -> ExitCode {
         if output == Output::Json && !self.has_answer {
-            say!("{}", json!({ "error": self.name, "message": self.message }));
+            say!(
+                "{}",
+                access::json_in_ascii(&json!({ "error": self.name, "message": self.message }))
+            );
         }
         note!("quorate: {}", self.message);
         ExitCode::from(self.exit as u8)

@@ -178,9 +178,11 @@ impl Watch {
                 let is_last = next.is_none_or(|next| next.revision > event.revision);
                 let line = match self.common.output() {
                     Output::Table => text(event),
-                    Output::Json => {
-                        in_json(event, &previous(client, event).await?, is_last).to_string()
-                    }
+                    Output::Json => super::access::json_in_ascii(&in_json(
+                        event,
+                        &previous(client, event).await?,
+                        is_last,
+                    )),
                 };
                 match print_to_reader(format!("{line}\n").as_bytes()) {
                     Ok(Reader::Open) => {}
