@@ -49,7 +49,7 @@ admin_signatures = {admin_signatures}
 protocol_version = {protocol_version}
 # Number of batches between two checkpoints.
 checkpoint_interval = {checkpoint_interval}
-# Maximum batches in progress above the last stable checkpoint; at least two checkpoint intervals.
+# Maximum batches in progress above the last stable checkpoint; two checkpoint intervals to 4096.
 window = {window}
 # Maximum requests and bytes in a batch.
 batch_items = {batch_items}
