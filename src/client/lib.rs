@@ -71,7 +71,7 @@ use quorate_session::outcome::{
 };
 use quorate_session::receipt::Receipt;
 use quorate_session::{Query, Session, Settings, Setup, Start};
-use quorate_state::Service;
+use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
 use session_file::SessionFile;
 use std::path::PathBuf;
@@ -109,7 +109,7 @@ pub struct Access {
     /// The limits of the connections.
     pub limits: net::Limits,
     /// The replicated service. It computes the answers of proved reads.
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn RawService>,
     /// Called with each message of a replica.
     pub observer: Option<AnswerObserver>,
 }

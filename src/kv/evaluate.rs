@@ -9,7 +9,7 @@ use super::operation::{
 use super::records::{self, Record, Summary};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
-use quorate_state::data::View;
+use quorate_state::data::Snapshot;
 use quorate_state::tree::KeyRange;
 use quorate_state::{Context, Space};
 use std::cmp::Ordering;
@@ -49,7 +49,7 @@ pub(super) struct Changes {
 
 /// The evaluation of one operation.
 pub(super) struct Evaluation<'a> {
-    view: &'a View<'a>,
+    view: &'a Snapshot<'a>,
     /// None for queries, which change nothing.
     context: Option<&'a Context>,
     /// The revision that the changes get.
@@ -66,7 +66,7 @@ pub(super) struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// Begins an operation. Changes get the revision `next`.
     pub(super) fn new(
-        view: &'a View<'a>,
+        view: &'a Snapshot<'a>,
         context: Option<&'a Context>,
         next: u64,
     ) -> Evaluation<'a> {

@@ -19,7 +19,7 @@ use super::records::{Record, SUMMARY, Summary, add_usage};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, View, data_key};
+use quorate_state::data::{Data, Snapshot, data_key};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::{Context, Entry};
@@ -53,7 +53,7 @@ struct Marks {
 }
 
 impl Marks {
-    fn of(view: &View<'_>) -> Marks {
+    fn of(view: &Snapshot<'_>) -> Marks {
         let stored = view.get(&[MARKS]);
         stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
     }
@@ -80,18 +80,18 @@ fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
 }
 
 /// The present record of a key.
-pub(super) fn latest<'a>(view: &View<'a>, key: &[u8]) -> Option<Record<'a>> {
+pub(super) fn latest<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
     view.get(&key_in(PRESENT, &[key])).map(|entry| Record::from_bytes(&entry.value))
 }
 
 /// The record of a deleted key.
-fn deleted<'a>(view: &View<'a>, key: &[u8]) -> Option<Record<'a>> {
+fn deleted<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
     view.get(&key_in(DELETED, &[key])).map(|entry| Record::from_bytes(&entry.value))
 }
 
 /// The present records of a range, in the order of their keys.
 pub(super) fn latest_in<'v, 'a>(
-    view: &'v View<'a>,
+    view: &'v Snapshot<'a>,
     keys: &KeyRange,
 ) -> impl Iterator<Item = (&'a [u8], Record<'a>)> + use<'v, 'a> {
     view.range(&present_range(keys)).map(record_of)
@@ -111,7 +111,7 @@ pub(super) enum Stop<'a> {
 
 /// The records of a range at an earlier revision, in the order of their keys.
 pub(super) fn earlier_in<'v, 'a>(
-    view: &'v View<'a>,
+    view: &'v Snapshot<'a>,
     keys: &KeyRange,
     revision: u64,
 ) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), Stop<'a>>> + use<'v, 'a> {
@@ -133,7 +133,7 @@ pub(super) fn earlier_in<'v, 'a>(
 
 /// Follows the chain of a key's records back to a revision. None if the key did not exist then.
 fn earlier<'a>(
-    view: &View<'a>,
+    view: &Snapshot<'a>,
     key: &[u8],
     mut record: Record<'a>,
     revision: u64,
@@ -152,7 +152,7 @@ fn earlier<'a>(
 }
 
 /// Whether a key is as it was at a revision, with a value of at most so many bytes. Revision 0 is the latest.
-pub(super) fn is_latest(view: &View<'_>, key: &[u8], revision: u64, max_bytes: usize) -> bool {
+pub(super) fn is_latest(view: &Snapshot<'_>, key: &[u8], revision: u64, max_bytes: usize) -> bool {
     let record = latest(view, key).or_else(|| deleted(view, key));
     record.is_none_or(|record| {
         record.value.len() <= max_bytes && (revision == 0 || record.modified <= revision)
@@ -161,7 +161,7 @@ pub(super) fn is_latest(view: &View<'_>, key: &[u8], revision: u64, max_bytes: u
 
 /// The keys of the service's data that change with the next revision, if a read must wait for it. Replicas
 /// that lag a little answer a read at the latest revision like the others.
-pub(super) fn next_revision(view: &View<'_>, revision: u64) -> Option<Vec<KeyRange>> {
+pub(super) fn next_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
     }
@@ -184,7 +184,7 @@ const MAX_EVENTS: usize = 1_000;
 
 /// The changes after a revision that are in the history: revision, key and replaced record.
 fn changes_after<'v, 'a>(
-    view: &'v View<'a>,
+    view: &'v Snapshot<'a>,
     after: u64,
     end: u64,
 ) -> impl Iterator<Item = (u64, &'a [u8], &'a [u8])> + use<'v, 'a> {
@@ -223,7 +223,7 @@ impl Unknown {
 }
 
 /// Whether a watch has to wait for a change.
-pub(super) fn must_wait(view: &View<'_>, watch: &Watch) -> bool {
+pub(super) fn must_wait(view: &Snapshot<'_>, watch: &Watch) -> bool {
     let summary = Summary::of(view);
     if end_of(watch) <= summary.revision || watch.after.saturating_add(1) < summary.first {
         return false;
@@ -247,7 +247,11 @@ pub(super) fn must_wait(view: &View<'_>, watch: &Watch) -> bool {
 
 /// Finds the changes that a watch asks for. The answer depends only on the history after the known
 /// revision. Refused if it would read more entries than `max_work`, or if the watch must catch up.
-pub(super) fn events(view: &View<'_>, watch: &Watch, max_work: u64) -> Result<Outcome, KvRefusal> {
+pub(super) fn events(
+    view: &Snapshot<'_>,
+    watch: &Watch,
+    max_work: u64,
+) -> Result<Outcome, KvRefusal> {
     let summary = Summary::of(view);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
@@ -311,7 +315,7 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
 }
 
 /// The record of a key at an earlier revision.
-fn at<'a>(view: &View<'a>, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, KvRefusal> {
+fn at<'a>(view: &Snapshot<'a>, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, KvRefusal> {
     let record = latest(view, key).or_else(|| deleted(view, key));
     let Some(record) = record else { return Ok(None) };
     earlier(view, key, record, revision)
@@ -393,7 +397,7 @@ pub(super) fn remove_old_changes(
     // Without a first mark, each change would wake all watches: they wait for a change of that entry.
     let has_none = || data.get(&[MARKS]).is_none();
     if summary.unmarked_bytes > context.space.history / 4 || summary.revision == 2 && has_none() {
-        let marks = Marks { earlier: Marks::of(&data.view()).latest, latest: summary.revision };
+        let marks = Marks { earlier: Marks::of(&data.snapshot()).latest, latest: summary.revision };
         data.put(&[MARKS], wire::encode(&marks));
         summary.unmarked_bytes = 0;
     }

@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_state::Context;
-use quorate_state::data::{Data, View};
+use quorate_state::data::{Data, Snapshot};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 
@@ -59,7 +59,7 @@ fn kib_of(value: &[u8]) -> u64 {
     (value.len() >> 10) as u64
 }
 
-fn find(view: &View<'_>, lease: u64) -> Option<Lease> {
+fn find(view: &Snapshot<'_>, lease: u64) -> Option<Lease> {
     let entry = view.get(&key_in(LEASES, &[&lease.to_be_bytes()]))?;
     wire::decode(&entry.value, wire::MAX_BYTES).ok()
 }
@@ -73,7 +73,7 @@ fn is_visible(lease: &Lease, context: &Context) -> bool {
     lease.client == context.client || context.may_do_everything
 }
 
-fn require_visible(view: &View<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+fn require_visible(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
     let found = find(view, lease).ok_or(KvRefusal::NoLease { lease })?;
     if is_visible(&found, context) {
         return Ok(found);
@@ -85,7 +85,7 @@ fn require_visible(view: &View<'_>, lease: u64, context: &Context) -> Result<Lea
 ///
 /// A client with few rights can take the number of a lease that has ended. Clients with all rights must
 /// not take that lease for their own: it could end at any time, with their keys.
-fn require_usable(view: &View<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+fn require_usable(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
     let found = require_visible(view, lease, context)?;
     if found.client == context.client || found.is_shared {
         return Ok(found);
@@ -94,13 +94,13 @@ fn require_usable(view: &View<'_>, lease: u64, context: &Context) -> Result<Leas
 }
 
 /// Requires a lease to which the client may add keys.
-pub(super) fn require(view: &View<'_>, lease: u64, context: &Context) -> Result<(), KvRefusal> {
+pub(super) fn require(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<(), KvRefusal> {
     require_usable(view, lease, context).map(drop)
 }
 
 /// Requires that the lease of a record has room for it.
 pub(super) fn require_room(
-    view: &View<'_>,
+    view: &Snapshot<'_>,
     before: Option<&Record<'_>>,
     next: &Record<'_>,
 ) -> Result<(), KvRefusal> {
@@ -134,7 +134,7 @@ pub(super) fn follow_key(
         } else if has_moved {
             data.remove(&entry);
         }
-        let found = find(&data.view(), lease);
+        let found = find(&data.snapshot(), lease);
         if let Some(found) = found {
             let keys = found.keys.saturating_add_signed(if has_moved { sign } else { 0 });
             let kib = found.kib.saturating_add_signed(sign * kib.cast_signed());
@@ -144,13 +144,13 @@ pub(super) fn follow_key(
 }
 
 /// The keys of a lease, in order.
-pub(super) fn keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
+pub(super) fn keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.to_be_bytes()]));
     view.range(&keys).map(|(key, _)| key[9..].into()).collect()
 }
 
 /// The first keys of a lease, as many as a result can hold.
-fn first_keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
+fn first_keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
     let mut keys = keys_of(view, lease);
     let mut bytes = 0;
     let fits = |key: &&Blob| {
@@ -165,7 +165,7 @@ fn first_keys_of(view: &View<'_>, lease: u64) -> Vec<Blob> {
 /// Deletes a lease that has no keys any more.
 pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
     summary.leases = summary.leases.saturating_sub(1);
-    if let Some(Lease { client, .. }) = find(&data.view(), lease) {
+    if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
         records::add_usage(data, client, 0, -1);
     }
     data.remove(&key_in(LEASES, &[&lease.to_be_bytes()]));
@@ -184,10 +184,10 @@ pub(super) fn execute(
             if !context.may_write {
                 return Err(KvRefusal::ReadOnly);
             }
-            if id == 0 || find(&data.view(), id).is_some() {
+            if id == 0 || find(&data.snapshot(), id).is_some() {
                 return Err(KvRefusal::LeaseExists { lease: id });
             }
-            let usage = records::usage(&data.view(), context.client);
+            let usage = records::usage(&data.snapshot(), context.client);
             if let Some(limit) = context.space.client {
                 usage.require_room(records::LEASE_BYTES, limit)?;
             }
@@ -203,17 +203,17 @@ pub(super) fn execute(
             (id, Lease { client, is_shared, ttl, renewed: context.time, keys: 0, kib: 0 })
         }
         LeaseOperation::KeepAlive(id) => {
-            (id, Lease { renewed: context.time, ..require_usable(&data.view(), id, context)? })
+            (id, Lease { renewed: context.time, ..require_usable(&data.snapshot(), id, context)? })
         }
         LeaseOperation::Info(id) | LeaseOperation::Revoke(id) => {
-            let view = data.view();
+            let view = data.snapshot();
             let Lease { ttl, renewed, .. } = require_visible(&view, id, context)?;
             let age = context.time.0.saturating_sub(renewed.0);
             let remaining = Span(ttl.0.saturating_sub(age));
             return Ok(Outcome::Lease { ttl, remaining, keys: first_keys_of(&view, id).into() });
         }
         LeaseOperation::List => {
-            let view = data.view();
+            let view = data.snapshot();
             let all = view.range(&KeyRange::prefix(&[LEASES]));
             let visible = all.filter(|(_, entry)| {
                 let lease = wire::decode(&entry.value, wire::MAX_BYTES);

@@ -42,26 +42,26 @@ use evaluate::{Changes, Evaluation};
 use quorate_core::types::ClientId;
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
-use quorate_state::{Context, Data, Denial, Service, View};
+use quorate_state::{Context, Data, Denial, RawService, Snapshot};
 
 /// The key-value store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyValue;
 
-impl Service for KeyValue {
+impl RawService for KeyValue {
     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
         let bytes = operation.len() as u64;
         let result = checked(operation).map(|operation| apply(&operation, bytes, context, data));
         result.unwrap_or_else(KvResult::Refused).to_bytes()
     }
 
-    fn query(&self, _client: ClientId, operation: &[u8], data: &View<'_>) -> Vec<u8> {
+    fn query(&self, _client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
         let result = checked(operation).and_then(|operation| query(&operation, data));
         let done = |(revision, outcome)| KvResult::Done { revision, outcome };
         result.map_or_else(KvResult::Refused, done).to_bytes()
     }
 
-    fn is_cheap(&self, operation: &[u8], data: &View<'_>, max_bytes: usize) -> bool {
+    fn is_cheap(&self, operation: &[u8], data: &Snapshot<'_>, max_bytes: usize) -> bool {
         match checked(operation) {
             Ok(KvOperation::Revision | KvOperation::Size) => true,
             Ok(KvOperation::Do(Action::Range(range))) if range.keys.is_single() => {
@@ -80,7 +80,7 @@ impl Service for KeyValue {
         }
     }
 
-    fn proved_range(&self, operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
+    fn proved_range(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
         proved_keys(operation, data).map(|keys| history::present_range(&keys))
     }
 
@@ -92,7 +92,7 @@ impl Service for KeyValue {
         matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))
     }
 
-    fn statistics(&self, data: &View<'_>) -> Vec<(&'static str, u64)> {
+    fn statistics(&self, data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {
         let Summary { revision, first, data_bytes, history_bytes, leases, .. } = Summary::of(data);
         vec![
             ("revision", revision),
@@ -103,7 +103,7 @@ impl Service for KeyValue {
         ]
     }
 
-    fn awaits(&self, operation: &[u8], data: &View<'_>) -> Option<Vec<KeyRange>> {
+    fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
         match checked(operation).ok()? {
             KvOperation::Watch(watch) => {
                 history::must_wait(data, &watch).then(|| history::awaited(&watch))
@@ -115,7 +115,7 @@ impl Service for KeyValue {
 
     /// The timers are those of the leases.
     fn timer_ended(&self, context: &Context, timer: u64, data: &mut Data<'_>) {
-        let before = Summary::of(&data.view());
+        let before = Summary::of(&data.snapshot());
         let mut summary = before;
         let written = end_lease(timer, &mut summary, context, data);
         history::remove_old_changes(data, &mut summary, context, written);
@@ -128,7 +128,7 @@ impl Service for KeyValue {
 }
 
 /// The keys for which the proof of a query is complete. None if the query cannot be proved.
-fn proved_keys(operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
+fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
     let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
     let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
     let keys = evaluate::proved_keys(&range, outcome.ok()?);
@@ -137,7 +137,7 @@ fn proved_keys(operation: &[u8], data: &View<'_>) -> Option<KeyRange> {
 
 /// The keys for which the proof of a query is complete, and all their items, whatever the query returns
 /// of them.
-pub fn proved_items(operation: &[u8], data: &View<'_>) -> Option<(KeyRange, Vec<Item>)> {
+pub fn proved_items(operation: &[u8], data: &Snapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
     let keys = proved_keys(operation, data)?;
     let items = history::latest_in(data, &keys).map(|(key, record)| record.item(key, true));
     let items = items.collect();
@@ -151,7 +151,7 @@ fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
 }
 
 /// Answers a query, with the latest revision if it asks for that.
-fn query(operation: &KvOperation, data: &View<'_>) -> Result<(u64, Outcome), KvRefusal> {
+fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, Outcome), KvRefusal> {
     if !operation.is_read() {
         return Err(KvRefusal::WriteAsQuery);
     }
@@ -188,7 +188,7 @@ fn apply(
     context: &Context,
     data: &mut Data<'_>,
 ) -> KvResult {
-    let before = Summary::of(&data.view());
+    let before = Summary::of(&data.snapshot());
     let mut summary = before;
     let outcome = match operation {
         KvOperation::Lease(operation) => {
@@ -199,7 +199,7 @@ fn apply(
             outcome
         }
         operation => {
-            let evaluated = evaluate(operation, &mut summary, context, &data.view());
+            let evaluated = evaluate(operation, &mut summary, context, &data.snapshot());
             evaluated.map(|(outcome, changes)| {
                 let written = history::write(data, &mut summary, &changes.records, &changes.bytes);
                 bytes = bytes.max(written);
@@ -216,7 +216,7 @@ fn apply(
 
 /// Deletes a lease and its keys, in one revision. Returns the bytes that this adds to the history.
 fn end_lease(id: u64, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
-    let view = data.view();
+    let view = data.snapshot();
     let mut evaluation = Evaluation::new(&view, Some(context), summary.revision + 1);
     for key in lease::keys_of(&view, id) {
         // The limits of an operation must not keep a lease alive.
@@ -232,7 +232,7 @@ fn evaluate(
     operation: &KvOperation,
     summary: &mut Summary,
     context: &Context,
-    view: &View<'_>,
+    view: &Snapshot<'_>,
 ) -> Result<(Outcome, Changes), KvRefusal> {
     let mut evaluation = Evaluation::new(view, Some(context), summary.revision + 1);
     let outcome = match operation {

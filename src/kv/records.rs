@@ -4,7 +4,7 @@ use super::operation::{Item, KvRefusal, Outcome};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, View};
+use quorate_state::data::{Data, Snapshot};
 use quorate_state::namespace::key_in;
 
 pub(super) const SUMMARY: u8 = 0x00;
@@ -29,7 +29,7 @@ pub struct Summary {
 
 impl Summary {
     /// Reads the summary.
-    pub fn of(view: &View<'_>) -> Summary {
+    pub fn of(view: &Snapshot<'_>) -> Summary {
         let stored = view.get(&[SUMMARY]);
         let summary = stored.and_then(|entry| wire::decode(&entry.value, wire::MAX_BYTES).ok());
         summary.unwrap_or(Summary {
@@ -145,14 +145,14 @@ impl Usage {
 }
 
 /// The usage of a client.
-pub(super) fn usage(view: &View<'_>, client: ClientId) -> Usage {
+pub(super) fn usage(view: &Snapshot<'_>, client: ClientId) -> Usage {
     let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
     stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
 }
 
 /// Changes the usage of a client.
 pub(super) fn add_usage(data: &mut Data<'_>, client: ClientId, bytes: i64, leases: i64) {
-    let before = usage(&data.view(), client);
+    let before = usage(&data.snapshot(), client);
     let usage = Usage {
         bytes: before.bytes.saturating_add_signed(bytes),
         leases: before.leases.saturating_add_signed(leases),

@@ -8,7 +8,7 @@ use quorate_core::random::Random;
 use quorate_core::types::{RequestNumber, Seq, SessionId, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_state::{
-    Kept, Limits, Moment, Outcome as Fate, RequestRef, Space, State, Tree, answer_from_proof,
+    ExecutionOutcome, Kept, Limits, Moment, RequestRef, Space, State, Tree, answer_from_proof,
 };
 use std::sync::Arc;
 
@@ -42,12 +42,12 @@ impl Solo {
     }
 
     fn query(&self, operation: &KvOperation) -> KvResult {
-        let result = KeyValue.query(CLIENT, &operation.to_bytes(), &View::new(&self.tree));
+        let result = KeyValue.query(CLIENT, &operation.to_bytes(), &Snapshot::new(&self.tree));
         KvResult::from_bytes(&result).expect("a valid result")
     }
 
     fn summary(&self) -> Summary {
-        Summary::of(&View::new(&self.tree))
+        Summary::of(&Snapshot::new(&self.tree))
     }
 }
 
@@ -478,7 +478,7 @@ proptest! {
         let (mut state, mut model, mut random) = (state(), Model::new(history_bytes), Random::new(seed));
         state.set_limits(Limits { history_bytes, ..Limits::default() }, Seq(0));
         for seq in 1..=count {
-            let latest = Summary::of(&View::new(state.tree())).revision;
+            let latest = Summary::of(&Snapshot::new(state.tree())).revision;
             let operation = operations::draw(&mut random, "", latest);
             let bytes = operation.to_bytes();
             if operation.is_read() {
@@ -492,7 +492,7 @@ proptest! {
             let result = execute(&mut state, seq, &bytes).result;
             let expected = model.execute(&bytes, seq, seq);
             prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
-            let summary = Summary::of(&View::new(state.tree()));
+            let summary = Summary::of(&Snapshot::new(state.tree()));
             prop_assert_eq!((summary.first, summary.history_bytes), model.retained_at(seq));
         }
     }
@@ -530,7 +530,7 @@ fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
     let at = Moment { seq: Seq(seq), time: Timestamp(seq) };
     let mut executed = state.execute(&at, request);
     match executed.remove(0).outcome {
-        Fate::Executed(kept) => kept,
+        ExecutionOutcome::Executed(kept) => kept,
         other => panic!("not executed: {other:?}"),
     }
 }
@@ -551,13 +551,13 @@ fn quiet_watch_learns_in_time_that_it_must_catch_up() {
     let (keys, after) = (KeyRange::single(b"quiet"), 1);
     let question = Watch { keys, after, until: 0, skip: 0 };
     let watch = KvOperation::Watch(question.clone());
-    let awaits = |store: &Solo| KeyValue.awaits(&watch.to_bytes(), &View::new(&store.tree));
+    let awaits = |store: &Solo| KeyValue.awaits(&watch.to_bytes(), &Snapshot::new(&store.tree));
     let ranges = awaits(&store).expect("nothing has changed");
     while awaits(&store).is_some() {
         store.put("busy", &"x".repeat(200));
         assert!(store.seq < 1_000);
     }
-    let view = View::new(&store.tree);
+    let view = Snapshot::new(&store.tree);
     let changed =
         |range: &KeyRange| store.tree.last_change(&quorate_state::data::data_range(range));
     assert!(ranges.iter().any(|range| changed(range) == Seq(store.seq)), "replicas check it now");

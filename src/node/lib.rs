@@ -73,7 +73,7 @@ use quorate_net as net;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::{Directory, Identity};
 use quorate_replica::{Settings, StartError};
-use quorate_state::Service;
+use quorate_state::RawService;
 use quorate_storage as storage;
 use quorate_storage::StorageError;
 use start::CallerResources;
@@ -158,7 +158,7 @@ pub enum ConnectionRuntime {
 /// Options of a node that are not in its configuration.
 pub struct Options {
     /// The replicated service.
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn RawService>,
     /// Whether to start with an empty data directory and a new voting key, because the disk lost
     /// data.
     pub recover: bool,

@@ -16,8 +16,8 @@ use quorate_message::{
     SignedCommand, TimerReport,
 };
 use quorate_state::{
-    ClientKeys, ClientRecord, Clients, Limits, Moment, NumberStatus, Outcome, Refusal, RequestRef,
-    Service, State, Tree,
+    ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
+    Refusal, RequestRef, State, Tree,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ impl RequestHead {
 
 /// The replicated state, and the service that executes operations on it.
 pub struct Executor {
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
     state: State,
     agreed: Agreed,
     /// The configuration of the epoch to which the next batch belongs. The state has it under
@@ -126,7 +126,7 @@ pub struct Executor {
 
 impl Executor {
     /// Creates the state of a new cluster.
-    pub(super) fn genesis(genesis: &CheckedGenesis, service: Arc<dyn Service>) -> Executor {
+    pub(super) fn genesis(genesis: &CheckedGenesis, service: Arc<dyn RawService>) -> Executor {
         let configuration = Configuration::first(genesis);
         let parameters = genesis.parameters;
         let mut state = State::genesis(Arc::clone(&service), limits(&parameters), []);
@@ -145,7 +145,7 @@ impl Executor {
     }
 
     /// Restores the state from the tree of a checkpoint.
-    pub(super) fn restore(service: Arc<dyn Service>, tree: Tree) -> Result<Executor, NotAState> {
+    pub(super) fn restore(service: Arc<dyn RawService>, tree: Tree) -> Result<Executor, NotAState> {
         let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| NotAState)?;
         let agreed = state.system(PROTOCOL).ok_or(NotAState)?;
         let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| NotAState)?;
@@ -364,17 +364,17 @@ impl Executor {
         };
         for result in self.state.execute_with(&moment, reference, execute_command) {
             let (seq, operation, outcome) = match result.outcome {
-                Outcome::Executed(kept) => {
+                ExecutionOutcome::Executed(kept) => {
                     executed.served = true;
                     is_first_time = true;
                     (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
                 }
-                Outcome::Refused(refusal) => {
+                ExecutionOutcome::Refused(refusal) => {
                     (is_first_time, is_refused) = (true, true);
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
                 // A stored result is sent again only to a client that asks for it, and pays (LI-2).
-                Outcome::Repeated | Outcome::Acknowledged => continue,
+                ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
             let (client, number) = (request.client, result.number);
             executed.answers.push(Answer { client, number, seq, operation, outcome });

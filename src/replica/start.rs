@@ -23,7 +23,7 @@ use quorate_message::{
     ActiveEpoch, Batch, CheckedStartAnswer, Checkpoint, CheckpointCertificate, Commit, Held, Link,
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified,
 };
-use quorate_state::{Service, Tree};
+use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub struct StartOptions {
     /// A secure source of random bytes.
     pub random: RandomBytes,
     /// The replicated service.
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn RawService>,
     /// A random number, new for each start.
     pub nonce: Nonce,
 }

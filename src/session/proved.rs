@@ -17,7 +17,7 @@ use quorate_message::epoch::{PROTOCOL, agreed_time};
 use quorate_message::{CheckpointCertificate, Link, Reject, Verified, Verifier};
 use quorate_state::state::system_key;
 use quorate_state::tree::{Proof, ProofError};
-use quorate_state::{KeyRange, Service, View, answer_from_proof, data};
+use quorate_state::{KeyRange, RawService, Snapshot, answer_from_proof, data};
 
 /// A verified answer, with its proof for others.
 #[derive(Clone, PartialEq, Debug)]
@@ -93,7 +93,7 @@ impl SavedProof {
     pub fn verify<S: Scheme>(
         self,
         verifier: &Verifier<S>,
-        service: &dyn Service,
+        service: &dyn RawService,
     ) -> Result<ProvedAnswer, InvalidProof> {
         let verifier = verifier_after(verifier, &self.links).map_err(InvalidProof::Links)?;
         self.verify_in_epoch(&verifier, service)
@@ -103,12 +103,12 @@ impl SavedProof {
     pub(super) fn verify_in_epoch<S: Scheme>(
         self,
         verifier: &Verifier<S>,
-        service: &dyn Service,
+        service: &dyn RawService,
     ) -> Result<ProvedAnswer, InvalidProof> {
         let SavedProof { client, operation, links, certificate, content, protocol } = self;
         // The keys in the proof determine the range that the operation reads. The proof must be
         // complete for that range (RD-7).
-        let range = service.proved_range(&operation, &View::new(&content.claimed()));
+        let range = service.proved_range(&operation, &Snapshot::new(&content.claimed()));
         let range = data::data_range(&range.ok_or(InvalidProof::NoSuchProof)?);
         let certificate = verifier.certificate(certificate).map_err(InvalidProof::Certificate)?;
         let root = certificate.digest();

@@ -21,7 +21,7 @@ use quorate_message::{
     ActiveEpoch, CheckedGenesis, CheckpointCertificate, ClientMessage, Link, Parameters, Receipt,
     Reject, Signed, ToClient,
 };
-use quorate_state::Service;
+use quorate_state::RawService;
 use quorate_state::tree::Proof;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub struct Setup<S> {
     /// The genesis of the cluster.
     pub genesis: Arc<CheckedGenesis>,
     /// The replicated service. It computes the answers of proved reads.
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn RawService>,
     /// The signature scheme of the cluster.
     pub scheme: S,
 }
@@ -117,7 +117,7 @@ pub struct Session<S> {
     /// Answers that came before the confirmation.
     unconfirmed: BTreeMap<ReplicaId, (usize, Vec<ToClient>)>,
     settings: Settings,
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
     epochs: Epochs<S>,
     nonce: Nonce,
     views: Views,

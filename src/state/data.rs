@@ -2,7 +2,7 @@
 //!
 //! The first byte of a key in the tree tells whether it belongs to the system, the sessions or the
 //! service. Services see only their own keys, without that byte: through [`Data`] when they apply
-//! an operation, and through [`View`] when they answer a query.
+//! an operation, and through [`Snapshot`] when they answer a query.
 
 use super::namespace::{DATA, key_in};
 use super::timers;
@@ -34,17 +34,17 @@ pub fn data_range(range: &KeyRange) -> KeyRange {
 }
 
 /// Read-only access to the service's data. It records when the data that was read last changed.
-pub struct View<'a> {
+pub struct Snapshot<'a> {
     tree: &'a Tree,
     changed: Cell<Seq>,
     /// Counts the entries that were read.
     work: Rc<Cell<u64>>,
 }
 
-impl<'a> View<'a> {
+impl<'a> Snapshot<'a> {
     /// A view of the service's data in this tree.
-    pub fn new(tree: &'a Tree) -> View<'a> {
-        View { tree, changed: Cell::new(Seq::GENESIS), work: Rc::default() }
+    pub fn new(tree: &'a Tree) -> Snapshot<'a> {
+        Snapshot { tree, changed: Cell::new(Seq::GENESIS), work: Rc::default() }
     }
 
     /// The value of a key, with the sequence number at which it was written.
@@ -111,7 +111,7 @@ enum Progress<'a> {
 
 /// An iterator over a range. When dropped, it tells the view how far the range was read.
 struct Reading<'v, 'a, I> {
-    view: &'v View<'a>,
+    view: &'v Snapshot<'a>,
     entries: I,
     range: KeyRange,
     progress: Progress<'a>,
@@ -205,8 +205,8 @@ impl<'a> Data<'a> {
     }
 
     /// A read-only view, which lets `apply` share code with `query`.
-    pub fn view(&self) -> View<'_> {
-        View { work: Rc::clone(&self.work), ..View::new(self.tree) }
+    pub fn snapshot(&self) -> Snapshot<'_> {
+        Snapshot { work: Rc::clone(&self.work), ..Snapshot::new(self.tree) }
     }
 
     /// Does work that the client of the operation has not caused.
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
     use crate::namespace::{SESSIONS, SYSTEM};
 
-    fn keys(view: &View<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
+    fn keys(view: &Snapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
         view.range(range).map(|(key, _)| key.to_vec()).collect()
     }
 
@@ -251,8 +251,8 @@ mod tests {
             assert!(data.get(&key).is_none());
             assert!(data.remove(&key).is_none());
         }
-        assert_eq!(keys(&data.view(), &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
-        assert_eq!(keys(&data.view(), &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
+        assert_eq!(keys(&data.snapshot(), &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
+        assert_eq!(keys(&data.snapshot(), &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
     }
 
@@ -260,7 +260,7 @@ mod tests {
     fn accepts_key_of_maximum_length() {
         let mut tree = Tree::new();
         Data::new(&mut tree, Seq(1)).put(&[7; MAX_KEY_BYTES], "");
-        assert!(View::new(&tree).get(&[7; MAX_KEY_BYTES]).is_some());
+        assert!(Snapshot::new(&tree).get(&[7; MAX_KEY_BYTES]).is_some());
     }
 
     #[test]
@@ -273,13 +273,13 @@ mod tests {
     fn reversed_range_is_empty() {
         let tree = sample_data();
         let backwards = KeyRange { from: Blob::from("c"), until: Some(Blob::from("a")) };
-        assert_eq!(keys(&View::new(&tree), &backwards), [b""; 0]);
+        assert_eq!(keys(&Snapshot::new(&tree), &backwards), [b""; 0]);
     }
 
     #[test]
     fn unread_range_does_not_count_as_changed() {
         let tree = sample_data();
-        let view = View::new(&tree);
+        let view = Snapshot::new(&tree);
         drop(view.range(&KeyRange::all()));
         assert_eq!(view.changed(), Seq::GENESIS);
     }
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn changed_is_the_latest_write_of_all_keys_read() {
         let tree = sample_data();
-        let view = View::new(&tree);
+        let view = Snapshot::new(&tree);
         view.get(b"c");
         assert_eq!(view.changed(), Seq(4));
         view.get(b"a");
@@ -298,7 +298,7 @@ mod tests {
     fn deletion_counts_as_change_of_missing_key() {
         let mut tree = sample_data();
         Data::new(&mut tree, Seq(7)).remove(b"b");
-        let view = View::new(&tree);
+        let view = Snapshot::new(&tree);
         assert!(view.get(b"b").is_none());
         assert_eq!(view.changed(), Seq(7));
     }
@@ -307,7 +307,7 @@ mod tests {
     fn complete_range_covers_deletion_at_its_end() {
         let mut tree = sample_data();
         Data::new(&mut tree, Seq(7)).remove(b"c");
-        let view = View::new(&tree);
+        let view = Snapshot::new(&tree);
         assert_eq!(keys(&view, &KeyRange::between(b"a", b"d")).len(), 2);
         assert_eq!(view.changed(), Seq(7), "the deleted key belongs to the range");
     }
@@ -317,7 +317,7 @@ mod tests {
     fn partial_range_covers_at_least_entries_taken() {
         let mut tree = sample_data();
         Data::new(&mut tree, Seq(7)).put(b"a", "again");
-        let view = View::new(&tree);
+        let view = Snapshot::new(&tree);
         assert_eq!(view.range(&KeyRange::all()).take(2).count(), 2);
         assert_eq!(view.changed(), Seq(7));
     }

@@ -1,7 +1,6 @@
 //! The replicated state, and the services that run on it.
 //!
-//! - [`Service`] is the trait that you implement to replicate your own application.
-//! - [`kv`] is the key-value service that comes with Quorate.
+//! - [`RawService`] is a service on bytes. Applications use the crate `quorate-service` instead.
 //! - [`State`] executes requests. It holds the service's data and the clients' sessions.
 //! - [`tree`] is the authenticated map that stores the state, with snapshots and proofs.
 //!
@@ -21,13 +20,13 @@ pub mod timers;
 pub mod tree;
 
 pub use clients::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, Clients};
-pub use data::{Data, View};
+pub use data::{Data, Snapshot};
 pub use denial::Denial;
 pub use reader::{Reader, Replies};
 pub use rights::{Right, Rights, Touched};
 pub use session::Kept;
 pub use state::{
-    Executed, Limits, Moment, NotAState, NumberStatus, Outcome, Refusal, RequestRef, State,
+    Executed, ExecutionOutcome, Limits, Moment, NotAState, NumberStatus, Refusal, RequestRef, State,
 };
 pub use tree::{Entry, KeyRange, Tree};
 
@@ -65,7 +64,7 @@ pub struct Space {
 
 /// The answer to a quorum read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct QueryOutput {
     /// The result, in the service's encoding.
     pub result: Vec<u8>,
     /// The sequence number at which the data last changed. Matching answers must agree on it
@@ -73,142 +72,38 @@ pub struct Answer {
     pub changed: Seq,
 }
 
-/// A replicated service: a deterministic state machine over its own keys and values.
+/// A replicated service whose operations and results are bytes.
 ///
-/// Implement this trait to replicate your own application. The replicas agree on one order of all
-/// operations, and each replica calls [`Service::apply`] for them in that order. Operations and results
-/// are bytes in an encoding of your choice.
+/// The key-value store implements this trait directly. Applications implement `quorate_service::Service`,
+/// whose documentation states the rules for both: be deterministic, and never panic. In addition:
 ///
-/// # Requirements
-///
-/// - **Determinism.** The same operation on the same data must have the same result and the same
-///   effect on every replica. Use no clock, no random numbers and no hash map's order, and store
-///   nothing outside `data`. The agreed time is [`Context::time`].
-/// - **No panics.** Clients may send any bytes, and a panic would stop every replica.
-/// - **Refusals without effect.** To refuse an operation, return an error code, and leave the data
-///   unchanged. Results are part of the replicated state: rewording a stored message makes replicas diverge.
-/// - **Reads.** [`Service::apply`] must answer queries, too: `Client::read` orders a query if the
-///   replicas' answers differ.
-/// - **Rights.** [`Service::touches`] must name every key that the operation reads or writes.
-/// - **Limits.** Keys have at most [`data::MAX_KEY_BYTES`], results at most [`Limits::result_bytes`].
-///   If a result is longer, the client gets a refusal, although the operation took effect.
-/// - **Upgrades.** While replicas are upgraded one at a time, old and new code must have the same
-///   results. To change the behaviour, store its version in `data`, and let an operation raise it
-///   after all replicas are upgraded.
-///
-/// # Example
-///
-/// A ledger in which each client owns the account with its number. A client can transfer money from its
-/// own account, and read any balance.
-///
-/// ```
-/// use quorate_state::{Context, Data, KeyRange, Limits, Moment, Outcome};
-/// use quorate_state::{RequestRef, Service, State, View};
-/// use quorate_core::types::{ClientId, RequestNumber, Seq, SessionId, Timestamp};
-/// use quorate_core::wire::{self, Blob};
-/// use std::sync::Arc;
-///
-/// struct Ledger;
-///
-/// const INITIAL_BALANCE: u64 = 100;
-///
-/// const TRANSFERRED: u8 = 0;
-/// const SAME_ACCOUNT: u8 = 1;
-/// const INSUFFICIENT_BALANCE: u8 = 2;
-/// const OVERFLOW: u8 = 3;
-/// const MALFORMED: u8 = 4;
-///
-/// /// Decodes a stored balance. Accounts without one have the initial balance.
-/// fn balance(stored: Option<&[u8]>) -> u64 {
-///     let bytes = stored.and_then(|bytes| bytes.try_into().ok());
-///     bytes.map_or(INITIAL_BALANCE, u64::from_le_bytes)
-/// }
-///
-/// impl Service for Ledger {
-///     /// Executes a transfer: the recipient's account and the amount.
-///     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
-///         let Ok((recipient, amount)) = wire::decode::<(u32, u64)>(operation, 12) else {
-///             // A quorum read arrives here if the replicas' answers differ (RD-2).
-///             return self.query(context.client, operation, &data.view());
-///         };
-///         let sender = context.client.0;
-///         if sender == recipient {
-///             return vec![SAME_ACCOUNT];
-///         }
-///         let balance_of = |account: u32| {
-///             balance(data.get(&account.to_be_bytes()).map(|entry| &*entry.value))
-///         };
-///         let Some(sender_balance) = balance_of(sender).checked_sub(amount) else {
-///             return vec![INSUFFICIENT_BALANCE];
-///         };
-///         let Some(recipient_balance) = balance_of(recipient).checked_add(amount) else {
-///             return vec![OVERFLOW];
-///         };
-///         data.put(&sender.to_be_bytes(), sender_balance.to_le_bytes().to_vec());
-///         data.put(&recipient.to_be_bytes(), recipient_balance.to_le_bytes().to_vec());
-///         vec![TRANSFERRED]
-///     }
-///
-///     /// Reads the balance of an account.
-///     fn query(&self, _client: ClientId, operation: &[u8], data: &View<'_>) -> Vec<u8> {
-///         let Ok(account) = wire::decode::<u32>(operation, 4) else {
-///             return vec![MALFORMED];
-///         };
-///         let stored = data.get(&account.to_be_bytes());
-///         balance(stored.map(|entry| &*entry.value)).to_le_bytes().to_vec()
-///     }
-///
-///     /// A query reads only the key of its account.
-///     fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
-///         let account = wire::decode::<u32>(operation, 4).ok()?;
-///         Some(KeyRange::single(&account.to_be_bytes()))
-///     }
-/// }
-///
-/// // Test a service without a cluster: execute a request on a state, as each replica does.
-/// let (alice, bob) = (ClientId(1), ClientId(2));
-/// let mut state = State::genesis(Arc::new(Ledger), Limits::default(), [alice, bob]);
-/// let executed = state.execute(
-///     &Moment { seq: Seq(1), time: Timestamp(1_000) },
-///     RequestRef {
-///         client: alice,
-///         session: SessionId(7),
-///         first: RequestNumber(1),
-///         acknowledged: RequestNumber(0),
-///         operations: &[wire::encode(&(bob.0, 30u64)).into()],
-///     },
-/// );
-/// let Outcome::Executed(stored) = &executed[0].outcome else { panic!("not executed") };
-/// assert_eq!(stored.result, Blob::from(vec![TRANSFERRED]));
-///
-/// let answer = state.query(alice, &wire::encode(&bob.0));
-/// assert_eq!(answer.result, 130u64.to_le_bytes());
-/// assert_eq!(answer.changed, Seq(1));
-/// ```
-pub trait Service: Send + Sync {
+/// - [`RawService::apply`] must answer queries, too: a client orders a query if the replicas' answers differ.
+/// - [`RawService::touches`] must name every key that the operation reads or writes.
+/// - Keys have at most [`data::MAX_KEY_BYTES`], results at most [`Limits::result_bytes`].
+pub trait RawService: Send + Sync {
     /// Applies an operation and returns its result.
     ///
     /// The replica also calls it for read-only operations that are ordered like writes (RD-1).
-    /// [`Data::view`] lets them share the code of [`Service::query`].
+    /// [`Data::snapshot`] lets them share the code of [`RawService::query`].
     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8>;
 
     /// Answers a read-only operation on executed data, and refuses operations that write (RD-2).
     ///
     /// A query has no agreed time. Refuse operations that need it: clients can send them with
-    /// `Client::read_ordered`, and [`Service::apply`] answers them.
-    fn query(&self, client: ClientId, operation: &[u8], data: &View<'_>) -> Vec<u8>;
+    /// `Client::read_ordered`, and [`RawService::apply`] answers them.
+    fn query(&self, client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8>;
 
-    /// The keys that [`Service::query`] may read for this operation.
+    /// The keys that [`RawService::query`] may read for this operation.
     ///
     /// With this range, a client can verify the answer of a single replica (RD-6). Return `None` for
     /// operations that write, for malformed ones, and for queries without such proved reads.
     fn proof_range(&self, operation: &[u8]) -> Option<KeyRange>;
 
-    /// The part of [`Service::proof_range`] that the query reads on this data.
+    /// The part of [`RawService::proof_range`] that the query reads on this data.
     ///
     /// Override it for operations that may stop early, such as lists with a limit. The client
     /// repeats the call with only the proved keys in `data`, and must get the same range.
-    fn proved_range(&self, operation: &[u8], _data: &View<'_>) -> Option<KeyRange> {
+    fn proved_range(&self, operation: &[u8], _data: &Snapshot<'_>) -> Option<KeyRange> {
         self.proof_range(operation)
     }
 
@@ -228,7 +123,7 @@ pub trait Service: Send + Sync {
 
     /// Whether a query reads about one key, with a value of at most `max_bytes`. The replica answers such
     /// queries at once, and others on another thread.
-    fn is_cheap(&self, operation: &[u8], data: &View<'_>, max_bytes: usize) -> bool {
+    fn is_cheap(&self, operation: &[u8], data: &Snapshot<'_>, max_bytes: usize) -> bool {
         let range = self.proof_range(operation).filter(KeyRange::is_single);
         range.is_some_and(|range| {
             data.get(&range.from).is_none_or(|entry| entry.value.len() <= max_bytes)
@@ -239,7 +134,7 @@ pub trait Service: Send + Sync {
     ///
     /// The replica asks again when one of the keys has changed. The answer must not depend on the time at
     /// which it is given: so it matches those of other replicas, which may be ahead.
-    fn awaits(&self, _operation: &[u8], _data: &View<'_>) -> Option<Vec<KeyRange>> {
+    fn awaits(&self, _operation: &[u8], _data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
         None
     }
 
@@ -250,7 +145,7 @@ pub trait Service: Send + Sync {
     fn timer_ended(&self, _context: &Context, _timer: u64, _data: &mut Data<'_>) {}
 
     /// Numbers about the service's data, with short names, for operators.
-    fn statistics(&self, _data: &View<'_>) -> Vec<(&'static str, u64)> {
+    fn statistics(&self, _data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
@@ -263,11 +158,11 @@ pub trait Service: Send + Sync {
 
 /// Computes the answer to a query from proved entries (RD-6).
 ///
-/// The entries must be all that a proof shows in the operation's [`Service::proof_range`]. Their
+/// The entries must be all that a proof shows in the operation's [`RawService::proof_range`]. Their
 /// keys are those of the tree ([`data::data_key`]), each with its value and the number at which it
 /// was written.
 pub fn answer_from_proof<K: AsRef<[u8]>>(
-    service: &dyn Service,
+    service: &dyn RawService,
     client: ClientId,
     operation: &[u8],
     entries: impl IntoIterator<Item = (K, Blob, Seq)>,
@@ -276,5 +171,5 @@ pub fn answer_from_proof<K: AsRef<[u8]>>(
     for (key, value, changed) in entries {
         tree.put(key.as_ref(), value, changed);
     }
-    service.query(client, operation, &View::new(&tree))
+    service.query(client, operation, &Snapshot::new(&tree))
 }

@@ -1,6 +1,6 @@
 //! The limits of clients' requests, and the reasons to refuse an operation.
 
-use super::{Denial, Service};
+use super::{Denial, RawService};
 use bincode::{Decode, Encode};
 use quorate_core::types::RequestNumber;
 
@@ -28,7 +28,7 @@ pub struct Limits {
 
 impl Limits {
     /// Replaces a result above the limit by a refusal.
-    pub(super) fn bounded(&self, result: Vec<u8>, service: &dyn Service) -> Vec<u8> {
+    pub(super) fn bounded(&self, result: Vec<u8>, service: &dyn RawService) -> Vec<u8> {
         let (bytes, limit) = (result.len() as u64, self.result_bytes);
         if bytes <= limit {
             return result;

@@ -1,24 +1,24 @@
 //! Snapshots of the state, for answers that are computed later or on another thread.
 
 use super::clients;
-use super::data::{View, data_range};
+use super::data::{Snapshot, data_range};
 use super::limits::Limits;
 use super::session::{Kept, Session};
 use super::tree::{KeyRange, Tree};
-use super::{Answer, Denial, Service};
+use super::{Denial, QueryOutput, RawService};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
 
 /// A snapshot of the service's data.
 #[derive(Clone)]
 pub struct Reader {
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
     limits: Limits,
     tree: Tree,
 }
 
 impl Reader {
-    pub(super) fn new(service: Arc<dyn Service>, limits: Limits, tree: Tree) -> Reader {
+    pub(super) fn new(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> Reader {
         Reader { service, limits, tree }
     }
 
@@ -28,38 +28,38 @@ impl Reader {
     }
 
     /// Answers a read-only operation (RD-2).
-    pub fn query(&self, client: ClientId, operation: &[u8]) -> Answer {
+    pub fn query(&self, client: ClientId, operation: &[u8]) -> QueryOutput {
         let bytes = operation.len() as u64;
         let limit = self.limits.operation_bytes;
         if bytes > limit {
             let result = self.service.refusal(Denial::QueryTooLarge { bytes, limit });
-            return Answer { result, changed: Seq::GENESIS };
+            return QueryOutput { result, changed: Seq::GENESIS };
         }
         if let Some(result) = clients::answer(&self.tree, operation) {
-            return Answer { result, changed: clients::last_change(&self.tree) };
+            return QueryOutput { result, changed: clients::last_change(&self.tree) };
         }
         // The answer depends on the client's rights, too. So answers before and after a change of them
         // never match.
         let record_changed = clients::change_of(&self.tree, client);
         if let Err(denial) = self.require_rights(client, operation) {
-            return Answer { result: self.service.refusal(denial), changed: record_changed };
+            return QueryOutput { result: self.service.refusal(denial), changed: record_changed };
         }
-        let view = View::new(&self.tree);
+        let view = Snapshot::new(&self.tree);
         let result = self.service.query(client, operation, &view);
         let result = self.limits.bounded(result, &*self.service);
-        Answer { result, changed: view.changed().max(record_changed) }
+        QueryOutput { result, changed: view.changed().max(record_changed) }
     }
 
     /// Numbers about the service's data, for operators.
     pub fn statistics(&self) -> Vec<(&'static str, u64)> {
-        self.service.statistics(&View::new(&self.tree))
+        self.service.statistics(&Snapshot::new(&self.tree))
     }
 
     /// The ranges of the tree whose changes a query waits for. None if it can be answered now.
     ///
     /// Also returns the number of entries that were read to find that out.
     pub fn awaits(&self, client: ClientId, operation: &[u8]) -> (Option<Vec<KeyRange>>, u64) {
-        let view = View::new(&self.tree);
+        let view = Snapshot::new(&self.tree);
         let is_allowed = self.require_rights(client, operation).is_ok();
         let ranges = is_allowed.then(|| self.service.awaits(operation, &view)).flatten();
         (ranges.map(|ranges| ranges.iter().map(data_range).collect()), view.work())
@@ -74,13 +74,13 @@ impl Reader {
 
     /// The keys of the tree that prove the answer; none if the operation cannot be proved.
     pub fn proved_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        let range = self.service.proved_range(operation, &View::new(&self.tree))?;
+        let range = self.service.proved_range(operation, &Snapshot::new(&self.tree))?;
         Some(data_range(&range))
     }
 
     /// Whether the operation reads little, with a value of at most `max_bytes`.
     pub fn reads_little(&self, operation: &[u8], max_bytes: usize) -> bool {
-        self.service.is_cheap(operation, &View::new(&self.tree), max_bytes)
+        self.service.is_cheap(operation, &Snapshot::new(&self.tree), max_bytes)
     }
 }
 

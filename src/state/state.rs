@@ -35,7 +35,7 @@ use super::reader::{Reader, Replies};
 use super::session::{self, Kept, Session};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
-use super::{Answer, Context, Service, Space};
+use super::{Context, QueryOutput, RawService, Space};
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
 };
@@ -82,12 +82,12 @@ pub struct Executed {
     /// The digest of the requested operation and its session.
     pub operation: Digest,
     /// The outcome.
-    pub outcome: Outcome,
+    pub outcome: ExecutionOutcome,
 }
 
 /// The kinds of outcomes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ExecutionOutcome {
     /// The operation was executed now.
     Executed(Kept),
     /// An operation with this number was executed earlier. Its reply is still stored.
@@ -119,7 +119,7 @@ pub struct NotAState;
 /// The replicated state and its service. A clone is a snapshot.
 #[derive(Clone)]
 pub struct State {
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
     limits: Limits,
     tree: Tree,
     cached: BTreeMap<ClientId, CachedSession>,
@@ -138,7 +138,7 @@ struct CachedSession {
 impl State {
     /// The state of a new cluster with these clients.
     pub fn genesis(
-        service: Arc<dyn Service>,
+        service: Arc<dyn RawService>,
         limits: Limits,
         clients: impl IntoIterator<Item = ClientId>,
     ) -> State {
@@ -151,13 +151,13 @@ impl State {
     }
 
     /// Restores the state from a tree that was read from disk or transferred.
-    pub fn from_tree(service: Arc<dyn Service>, tree: Tree) -> Result<State, NotAState> {
+    pub fn from_tree(service: Arc<dyn RawService>, tree: Tree) -> Result<State, NotAState> {
         let stored = tree.get(&system_key(LIMITS)).ok_or(NotAState)?;
         let limits: Limits = wire::decode(&stored.value, MAX_BYTES).map_err(|_| NotAState)?;
         Ok(State::with_tree(service, limits, tree))
     }
 
-    fn with_tree(service: Arc<dyn Service>, limits: Limits, tree: Tree) -> State {
+    fn with_tree(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> State {
         State { service, limits, tree, cached: BTreeMap::new() }
     }
 
@@ -385,7 +385,7 @@ impl State {
     }
 
     /// Answers a read-only operation on the current state (RD-2).
-    pub fn query(&self, client: ClientId, operation: &[u8]) -> Answer {
+    pub fn query(&self, client: ClientId, operation: &[u8]) -> QueryOutput {
         self.reader().query(client, operation)
     }
 
@@ -457,17 +457,29 @@ impl State {
         protocol: &mut Protocol<'_>,
     ) -> Executed {
         let Some(client) = self.client(context.client) else {
-            let outcome = Outcome::Refused(Refusal::Unlisted);
+            let outcome = ExecutionOutcome::Refused(Refusal::Unlisted);
             return Executed { number, operation: requested(), outcome };
         };
         if number <= session.record().acknowledged {
-            return Executed { number, operation: requested(), outcome: Outcome::Acknowledged };
+            return Executed {
+                number,
+                operation: requested(),
+                outcome: ExecutionOutcome::Acknowledged,
+            };
         }
         if session.has_kept(&self.tree, context.client, number) {
-            return Executed { number, operation: requested(), outcome: Outcome::Repeated };
+            return Executed {
+                number,
+                operation: requested(),
+                outcome: ExecutionOutcome::Repeated,
+            };
         }
         if let Err(refusal) = self.require_room(context.client, session, number) {
-            return Executed { number, operation: requested(), outcome: Outcome::Refused(refusal) };
+            return Executed {
+                number,
+                operation: requested(),
+                outcome: ExecutionOutcome::Refused(refusal),
+            };
         }
         let mut clients = Clients::new(&self.tree, context.time);
         let result = protocol(operation, &mut clients);
@@ -492,7 +504,7 @@ impl State {
         let result = self.limits.bounded(result, &*self.service).into();
         let kept = Kept { operation: requested(), seq: context.seq, result };
         session.keep(number, kept.clone());
-        Executed { number, operation: kept.operation, outcome: Outcome::Executed(kept) }
+        Executed { number, operation: kept.operation, outcome: ExecutionOutcome::Executed(kept) }
     }
 
     /// Requires room for another reply in the window and in bytes.
@@ -542,7 +554,7 @@ fn refuse_all(request: &RequestRef<'_>, refusal: Refusal) -> Vec<Executed> {
         .map(|(number, operation)| Executed {
             number,
             operation: request.session.digest_of(operation),
-            outcome: Outcome::Refused(refusal),
+            outcome: ExecutionOutcome::Refused(refusal),
         })
         .collect()
 }

@@ -120,7 +120,7 @@ impl Sender {
         send: &mut dyn FnMut(Outgoing),
     ) {
         self.replica.remember(&message);
-        let sent = self.behaviour.tell(&mut self.replica, to, message.clone());
+        let sent = self.behaviour.on_send(&mut self.replica, to, message.clone());
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
             self.log(&format!("replica {to}"), &describe_message(&message), &sent);
@@ -131,7 +131,7 @@ impl Sender {
     }
 
     fn send_to_client(&mut self, to: ClientId, message: ToClient, send: &mut dyn FnMut(Outgoing)) {
-        let sent = self.behaviour.tell_client(&mut self.replica, to, message.clone());
+        let sent = self.behaviour.on_reply(&mut self.replica, to, message.clone());
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_answer).collect();
             self.log(&format!("client {to}"), &describe_answer(&message), &sent);

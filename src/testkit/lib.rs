@@ -36,7 +36,7 @@
 //! struct Uncommitted;
 //!
 //! impl Behaviour for Uncommitted {
-//!     fn tell(
+//!     fn on_send(
 //!         &mut self,
 //!         _: &mut ByzantineReplica,
 //!         _: ReplicaId,

@@ -18,7 +18,7 @@ use quorate_node::{Handle, Node, NodeError, Options, Setup};
 use quorate_sim::byzantine::{
     Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
 };
-use quorate_state::Service;
+use quorate_state::RawService;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -84,7 +84,7 @@ pub struct Builder {
     clients: u32,
     byzantine: BTreeMap<u16, Result<BehaviourKind, UnknownBehaviour>>,
     parameters: Parameters,
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
 }
 
 impl Builder {
@@ -121,7 +121,7 @@ impl Builder {
     }
 
     /// Sets the replicated service. Default: the key-value service.
-    pub fn service(mut self, service: Arc<dyn Service>) -> Builder {
+    pub fn service(mut self, service: Arc<dyn RawService>) -> Builder {
         self.service = service;
         self
     }
@@ -182,7 +182,7 @@ pub struct Cluster {
     nodes: BTreeMap<u16, Handle>,
     layout: Layout,
     byzantine: BTreeMap<u16, BehaviourKind>,
-    service: Arc<dyn Service>,
+    service: Arc<dyn RawService>,
     collusion: Arc<Mutex<Collusion>>,
     next_client: AtomicUsize,
     _folder: TempDir,

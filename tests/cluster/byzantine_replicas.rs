@@ -38,7 +38,7 @@ static DROPPED: AtomicU64 = AtomicU64::new(0);
 struct Uncommitted;
 
 impl Behaviour for Uncommitted {
-    fn tell(
+    fn on_send(
         &mut self,
         _: &mut ByzantineReplica,
         _: ReplicaId,

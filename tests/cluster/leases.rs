@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 use quorate_client::{Client, Error};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
-use quorate_state::{Context, Data, KeyRange, Service, View};
+use quorate_state::{Context, Data, KeyRange, RawService, Snapshot};
 use quorate_testkit::Cluster;
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ impl Leases {
     }
 }
 
-impl Service for Leases {
+impl RawService for Leases {
     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
         let answer = match wire::decode(operation, MAX_BYTES) {
             Ok(request) => self.answer(context, request, data),
@@ -100,7 +100,7 @@ impl Service for Leases {
     }
 
     /// Refuses reads that are not ordered: they have no agreed time, so leases could not expire.
-    fn query(&self, _: ClientId, _: &[u8], _: &View<'_>) -> Vec<u8> {
+    fn query(&self, _: ClientId, _: &[u8], _: &Snapshot<'_>) -> Vec<u8> {
         wire::encode(&Answer::Malformed)
     }
 

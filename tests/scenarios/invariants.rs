@@ -5,7 +5,7 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Put};
 use quorate_message::{Batch, Item, PeerMessage, Request};
 use quorate_replica::Notice;
-use quorate_state::Service;
+use quorate_state::RawService;
 use std::collections::{BTreeMap, BTreeSet};
 use world::World;
 use world::show;
@@ -146,7 +146,7 @@ fn check_exactly_once(
         if replica.executed() != Seq(last) || replica.is_diverged() {
             continue;
         }
-        let data = quorate_state::View::new(replica.state().tree());
+        let data = quorate_state::Snapshot::new(replica.state().tree());
         for (key, value) in &values {
             let found = KeyValue.query(ClientId(0), &KvOperation::get(key).to_bytes(), &data);
             let found = KvResult::from_bytes(&found).expect("a result");

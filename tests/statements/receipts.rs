@@ -19,8 +19,8 @@ use quorate_message::{
 use quorate_session::Receipt;
 use quorate_session::statement::{self, Report};
 use quorate_state::{
-    ClientChange, ClientRecord, KeyRange, Limits, Moment, Outcome, RequestRef, Rights, State,
-    clients,
+    ClientChange, ClientRecord, ExecutionOutcome, KeyRange, Limits, Moment, RequestRef, Rights,
+    State, clients,
 };
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Store {
         let executed = self.state.execute_with(&at, request, |operation, _| {
             SignedCommand::from_operation(operation).map(|_| wire::encode(&self.command_result))
         });
-        let Outcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
+        let ExecutionOutcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
         let (operation, result) = (kept.operation, Digest::of(&kept.result));
         let body = |by| message::Receipt { client, number: first, seq, operation, result, by };
         let votes = SIGNERS.map(|by| self.cluster.sign(by, body(by)));

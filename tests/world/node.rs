@@ -9,7 +9,7 @@ use quorate_replica::{
     Compaction, DiskContents, Durable, Effects, Input, Notice, Now, Outgoing, Participation,
     Record, Replica, Save, Settings, StartError, StartOptions, VerifiedRecord,
 };
-use quorate_state::{Service, Tree};
+use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub struct Node {
     /// The cluster in the epoch of this replica.
     pub cluster: Cluster,
     pub settings: Settings,
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn RawService>,
     pub replica: Option<Replica>,
     pub disk: Disk,
     pub now: Instant,

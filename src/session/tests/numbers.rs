@@ -309,7 +309,7 @@ fn state_accepts_requests_after_lost_or_abandoned_numbers() {
         assert!(
             outcomes
                 .iter()
-                .all(|executed| matches!(executed.outcome, service::Outcome::Executed(_))),
+                .all(|executed| matches!(executed.outcome, service::ExecutionOutcome::Executed(_))),
             "{outcomes:?}"
         );
         (state.floor(client).0, state.highest(client).0)

@@ -10,7 +10,8 @@ use quorate_message::{Checkpoint, CheckpointCertificate, Verified, Verifier};
 use quorate_state::state::system_key;
 use quorate_state::tree::Proof;
 use quorate_state::{
-    Context, Data, KeyRange, Limits, Moment, RequestRef, Service, Space, State, Tree, View, data,
+    Context, Data, KeyRange, Limits, Moment, RawService, RequestRef, Snapshot, Space, State, Tree,
+    data,
 };
 
 pub(super) const CHECKPOINT: Seq = Seq(128);
@@ -269,13 +270,13 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         proved.map(|proved| KvResult::from_bytes(&proved.result).expect("a result"))
     };
     let list_proof = |operation: &KvOperation| {
-        let range = KeyValue.proved_range(&operation.to_bytes(), &View::new(&tree));
+        let range = KeyValue.proved_range(&operation.to_bytes(), &Snapshot::new(&tree));
         tree.prove(&data::data_range(&range.expect("a list is provable")))
     };
     let two = list(b"", 2);
     let proof = list_proof(&two);
     assert!(wire::size(&proof) < 8 << 10, "{} bytes", wire::size(&proof));
-    let expected = KeyValue.query(ME, &two.to_bytes(), &View::new(&tree));
+    let expected = KeyValue.query(ME, &two.to_bytes(), &Snapshot::new(&tree));
     assert_eq!(check(proof, &two), Ok(KvResult::from_bytes(&expected).expect("a result")));
     let too_short = check(list_proof(&list(b"", 1)), &two);
     assert!(matches!(too_short, Err(InvalidProof::Content(_))), "{too_short:?}");

@@ -230,7 +230,7 @@ fn signed(message: &CheckedPeer) -> Option<PeerMessage> {
 /// A way to deviate from the protocol.
 pub trait Behaviour: Send {
     /// Returns the messages to send to one replica in place of a correct one.
-    fn tell(
+    fn on_send(
         &mut self,
         _: &mut ByzantineReplica,
         _: ReplicaId,
@@ -240,7 +240,7 @@ pub trait Behaviour: Send {
     }
 
     /// Returns the messages to send to a client in place of a correct one.
-    fn tell_client(
+    fn on_reply(
         &mut self,
         _: &mut ByzantineReplica,
         _: ClientId,

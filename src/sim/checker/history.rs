@@ -16,7 +16,7 @@ use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
     Answer, Answers, Done, OperationOutcome, Outcome, ReadFailure, ReadSource, Ticket,
 };
-use quorate_state::{KeyRange, Refusal, Service, View};
+use quorate_state::{KeyRange, RawService, Refusal, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum waiting reads that a replica answers in one step.
@@ -149,7 +149,7 @@ impl Checker {
         }
         let operation = list_all().to_bytes();
         // Without regard to the rights of any client.
-        let data = View::new(replica.state().tree());
+        let data = Snapshot::new(replica.state().tree());
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
         let (summary, expected) = (Summary::of(&data), self.replay.retained(seq));

@@ -218,7 +218,7 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[from].byzantine else { return };
         byzantine.now = self.now;
         byzantine.remember(&message);
-        let messages = behaviour.tell(byzantine, to, message);
+        let messages = behaviour.on_send(byzantine, to, message);
         messages.into_iter().for_each(|message| self.transmit_altered(from, to, epoch, message));
         self.schedule_byzantine_tick(from);
     }
@@ -475,7 +475,7 @@ impl World {
         let id = node.id;
         let messages = match &mut node.byzantine {
             None => vec![message],
-            Some((byzantine, behaviour)) => behaviour.tell_client(byzantine, to, message),
+            Some((byzantine, behaviour)) => behaviour.on_reply(byzantine, to, message),
         };
         if self.links.cut_clients.contains(&(to, id)) {
             return;

@@ -3,7 +3,7 @@
 use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
-use crate::{Denial, View};
+use crate::{Denial, Snapshot};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ fn repeated_request_executes_once_and_keeps_its_reply() {
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     assert_eq!(kept.seq, Seq(1));
     let again = single(run(&mut state, 2, ALICE, 1, 0, &["a"]));
-    assert_eq!(again.outcome, Outcome::Repeated);
+    assert_eq!(again.outcome, ExecutionOutcome::Repeated);
     assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     assert_eq!(stored_operations(&state), ["a"]);
 }
@@ -41,7 +41,7 @@ fn second_operation_with_same_number_is_not_executed() {
     let mut state = journal();
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     let other = single(run(&mut state, 2, ALICE, 1, 0, &["b"]));
-    assert_eq!(other.outcome, Outcome::Repeated);
+    assert_eq!(other.outcome, ExecutionOutcome::Repeated);
     assert_eq!(kept.operation, operation_digest(b"a"), "the reply names the executed operation");
     assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     assert_eq!(stored_operations(&state), ["a"]);
@@ -57,7 +57,10 @@ fn operation_digest_depends_on_session() {
     let (first, acknowledged) = (number(1), number(0));
     let request = RequestRef { client, session, first, acknowledged, operations: &operations };
     let again = single(state.execute(&moment(2), request));
-    assert_eq!((kept.operation, again.outcome), (operation_digest(b"a"), Outcome::Repeated));
+    assert_eq!(
+        (kept.operation, again.outcome),
+        (operation_digest(b"a"), ExecutionOutcome::Repeated)
+    );
     assert_eq!(state.kept(ALICE, number(1)), Some(kept));
     let request = RequestRef { first: number(2), ..request };
     let next = executed(single(state.execute(&moment(3), request)));
@@ -73,7 +76,7 @@ fn acknowledged_operation_is_deleted_and_not_executed_again() {
     assert_eq!(state.floor(ALICE), number(1));
     assert_eq!(state.status(ALICE, number(1)), NumberStatus::Acknowledged);
     let late = single(run(&mut state, 3, ALICE, 1, 0, &["a"]));
-    assert_eq!(late.outcome, Outcome::Acknowledged);
+    assert_eq!(late.outcome, ExecutionOutcome::Acknowledged);
     assert!(matches!(state.status(ALICE, number(2)), NumberStatus::Executed));
     assert_eq!(stored_operations(&state), ["a", "b", "c"]);
 }
@@ -83,9 +86,9 @@ fn acknowledged_operation_is_deleted_and_not_executed_again() {
 fn refuses_number_above_window_only() {
     let mut state = journal();
     let outcomes = run(&mut state, 1, ALICE, 4, 0, &["a", "b"]);
-    assert!(matches!(outcomes[0].outcome, Outcome::Executed(_)));
+    assert!(matches!(outcomes[0].outcome, ExecutionOutcome::Executed(_)));
     let refusal = Refusal::BeyondWindow { last: number(4) };
-    assert_eq!(outcomes[1].outcome, Outcome::Refused(refusal));
+    assert_eq!(outcomes[1].outcome, ExecutionOutcome::Refused(refusal));
     assert_eq!(outcomes[1].operation, operation_digest(b"b"));
     assert_eq!(state.status(ALICE, number(3)), NumberStatus::Open);
     assert_eq!(state.status(ALICE, number(5)), NumberStatus::BeyondWindow);
@@ -103,7 +106,7 @@ fn lowest_open_number_always_has_room() {
     let refusal = Refusal::TooMuchKept { bytes: 7, limit: 20 };
     assert_eq!(
         refused.outcome,
-        Outcome::Refused(refusal),
+        ExecutionOutcome::Refused(refusal),
         "the last place is reserved for number 1"
     );
     executed(single(run(&mut state, 3, ALICE, 1, 0, &["aaaaaa"])));
@@ -117,8 +120,12 @@ fn refused_operation_stops_rest_of_request() {
     let limits = Limits { kept_bytes: 8, ..LIMITS };
     let mut state = State::genesis(Arc::new(Journal), limits, [ALICE]);
     let outcomes = run(&mut state, 1, ALICE, 1, 0, &["a", "b", ""]);
-    assert!(matches!(outcomes[0].outcome, Outcome::Executed(_)));
-    assert!(outcomes[1..].iter().all(|executed| matches!(executed.outcome, Outcome::Refused(_))));
+    assert!(matches!(outcomes[0].outcome, ExecutionOutcome::Executed(_)));
+    assert!(
+        outcomes[1..]
+            .iter()
+            .all(|executed| matches!(executed.outcome, ExecutionOutcome::Refused(_)))
+    );
     assert_eq!(stored_operations(&state), ["a"]);
 }
 
@@ -397,9 +404,13 @@ proptest! {
 /// Whether an operation was refused because its whole request is malformed.
 fn is_in_malformed_request(executed: &Executed) -> bool {
     match executed.outcome {
-        Outcome::Refused(Refusal::BeyondWindow { .. } | Refusal::TooMuchKept { .. }) => false,
-        Outcome::Refused(_) => true,
-        Outcome::Executed(_) | Outcome::Repeated | Outcome::Acknowledged => false,
+        ExecutionOutcome::Refused(Refusal::BeyondWindow { .. } | Refusal::TooMuchKept { .. }) => {
+            false
+        }
+        ExecutionOutcome::Refused(_) => true,
+        ExecutionOutcome::Executed(_)
+        | ExecutionOutcome::Repeated
+        | ExecutionOutcome::Acknowledged => false,
     }
 }
 
@@ -422,14 +433,14 @@ fn transfer(behind: &Tree, ahead: &Tree) -> Result<(), TestCaseError> {
 /// stored operations.
 struct Journal;
 
-impl Service for Journal {
+impl RawService for Journal {
     fn apply(&self, _context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
         let count = data.range(&KeyRange::all()).count() as u64;
         data.put(&count.to_be_bytes(), operation);
         operation.iter().copied().chain([count as u8]).collect()
     }
 
-    fn query(&self, _client: ClientId, operation: &[u8], _data: &View<'_>) -> Vec<u8> {
+    fn query(&self, _client: ClientId, operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
         operation.to_vec()
     }
 
@@ -441,12 +452,12 @@ impl Service for Journal {
 /// Returns results above the limit.
 struct LargeResults;
 
-impl Service for LargeResults {
+impl RawService for LargeResults {
     fn apply(&self, _context: &Context, _operation: &[u8], _data: &mut Data<'_>) -> Vec<u8> {
         vec![0; 1000]
     }
 
-    fn query(&self, _client: ClientId, _operation: &[u8], _data: &View<'_>) -> Vec<u8> {
+    fn query(&self, _client: ClientId, _operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
         vec![0; 1000]
     }
 
@@ -458,12 +469,12 @@ impl Service for LargeResults {
 /// Returns the context that it receives.
 struct ReportContext;
 
-impl Service for ReportContext {
+impl RawService for ReportContext {
     fn apply(&self, context: &Context, _operation: &[u8], _data: &mut Data<'_>) -> Vec<u8> {
         format!("{:?} {:?} {:?}", context.client, context.time, context.seq).into_bytes()
     }
 
-    fn query(&self, client: ClientId, _operation: &[u8], _data: &View<'_>) -> Vec<u8> {
+    fn query(&self, client: ClientId, _operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
         format!("{client:?}").into_bytes()
     }
 
@@ -528,7 +539,7 @@ fn single(mut outcomes: Vec<Executed>) -> Executed {
 
 fn executed(executed: Executed) -> Kept {
     match executed.outcome {
-        Outcome::Executed(kept) => kept,
+        ExecutionOutcome::Executed(kept) => kept,
         other => panic!("not executed now: {other:?}"),
     }
 }
@@ -544,15 +555,16 @@ fn assert_no_effect(
 ) {
     let before = state.digest();
     let outcomes = run(state, 99, client, first, acknowledged, operations);
-    let expected: Vec<Outcome> =
-        refusals.iter().map(|refusal| Outcome::Refused(*refusal)).collect();
-    let outcomes: Vec<Outcome> = outcomes.into_iter().map(|executed| executed.outcome).collect();
+    let expected: Vec<ExecutionOutcome> =
+        refusals.iter().map(|refusal| ExecutionOutcome::Refused(*refusal)).collect();
+    let outcomes: Vec<ExecutionOutcome> =
+        outcomes.into_iter().map(|executed| executed.outcome).collect();
     assert_eq!(outcomes, expected);
     assert_eq!(state.digest(), before);
 }
 
 fn stored_values(state: &State) -> Vec<Blob> {
-    let view = View::new(state.tree());
+    let view = Snapshot::new(state.tree());
     view.range(&KeyRange::all()).map(|(_, entry)| entry.value.clone()).collect()
 }
 
@@ -659,7 +671,7 @@ impl Model {
         let mut outcomes = Vec::new();
         for (number, operation) in (first..).zip(&asked.operations) {
             let outcome = match refusal {
-                Some(refusal) => Outcome::Refused(refusal),
+                Some(refusal) => ExecutionOutcome::Refused(refusal),
                 None => self.execute_operation(seq, asked.client, number, operation),
             };
             let operation = operation_digest(operation);
@@ -703,21 +715,23 @@ impl Model {
         client: ClientId,
         number: u128,
         operation: &Blob,
-    ) -> Outcome {
+    ) -> ExecutionOutcome {
         let client = self.clients.get_mut(&client).expect("the client is listed");
         if number <= client.floor {
-            return Outcome::Acknowledged;
+            return ExecutionOutcome::Acknowledged;
         }
         if client.kept(number).is_some() {
-            return Outcome::Repeated;
+            return ExecutionOutcome::Repeated;
         }
         if number > client.floor + 4 {
-            return Outcome::Refused(Refusal::BeyondWindow { last: saturated(client.floor + 4) });
+            return ExecutionOutcome::Refused(Refusal::BeyondWindow {
+                last: saturated(client.floor + 4),
+            });
         }
         let bytes = client.kept_bytes();
         let is_lowest = (client.floor + 1..number).all(|below| client.kept(below).is_some());
         if bytes + 7 > 20 || (bytes + 14 > 20 && !is_lowest) {
-            return Outcome::Refused(Refusal::TooMuchKept { bytes, limit: 20 });
+            return ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit: 20 });
         }
         let count = self.journal.len() as u8;
         let result: Vec<u8> = operation.iter().copied().chain([count]).collect();
@@ -725,7 +739,7 @@ impl Model {
             Kept { operation: operation_digest(operation), seq: Seq(seq), result: result.into() };
         client.executed.insert(number, kept.clone());
         self.journal.push(operation.clone());
-        Outcome::Executed(kept)
+        ExecutionOutcome::Executed(kept)
     }
 
     fn assert_agrees(&self, state: &State, base: u64) -> Result<(), TestCaseError> {

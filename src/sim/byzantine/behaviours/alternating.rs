@@ -25,22 +25,22 @@ impl AlternatingBehaviour {
 }
 
 impl Behaviour for AlternatingBehaviour {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         to: ReplicaId,
         message: PeerMessage,
     ) -> Vec<PeerMessage> {
-        self.current(sender.now).tell(sender, to, message)
+        self.current(sender.now).on_send(sender, to, message)
     }
 
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         to: ClientId,
         message: ToClient,
     ) -> Vec<ToClient> {
-        self.current(sender.now).tell_client(sender, to, message)
+        self.current(sender.now).on_reply(sender, to, message)
     }
 
     fn on_time(

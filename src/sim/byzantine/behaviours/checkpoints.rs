@@ -78,7 +78,7 @@ pub(super) struct Ager {
 const MAX_OLD_PARTS: usize = 256;
 
 impl Behaviour for Ager {
-    fn tell(
+    fn on_send(
         &mut self,
         _: &mut ByzantineReplica,
         _: ReplicaId,

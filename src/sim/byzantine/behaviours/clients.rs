@@ -34,7 +34,7 @@ impl WrongResults {
 }
 
 impl Behaviour for WrongResults {
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,
@@ -72,7 +72,7 @@ impl Behaviour for WrongResults {
 pub(super) struct FalseResults;
 
 impl Behaviour for FalseResults {
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,
@@ -155,7 +155,7 @@ pub(super) struct Prover {
 const MAX_PROOFS: usize = 32;
 
 impl Behaviour for Prover {
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,
@@ -202,7 +202,7 @@ impl Behaviour for Prover {
 pub(super) struct Denier;
 
 impl Behaviour for Denier {
-    fn tell_client(&mut self, _: &mut ByzantineReplica, _: ClientId, _: ToClient) -> Vec<ToClient> {
+    fn on_reply(&mut self, _: &mut ByzantineReplica, _: ClientId, _: ToClient) -> Vec<ToClient> {
         vec![]
     }
 }
@@ -211,7 +211,7 @@ impl Behaviour for Denier {
 pub(super) struct Refuser;
 
 impl Behaviour for Refuser {
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,

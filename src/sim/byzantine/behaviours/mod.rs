@@ -281,7 +281,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
 struct Stateless(fn(&mut ByzantineReplica, ReplicaId, PeerMessage) -> Vec<PeerMessage>);
 
 impl Behaviour for Stateless {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         to: ReplicaId,
@@ -341,7 +341,7 @@ impl Delays {
 }
 
 impl Behaviour for Delays {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         to: ReplicaId,

@@ -67,7 +67,7 @@ pub(super) struct Mutator {
 }
 
 impl Behaviour for Mutator {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ReplicaId,
@@ -97,7 +97,7 @@ impl Behaviour for Mutator {
     }
 
     /// Changes one bit of an answer, and signs it again.
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,

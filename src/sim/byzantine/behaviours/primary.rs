@@ -194,7 +194,7 @@ pub(super) struct Doubler {
 }
 
 impl Behaviour for Doubler {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ReplicaId,
@@ -331,7 +331,7 @@ pub(super) fn reserve_the_end(
 pub(super) struct StaleProposer(BTreeMap<ItemKey, Item>);
 
 impl Behaviour for StaleProposer {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ReplicaId,
@@ -363,7 +363,7 @@ impl Default for Slow {
 const LONGEST_DELAY: Span = Span::seconds(5);
 
 impl Behaviour for Slow {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         to: ReplicaId,

@@ -116,7 +116,7 @@ fn forge<T: Visit + Clone>(sender: &mut ByzantineReplica, mut message: T) -> Vec
 pub(super) struct SignatureForger;
 
 impl Behaviour for SignatureForger {
-    fn tell(
+    fn on_send(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ReplicaId,
@@ -125,7 +125,7 @@ impl Behaviour for SignatureForger {
         forge(sender, message)
     }
 
-    fn tell_client(
+    fn on_reply(
         &mut self,
         sender: &mut ByzantineReplica,
         _: ClientId,
