@@ -349,8 +349,8 @@ mod tests {
     use quorate_core::types::{Seq, View};
     use quorate_message::epoch::CONFIGURATION;
     use quorate_message::{
-        ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
-        Prepare, Signed, Verified,
+        ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis,
+        Parameters, Prepare, Signed, Verified,
     };
     use quorate_state::state::system_key;
     use quorate_state::{KeyRange, Tree};
@@ -370,7 +370,7 @@ mod tests {
             Signed::sign(Prepare { view: View(0), seq, digest, by }, &next.id(), &key(9))
         };
         let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
-        let verify = |links: Vec<Link>| {
+        let verify = |links: Vec<EpochProof>| {
             let record = SavedEvidence { links: links.into(), evidence: evidence.clone() };
             parse_record(&hex(&wire::encode(&record)), &verifier)
         };
@@ -398,7 +398,7 @@ mod tests {
     }
 
     /// The link from epoch 0 to the next one, signed by three replicas.
-    fn link(first: &ActiveEpoch, next: &Configuration) -> Link {
+    fn link(first: &ActiveEpoch, next: &Configuration) -> EpochProof {
         let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&entry, wire::encode(next).into(), next.start);
         let (seq, digest) = (next.start, state.digest());
@@ -409,6 +409,6 @@ mod tests {
         let votes = [0, 1, 2].map(sign);
         let certificate = CheckpointCertificate::new(first.committee(), seq, digest, &votes);
         let certificate = certificate.expect("a quorum").into_inner();
-        Link { certificate, configuration: state.prove(&KeyRange::single(&entry)) }
+        EpochProof { certificate, configuration: state.prove(&KeyRange::single(&entry)) }
     }
 }

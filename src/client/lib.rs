@@ -65,7 +65,7 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::KeyValue;
 use quorate_message::{CommandResult, SignedCommand, ToClient};
 use quorate_net as net;
-use quorate_net::{Directory, Endpoint, Identity, Links};
+use quorate_net::{Directory, Endpoint, Identity, PeerConnections};
 use quorate_session::outcome::{
     Answer, Answers, Done, Freshness, Outcome, ReadFailure, ReceiptFailure,
 };
@@ -216,8 +216,9 @@ impl Client {
         let session = Session::new(Instant(0), setup, access.settings, start, nonce);
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
-        let connections = Connections { links: Links::default(), endpoint, frames: sender };
-        connections.links.follow(&connections.endpoint, Some(&connections.frames));
+        let connections =
+            Connections { links: PeerConnections::default(), endpoint, frames: sender };
+        connections.links.update_from_directory(&connections.endpoint, Some(&connections.frames));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from_micros(access.settings.timeout.0);

@@ -10,10 +10,10 @@ use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::{ActiveEpoch, Member, Verifier};
 use quorate_net::client_query::{ClientQuery, decode_response};
 use quorate_net::endpoint::BadEndpoint;
-use quorate_net::link::link_state_after;
+use quorate_net::peer_connection::link_state_after;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::Status;
-use quorate_net::{Connection, Endpoint, LinkState};
+use quorate_net::{Connection, ConnectionState, Endpoint};
 use quorate_session::links::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -154,7 +154,7 @@ async fn ask_one<T: DeserializeOwned>(
         why: error.to_string(),
         is_refusal: matches!(
             link_state_after(&error),
-            LinkState::Refused(_) | LinkState::KeyRefused(_)
+            ConnectionState::Refused(_) | ConnectionState::KeyRefused(_)
         ),
     })?;
     let Connection { mut reader, mut writer, .. } = connection;

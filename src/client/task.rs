@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{ActiveEpoch, CheckedGenesis, Member, ToClient};
-use quorate_net::{Alarm, Endpoint, LinkState, Links, Received};
+use quorate_message::{ActiveEpoch, Member, ToClient, VerifiedGenesis};
+use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections, Received};
 use quorate_session::outcome::{Freshness, Outcome, ReadFailure, Recipient, SubmitError, Ticket};
 use quorate_session::{Query, Session};
 use quorate_state::Refusal;
@@ -61,7 +61,7 @@ struct Waiting {
 
 /// The connections of a client to the replicas.
 pub(super) struct Connections {
-    pub(super) links: Links,
+    pub(super) links: PeerConnections,
     pub(super) endpoint: Endpoint,
     /// Receives the frames of all replicas.
     pub(super) frames: mpsc::Sender<Received>,
@@ -75,7 +75,7 @@ impl Connections {
             self.endpoint.directory().forget_joined();
         }
         self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
-        self.links.follow(&self.endpoint, Some(&self.frames));
+        self.links.update_from_directory(&self.endpoint, Some(&self.frames));
     }
 }
 
@@ -104,7 +104,7 @@ impl Driver {
         session: Session<Ed25519>,
         file: Option<SessionFile>,
         connections: Connections,
-        genesis: &CheckedGenesis,
+        genesis: &VerifiedGenesis,
         began: tokio::time::Instant,
         observer: Option<AnswerObserver>,
     ) -> Driver {
@@ -217,7 +217,7 @@ impl Driver {
         let is_other = epoch.member(from).is_some_and(|member| member.identity != tls_key);
         // A later replica may have this number. It tells its epoch, and proves it by links.
         let is_later = match &message {
-            ToClient::Links(_) => true,
+            ToClient::EpochProofs(_) => true,
             ToClient::Confirmed(other, _)
             | ToClient::Refused(other, ..)
             | ToClient::ReadAnswer { epoch: other, .. }
@@ -431,8 +431,10 @@ impl Driver {
         links
             .iter()
             .filter_map(|link| match link.state() {
-                LinkState::Refused(why) | LinkState::KeyRefused(why) => Some(why),
-                LinkState::Dialing | LinkState::Connected | LinkState::Unreachable(_) => None,
+                ConnectionState::Refused(why) | ConnectionState::KeyRefused(why) => Some(why),
+                ConnectionState::Dialing
+                | ConnectionState::Connected
+                | ConnectionState::Unreachable(_) => None,
             })
             .collect()
     }
@@ -446,7 +448,7 @@ impl Driver {
         let committee = self.session.epoch().committee();
         let links = committee.replicas().filter_map(|member| self.connections.links.to(member));
         let mut reasons = links.filter_map(|link| {
-            let LinkState::KeyRefused(why) = link.state() else { return None };
+            let ConnectionState::KeyRefused(why) = link.state() else { return None };
             Some(why)
         });
         let why = reasons.nth(committee.quorum() - 1)?;
@@ -478,7 +480,7 @@ impl Driver {
         let links = self.connections.links.all();
         if reasons.len() >= quorum
             && !self.is_quorum_left()
-            && links.iter().all(|link| link.state() != LinkState::Dialing)
+            && links.iter().all(|link| link.state() != ConnectionState::Dialing)
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
         {
@@ -513,11 +515,11 @@ impl Driver {
         let links = self.connections.links.all();
         let missing = links.iter().filter_map(|link| {
             let why = match link.state() {
-                LinkState::Connected => return None,
-                LinkState::Dialing => "no answer yet".to_owned(),
-                LinkState::Unreachable(why)
-                | LinkState::Refused(why)
-                | LinkState::KeyRefused(why) => why.to_string(),
+                ConnectionState::Connected => return None,
+                ConnectionState::Dialing => "no answer yet".to_owned(),
+                ConnectionState::Unreachable(why)
+                | ConnectionState::Refused(why)
+                | ConnectionState::KeyRefused(why) => why.to_string(),
             };
             Some((link.to(), why))
         });
@@ -586,14 +588,14 @@ mod tests {
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
-    use quorate_net::{Directory, Identity, Limits, Link, Listed, Party};
+    use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
     use quorate_session::{Settings, Setup, Start};
 
     fn key(seed: u8) -> SecretKey {
         SecretKey::from_seed(&[seed; 32])
     }
 
-    fn genesis() -> Arc<CheckedGenesis> {
+    fn genesis() -> Arc<VerifiedGenesis> {
         let replicas: List<PublicKey> = (0..4).map(|replica| key(replica).public()).collect();
         let genesis = Genesis {
             name: b"test".to_vec().into(),
@@ -607,7 +609,7 @@ mod tests {
         genesis.checked().expect("a valid genesis")
     }
 
-    fn session(genesis: &Arc<CheckedGenesis>) -> Session<Ed25519> {
+    fn session(genesis: &Arc<VerifiedGenesis>) -> Session<Ed25519> {
         let setup = Setup {
             client: ClientId(0),
             signer: Box::new(key(9)),
@@ -630,7 +632,7 @@ mod tests {
         let endpoint =
             Endpoint::new(directory.expect("valid members"), identity, Limits::default());
         Connections {
-            links: Links::idle((0..4).map(ReplicaId)),
+            links: PeerConnections::idle((0..4).map(ReplicaId)),
             endpoint: endpoint.expect("a listed key"),
             frames: mpsc::channel(1).0,
         }
@@ -644,7 +646,7 @@ mod tests {
 
     fn connected_driver(file: Option<SessionFile>) -> Driver {
         let connections = connections();
-        connections.links.for_each(Link::set_connected);
+        connections.links.for_each(PeerConnection::set_connected);
         driver(file, connections)
     }
 
@@ -687,13 +689,13 @@ mod tests {
     }
 
     /// So many links in each state.
-    fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> Links {
-        let links = Links::idle((0..refused + unreachable + dialing).map(ReplicaId));
+    fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> PeerConnections {
+        let links = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
         links.for_each(|link| {
             if link.to().0 < refused {
-                link.set_disconnected(LinkState::KeyRefused("not listed".into()));
+                link.set_disconnected(ConnectionState::KeyRefused("not listed".into()));
             } else if link.to().0 < refused + unreachable {
-                link.set_disconnected(LinkState::Unreachable("no route".into()));
+                link.set_disconnected(ConnectionState::Unreachable("no route".into()));
             }
         });
         links

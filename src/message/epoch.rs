@@ -1,13 +1,13 @@
 //! Epochs: each is one PBFT instance with voting keys of its own (EP).
 //!
 //! An epoch ends at a checkpoint. The state at that checkpoint holds the [`Configuration`] of the
-//! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`Link`]
+//! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`EpochProof`]
 //! from one epoch to the next. All links since the genesis form the **chain**.
 
 pub use super::admins::Admins;
 
 use super::certificate::CheckpointCertificate;
-use super::genesis::{CheckedGenesis, Parameters};
+use super::genesis::{Parameters, VerifiedGenesis};
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey};
@@ -83,7 +83,7 @@ pub struct Configuration {
 
 impl Configuration {
     /// The configuration of epoch 0.
-    pub fn first(genesis: &CheckedGenesis) -> Configuration {
+    pub fn first(genesis: &VerifiedGenesis) -> Configuration {
         let keys = genesis.replicas.iter().zip(&genesis.identities);
         let members = (0..).map(ReplicaId).zip(keys).map(|(id, (key, identity))| Member {
             id,
@@ -138,7 +138,7 @@ impl Configuration {
 /// An epoch as seen by its members: the configuration, and the values that follow from it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ActiveEpoch {
-    genesis: Arc<CheckedGenesis>,
+    genesis: Arc<VerifiedGenesis>,
     configuration: Configuration,
     id: ClusterId,
     committee: Committee,
@@ -148,13 +148,13 @@ pub struct ActiveEpoch {
 
 impl ActiveEpoch {
     /// Epoch 0 of a cluster.
-    pub fn first(genesis: Arc<CheckedGenesis>) -> Arc<ActiveEpoch> {
+    pub fn first(genesis: Arc<VerifiedGenesis>) -> Arc<ActiveEpoch> {
         let configuration = Configuration::first(&genesis);
         let first = ActiveEpoch::new(genesis, configuration);
         Arc::new(first.expect("a checked genesis has valid members"))
     }
 
-    fn new(genesis: Arc<CheckedGenesis>, configuration: Configuration) -> Option<ActiveEpoch> {
+    fn new(genesis: Arc<VerifiedGenesis>, configuration: Configuration) -> Option<ActiveEpoch> {
         let (id, committee) = (configuration.id(), configuration.committee()?);
         configuration.parameters.check().ok()?;
         Some(ActiveEpoch { genesis, configuration, id, committee, former: Vec::new() })
@@ -212,7 +212,7 @@ impl ActiveEpoch {
     }
 
     /// The genesis of the cluster.
-    pub fn genesis(&self) -> &Arc<CheckedGenesis> {
+    pub fn genesis(&self) -> &Arc<VerifiedGenesis> {
         &self.genesis
     }
 }
@@ -226,14 +226,14 @@ impl Deref for ActiveEpoch {
 
 /// Proves the configuration of an epoch to holders of the configuration before.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct Link {
+pub struct EpochProof {
     /// The certificate of the checkpoint at which the epoch before ended, signed in that epoch.
     pub certificate: CheckpointCertificate,
     /// Proves the configuration against the digest of that checkpoint.
     pub configuration: Proof,
 }
 
-impl Link {
+impl EpochProof {
     /// The configuration in the state that the certificate names. The caller verifies the certificate.
     pub(super) fn proved_configuration(&self) -> Option<Configuration> {
         let range = KeyRange::single(&system_key(CONFIGURATION));
@@ -245,14 +245,14 @@ impl Link {
 
 /// A verified link, and the epoch that it proves.
 #[derive(Clone, Debug)]
-pub struct CheckedLink {
+pub struct VerifiedEpochProof {
     /// The link.
-    pub link: Arc<Link>,
+    pub link: Arc<EpochProof>,
     /// The epoch that begins with the link's checkpoint.
     pub epoch: Arc<ActiveEpoch>,
 }
 
-impl CheckedLink {
+impl VerifiedEpochProof {
     /// The certificate of the checkpoint with which the epoch begins.
     pub fn certificate(&self) -> Verified<CheckpointCertificate> {
         Verified::new(self.link.certificate.clone())
@@ -261,7 +261,7 @@ impl CheckedLink {
 
 impl Verified<CheckpointCertificate> {
     /// The certificate of a link that was verified with the chain.
-    pub fn of_link(link: &Link) -> Verified<CheckpointCertificate> {
+    pub fn of_link(link: &EpochProof) -> Verified<CheckpointCertificate> {
         Verified::new(link.certificate.clone())
     }
 }

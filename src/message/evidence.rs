@@ -3,7 +3,7 @@
 //! Anybody who has the configuration of the epoch can verify it.
 
 use super::bodies::{Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
-use super::epoch::Link;
+use super::epoch::EpochProof;
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::types::ReplicaId;
@@ -30,7 +30,7 @@ pub enum Evidence {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SavedEvidence {
     /// The links from epoch 0 to the epoch of the evidence.
-    pub links: List<Link>,
+    pub links: List<EpochProof>,
     /// The evidence.
     pub evidence: Evidence,
 }

@@ -192,7 +192,7 @@ impl Genesis {
 
 /// A valid genesis with its computed values. Created by [`Genesis::checked`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CheckedGenesis {
+pub struct VerifiedGenesis {
     genesis: Genesis,
     committee: Committee,
     cluster: ClusterId,
@@ -200,14 +200,14 @@ pub struct CheckedGenesis {
 
 impl Genesis {
     /// Checks the genesis, and computes the cluster id once.
-    pub fn checked(self) -> Result<Arc<CheckedGenesis>, BadGenesis> {
+    pub fn checked(self) -> Result<Arc<VerifiedGenesis>, BadGenesis> {
         let committee = self.check()?;
         let cluster = self.cluster();
-        Ok(Arc::new(CheckedGenesis { genesis: self, committee, cluster }))
+        Ok(Arc::new(VerifiedGenesis { genesis: self, committee, cluster }))
     }
 }
 
-impl CheckedGenesis {
+impl VerifiedGenesis {
     /// The size of the cluster and its quorums.
     pub fn committee(&self) -> Committee {
         self.committee
@@ -219,7 +219,7 @@ impl CheckedGenesis {
     }
 }
 
-impl Deref for CheckedGenesis {
+impl Deref for VerifiedGenesis {
     type Target = Genesis;
     fn deref(&self) -> &Genesis {
         &self.genesis

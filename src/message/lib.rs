@@ -12,15 +12,15 @@ pub mod batch;
 pub mod bodies;
 pub mod certificate;
 pub mod command;
+pub mod envelope;
 pub mod epoch;
 pub mod evidence;
 pub mod genesis;
-pub mod genuine;
 pub mod new_view;
 pub mod reject;
-pub mod travel;
 pub mod unverified;
 pub mod verified;
+pub mod verified_batch;
 pub mod verify;
 
 pub use batch::{Batch, Item};
@@ -34,15 +34,17 @@ pub use certificate::{
 pub use command::{
     Change, Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, SignedCommand,
 };
-pub use epoch::{ActiveEpoch, Admins, CheckedLink, Configuration, Contact, Link, Member};
-pub use evidence::{Evidence, SavedEvidence};
-pub use genesis::{CheckedGenesis, Genesis, Parameters};
-pub use genuine::{Checked, Genuine, Proposed, Unchecked};
-pub use reject::Reject;
-pub use travel::{
-    CheckedClient, CheckedPeer, CheckedStartAnswer, ClientMessage, Fetch, Held, PeerMessage, Reply,
-    ReplyOutcome, SlotStatus, StartAnswer, Status, ToClient,
+pub use envelope::{
+    ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SignedVote, SlotStatus, StartAnswer,
+    Status, ToClient, VerifiedClientMessage, VerifiedPeerMessage, VerifiedStartAnswer,
 };
+pub use epoch::{
+    ActiveEpoch, Admins, Configuration, Contact, EpochProof, Member, VerifiedEpochProof,
+};
+pub use evidence::{Evidence, SavedEvidence};
+pub use genesis::{Genesis, Parameters, VerifiedGenesis};
+pub use reject::Reject;
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;
+pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 pub use verify::Verifier;

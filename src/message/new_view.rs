@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The start of a new view, as computed from a quorum of view-changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Outcome {
+pub struct NewViewPlan {
     /// The highest stable checkpoint in the view-changes (`min-s` in the paper).
     pub stable: Seq,
     /// The chosen digest for each number from there to the highest prepared one: that of the
@@ -23,7 +23,7 @@ pub struct Outcome {
 pub fn decide<'a>(
     start: Seq,
     view_changes: impl IntoIterator<Item = &'a ViewChange> + Clone,
-) -> Outcome {
+) -> NewViewPlan {
     let stable = view_changes.clone().into_iter().map(|change| change.stable_seq(start));
     let stable = stable.max().unwrap_or(start);
     let best = highest_prepared(view_changes, stable);
@@ -32,7 +32,7 @@ pub fn decide<'a>(
         .map(Seq)
         .map(|seq| (seq, best.get(&seq).map_or(NULL, |(_, digest)| *digest)))
         .collect();
-    Outcome { stable, chosen }
+    NewViewPlan { stable, chosen }
 }
 
 /// The view and digest of the highest prepared certificate for each number above `stable`.

@@ -5,8 +5,8 @@
 //! other rules, on any thread. Then [`Verifier::verify_messages`] checks the signatures and
 //! releases the messages.
 
+use super::envelope::{VerifiedClientMessage, VerifiedPeerMessage};
 use super::reject::Reject;
-use super::travel::{CheckedClient, CheckedPeer};
 use super::verify::Verifier;
 use quorate_core::crypto::{Check, Scheme};
 use quorate_core::types::Epoch;
@@ -17,9 +17,9 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Clone, Debug)]
 pub enum Received {
     /// From a replica, with the epoch that the message names.
-    Peer(Epoch, Box<CheckedPeer>),
+    Peer(Epoch, Box<VerifiedPeerMessage>),
     /// From a client.
-    Client(CheckedClient),
+    Client(VerifiedClientMessage),
 }
 
 /// A message that passed all checks but that of its signatures.
@@ -117,7 +117,9 @@ impl UnverifiedMessage {
         let Received::Peer(_, peer) = &self.content else { return false };
         matches!(
             **peer,
-            CheckedPeer::Fetch(_) | CheckedPeer::StartQuery(_) | CheckedPeer::Status(_)
+            VerifiedPeerMessage::Fetch(_)
+                | VerifiedPeerMessage::StartQuery(_)
+                | VerifiedPeerMessage::Status(_)
         )
     }
 

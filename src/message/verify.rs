@@ -14,17 +14,17 @@ use super::certificate::{
     CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate, ReceiptCertificate,
 };
 use super::command::{MAX_CHANGES, SignedCommand};
-use super::epoch::{ActiveEpoch, CheckedLink, Link};
+use super::envelope::{
+    ClientMessage, Fetch, PeerMessage, SignedVote, StartAnswer, Status, VerifiedClientMessage,
+    VerifiedPeerMessage, VerifiedStartAnswer,
+};
+use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::evidence::Evidence;
-use super::genesis::CheckedGenesis;
-use super::genuine::{Checked, Genuine, Proposed, Unchecked};
+use super::genesis::VerifiedGenesis;
 use super::new_view;
 use super::reject::Reject;
-use super::travel::{
-    CheckedClient, CheckedPeer, CheckedStartAnswer, ClientMessage, Fetch, Held, PeerMessage,
-    StartAnswer, Status,
-};
 use super::verified::Verified;
+use super::verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 use quorate_core::crypto::{self, Check, PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
@@ -48,7 +48,7 @@ type Verdict = Result<(), Reject>;
 
 impl<S: Scheme> Verifier<S> {
     /// Creates a verifier for epoch 0 of this cluster.
-    pub fn new(genesis: Arc<CheckedGenesis>, scheme: S) -> Verifier<S> {
+    pub fn new(genesis: Arc<VerifiedGenesis>, scheme: S) -> Verifier<S> {
         Verifier::for_epoch(ActiveEpoch::first(genesis), scheme)
     }
 
@@ -78,75 +78,85 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Decodes and verifies a replica's message. Returns the epoch that it names, too.
-    pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, CheckedPeer), Reject> {
+    pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
         if epoch != self.epoch.number() {
             // An answer to late links would cause another answer.
             ensure(!PeerMessage::is_links(message), Reject::OtherEpoch)?;
-            return Ok((epoch, CheckedPeer::OtherEpoch));
+            return Ok((epoch, VerifiedPeerMessage::OtherEpoch));
         }
         let message = wire::decode(message, wire::MAX_BYTES).map_err(|_| Reject::Malformed)?;
         Ok((epoch, self.peer(message)?))
     }
 
     /// Decodes and verifies a client's message.
-    pub fn client_bytes(&self, bytes: &[u8]) -> Result<CheckedClient, Reject> {
+    pub fn client_bytes(&self, bytes: &[u8]) -> Result<VerifiedClientMessage, Reject> {
         self.client(wire::decode(bytes, wire::MAX_BYTES).map_err(|_| Reject::Malformed)?)
     }
 
     /// Verifies a replica's message.
-    pub fn peer(&self, message: PeerMessage) -> Result<CheckedPeer, Reject> {
+    pub fn peer(&self, message: PeerMessage) -> Result<VerifiedPeerMessage, Reject> {
         Ok(match message {
-            PeerMessage::Relay(request) => CheckedPeer::Relay(self.request(request)?),
-            PeerMessage::NextKey(next) => CheckedPeer::NextKey(self.signed(next)?),
-            PeerMessage::TimerReport(report) => CheckedPeer::TimerReport(self.signed(report)?),
-            PeerMessage::Propose(proposal, batch) => self.proposal(proposal, batch)?,
-            PeerMessage::Prepare(vote) => CheckedPeer::Prepare(self.signed(vote)?),
-            PeerMessage::Commit(vote) => CheckedPeer::Commit(self.signed(vote)?),
-            PeerMessage::Checkpoint(vote) => CheckedPeer::Checkpoint(self.signed(vote)?),
-            PeerMessage::ViewChange(view_change) => {
-                CheckedPeer::ViewChange(self.signed(view_change)?)
+            PeerMessage::Relay(request) => VerifiedPeerMessage::Relay(self.request(request)?),
+            PeerMessage::NextKey(next) => VerifiedPeerMessage::NextKey(self.signed(next)?),
+            PeerMessage::TimerReport(report) => {
+                VerifiedPeerMessage::TimerReport(self.signed(report)?)
             }
-            PeerMessage::NewView(new_view) => CheckedPeer::NewView(self.signed(new_view)?),
-            PeerMessage::Stable(certificate) => CheckedPeer::Stable(self.certificate(certificate)?),
-            PeerMessage::Status(status) => CheckedPeer::Status(self.status(status)?),
-            PeerMessage::Fetch(fetch) => CheckedPeer::Fetch(self.fetch(fetch)?),
-            PeerMessage::Batch(batch) => CheckedPeer::Batch(batch),
+            PeerMessage::Propose(proposal, batch) => self.proposal(proposal, batch)?,
+            PeerMessage::Prepare(vote) => VerifiedPeerMessage::Prepare(self.signed(vote)?),
+            PeerMessage::Commit(vote) => VerifiedPeerMessage::Commit(self.signed(vote)?),
+            PeerMessage::Checkpoint(vote) => VerifiedPeerMessage::Checkpoint(self.signed(vote)?),
+            PeerMessage::ViewChange(view_change) => {
+                VerifiedPeerMessage::ViewChange(self.signed(view_change)?)
+            }
+            PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.signed(new_view)?),
+            PeerMessage::Stable(certificate) => {
+                VerifiedPeerMessage::Stable(self.certificate(certificate)?)
+            }
+            PeerMessage::Status(status) => VerifiedPeerMessage::Status(self.status(status)?),
+            PeerMessage::Fetch(fetch) => VerifiedPeerMessage::Fetch(self.fetch(fetch)?),
+            PeerMessage::Batch(batch) => VerifiedPeerMessage::Batch(batch),
             PeerMessage::Decided(certificate, batch) => self.decided(certificate, batch)?,
             PeerMessage::Part(seq, path, part) => {
                 require_number(seq)?;
-                CheckedPeer::Part(seq, path, part)
+                VerifiedPeerMessage::Part(seq, path, part)
             }
             PeerMessage::NoState(seq) => {
                 require_number(seq)?;
-                CheckedPeer::NoState(seq)
+                VerifiedPeerMessage::NoState(seq)
             }
-            PeerMessage::StartQuery(nonce) => CheckedPeer::StartQuery(nonce),
+            PeerMessage::StartQuery(nonce) => VerifiedPeerMessage::StartQuery(nonce),
             PeerMessage::StartAnswer(answer) => self.start_answer(*answer)?,
-            PeerMessage::Evidence(evidence) => CheckedPeer::Evidence(self.evidence(evidence)?),
-            PeerMessage::Links(links) => CheckedPeer::Links(self.links(links.0)?),
+            PeerMessage::Evidence(evidence) => {
+                VerifiedPeerMessage::Evidence(self.evidence(evidence)?)
+            }
+            PeerMessage::EpochProofs(links) => {
+                VerifiedPeerMessage::EpochProofs(self.links(links.0)?)
+            }
         })
     }
 
     /// Verifies a client's message. The replica checks that the sender is the author.
-    pub fn client(&self, message: ClientMessage) -> Result<CheckedClient, Reject> {
+    pub fn client(&self, message: ClientMessage) -> Result<VerifiedClientMessage, Reject> {
         let limit = self.epoch.parameters.bundle_bytes;
         let require_size =
             |operation: &[u8]| ensure(operation.len() as u64 <= limit, Reject::TooLarge);
         Ok(match message {
-            ClientMessage::Request(request) => CheckedClient::Request(self.request(request)?),
+            ClientMessage::Request(request) => {
+                VerifiedClientMessage::Request(self.request(request)?)
+            }
             ClientMessage::Read(number, operation) => {
                 require_size(&operation)?;
-                CheckedClient::Read(number, operation)
+                VerifiedClientMessage::Read(number, operation)
             }
             ClientMessage::Prove(number, operation) => {
                 require_size(&operation)?;
-                CheckedClient::Prove(number, operation)
+                VerifiedClientMessage::Prove(number, operation)
             }
-            ClientMessage::Session(nonce) => CheckedClient::Session(nonce),
-            ClientMessage::Receipt(number) => CheckedClient::Receipt(number),
-            ClientMessage::Links(epoch) => CheckedClient::Links(epoch),
-            ClientMessage::Confirm(nonce) => CheckedClient::Confirm(nonce),
+            ClientMessage::Session(nonce) => VerifiedClientMessage::Session(nonce),
+            ClientMessage::Receipt(number) => VerifiedClientMessage::Receipt(number),
+            ClientMessage::EpochProofs(epoch) => VerifiedClientMessage::EpochProofs(epoch),
+            ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
         })
     }
 
@@ -155,7 +165,7 @@ impl<S: Scheme> Verifier<S> {
         &self,
         signed: Signed<T>,
     ) -> Result<Verified<Signed<T>>, Reject> {
-        let mut checks = Checks::new(self.context());
+        let mut checks = SignatureChecks::new(self.context());
         checks.signed(&signed)?;
         self.verify_signatures(checks)?;
         Ok(Verified::new(signed))
@@ -168,32 +178,32 @@ impl<S: Scheme> Verifier<S> {
 
     /// Verifies a certificate.
     pub fn certificate<T: Certificate>(&self, certificate: T) -> Result<Verified<T>, Reject> {
-        let mut checks = Checks::new(self.context());
+        let mut checks = SignatureChecks::new(self.context());
         certificate.collect(&mut checks)?;
         self.verify_signatures(checks)?;
         Ok(Verified::new(certificate))
     }
 
     /// Verifies the links in a message, which follow this epoch.
-    fn links(&self, links: Vec<Link>) -> Result<Vec<CheckedLink>, Reject> {
+    fn links(&self, links: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
         ensure(!links.is_empty() && links.len() <= MAX_LINKS, Reject::TooLarge)?;
         self.chain(links)
     }
 
     /// Verifies any number of links that follow this epoch, in order (EP-8).
-    pub fn chain(&self, links: Vec<Link>) -> Result<Vec<CheckedLink>, Reject> {
+    pub fn chain(&self, links: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
         let mut epoch = Arc::clone(&self.epoch);
         let mut checked = Vec::new();
         for link in links {
             let verifier = Verifier { epoch, scheme: &self.scheme };
             epoch = verifier.link(&link)?;
-            checked.push(CheckedLink { link: Arc::new(link), epoch: Arc::clone(&epoch) });
+            checked.push(VerifiedEpochProof { link: Arc::new(link), epoch: Arc::clone(&epoch) });
         }
         Ok(checked)
     }
 
     /// Verifies the link to the next epoch.
-    fn link(&self, link: &Link) -> Result<Arc<ActiveEpoch>, Reject> {
+    fn link(&self, link: &EpochProof) -> Result<Arc<ActiveEpoch>, Reject> {
         let certificate = self.certificate(link.certificate.clone())?;
         let configuration = link.proved_configuration().ok_or(Reject::BadLink)?;
         // Every later state of the epoch has this entry, too. Only the first one begins it.
@@ -206,7 +216,7 @@ impl<S: Scheme> Verifier<S> {
         if !evidence.is_conflict() {
             return Err(Reject::NoConflict);
         }
-        let mut checks = Checks::new(self.context());
+        let mut checks = SignatureChecks::new(self.context());
         // Only the signatures count: a faulty replica's body may break any rule.
         match &evidence {
             Evidence::PrePrepare(first, second) => checks.both_signatures(first, second)?,
@@ -224,20 +234,20 @@ impl<S: Scheme> Verifier<S> {
         &self,
         proposal: Signed<PrePrepare>,
         batch: Option<Batch>,
-    ) -> Result<CheckedPeer, Reject> {
+    ) -> Result<VerifiedPeerMessage, Reject> {
         require_body(proposal.body.digest, batch.as_ref())?;
         let proposal = self.signed(proposal)?;
         let proposed = batch.map_or(Proposed::Null, |batch| self.proposed(batch));
-        Ok(CheckedPeer::Propose(proposal, proposed))
+        Ok(VerifiedPeerMessage::Propose(proposal, proposed))
     }
 
     fn decided(
         &self,
         certificate: CommitCertificate,
         batch: Option<Batch>,
-    ) -> Result<CheckedPeer, Reject> {
+    ) -> Result<VerifiedPeerMessage, Reject> {
         require_body(certificate.digest(), batch.as_ref())?;
-        Ok(CheckedPeer::Decided(self.certificate(certificate)?, batch))
+        Ok(VerifiedPeerMessage::Decided(self.certificate(certificate)?, batch))
     }
 
     /// Checks the limits of a batch, but not the clients' signatures, which is expensive.
@@ -251,32 +261,32 @@ impl<S: Scheme> Verifier<S> {
         if batch.repeats_an_item() {
             return Proposed::Invalid(batch, Reject::RepeatedItem);
         }
-        Proposed::Unchecked(Unchecked::within_limits(batch))
+        Proposed::Unverified(UnverifiedBatch::within_limits(batch))
     }
 
     /// Verifies all clients' signatures in a batch.
-    pub fn check(&self, batch: Unchecked) -> Checked {
+    pub fn check(&self, batch: UnverifiedBatch) -> BatchVerdict {
         let digest = batch.digest();
-        let mut checks = Checks::new(self.context());
+        let mut checks = SignatureChecks::new(self.context());
         let collected = collect_items(&batch, &mut checks);
         let verdict = match collected.and_then(|()| self.verify_signatures(checks)) {
-            Ok(()) => Ok(Genuine::checked(batch)),
+            Ok(()) => Ok(VerifiedBatch::checked(batch)),
             Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
             Err(reject) => Err(reject),
         };
-        Checked { epoch: self.epoch.number(), digest, verdict }
+        BatchVerdict { epoch: self.epoch.number(), digest, verdict }
     }
 
     /// Verifies several batches together, and each alone only if a signature is invalid.
-    pub fn check_all(&self, batches: Vec<Unchecked>) -> Vec<Checked> {
-        let mut checks = Checks::new(self.context());
+    pub fn check_all(&self, batches: Vec<UnverifiedBatch>) -> Vec<BatchVerdict> {
+        let mut checks = SignatureChecks::new(self.context());
         let are_valid = batches.len() > 1
             && batches.iter().all(|batch| collect_items(batch, &mut checks).is_ok())
             && self.verify_signatures(checks).is_ok();
-        let check = |batch: Unchecked| {
+        let check = |batch: UnverifiedBatch| {
             if are_valid {
                 let (epoch, digest) = (self.epoch.number(), batch.digest());
-                Checked { epoch, digest, verdict: Ok(Genuine::checked(batch)) }
+                BatchVerdict { epoch, digest, verdict: Ok(VerifiedBatch::checked(batch)) }
             } else {
                 self.check(batch)
             }
@@ -310,12 +320,12 @@ impl<S: Scheme> Verifier<S> {
         Ok(fetch)
     }
 
-    fn start_answer(&self, answer: StartAnswer) -> Result<CheckedPeer, Reject> {
+    fn start_answer(&self, answer: StartAnswer) -> Result<VerifiedPeerMessage, Reject> {
         if answer.held.len() > MAX_SIGNATURES {
             return Err(Reject::TooLarge);
         }
         require_view(answer.view)?;
-        let mut checks = Checks::new(self.context());
+        let mut checks = SignatureChecks::new(self.context());
         if let Some(certificate) = &answer.highest {
             certificate.collect(&mut checks)?;
         }
@@ -324,16 +334,16 @@ impl<S: Scheme> Verifier<S> {
         }
         for held in &answer.held {
             match held {
-                Held::PrePrepare(signed) => checks.signed(signed)?,
-                Held::Prepare(signed) => checks.signed(signed)?,
-                Held::Commit(signed) => checks.signed(signed)?,
-                Held::Checkpoint(signed) => checks.signed(signed)?,
-                Held::ViewChange(signed) => checks.signed(signed)?,
-                Held::NewView(signed) => checks.signed(signed)?,
+                SignedVote::PrePrepare(signed) => checks.signed(signed)?,
+                SignedVote::Prepare(signed) => checks.signed(signed)?,
+                SignedVote::Commit(signed) => checks.signed(signed)?,
+                SignedVote::Checkpoint(signed) => checks.signed(signed)?,
+                SignedVote::ViewChange(signed) => checks.signed(signed)?,
+                SignedVote::NewView(signed) => checks.signed(signed)?,
             }
         }
         self.verify_signatures(checks)?;
-        Ok(CheckedPeer::StartAnswer(Box::new(CheckedStartAnswer {
+        Ok(VerifiedPeerMessage::StartAnswer(Box::new(VerifiedStartAnswer {
             nonce: answer.nonce,
             view: answer.view,
             highest: answer.highest.map(Verified::new),
@@ -346,7 +356,7 @@ impl<S: Scheme> Verifier<S> {
         Context { epoch: &self.epoch, committee: self.epoch.committee() }
     }
 
-    fn verify_signatures(&self, checks: Checks<'_>) -> Verdict {
+    fn verify_signatures(&self, checks: SignatureChecks<'_>) -> Verdict {
         let distinct: Vec<Check> = checks.collected.into_iter().collect();
         ensure(self.scheme.verify_all(&distinct), Reject::BadSignature)
     }
@@ -359,7 +369,7 @@ struct Context<'a> {
 }
 
 /// Collects the signatures of a message while its rules are checked.
-pub struct Checks<'a> {
+pub struct SignatureChecks<'a> {
     context: Context<'a>,
     collected: BTreeSet<Check>,
 }
@@ -367,18 +377,18 @@ pub struct Checks<'a> {
 /// The rules of a body that need no state.
 pub trait Rules {
     /// Checks the body, and collects the signatures in it.
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict;
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
 }
 
 /// A certificate that can be verified on its own.
 pub trait Certificate {
     /// Checks the members, and collects their signatures.
-    fn collect(&self, checks: &mut Checks<'_>) -> Verdict;
+    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
 }
 
-impl<'a> Checks<'a> {
-    fn new(context: Context<'a>) -> Checks<'a> {
-        Checks { context, collected: BTreeSet::new() }
+impl<'a> SignatureChecks<'a> {
+    fn new(context: Context<'a>) -> SignatureChecks<'a> {
+        SignatureChecks { context, collected: BTreeSet::new() }
     }
 
     /// The key that signs votes or other messages of an author.
@@ -450,7 +460,7 @@ fn ensure(holds: bool, reject: Reject) -> Verdict {
     if holds { Ok(()) } else { Err(reject) }
 }
 
-fn collect_items(batch: &Unchecked, checks: &mut Checks<'_>) -> Verdict {
+fn collect_items(batch: &UnverifiedBatch, checks: &mut SignatureChecks<'_>) -> Verdict {
     batch.items().iter().try_for_each(|item| match item {
         Item::Request(request) => checks.signed(request),
         Item::NextKey(next) => checks.signed(next),
@@ -485,7 +495,7 @@ fn require_place(view: View, seq: Seq) -> Verdict {
 }
 
 impl Rules for Request {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         let parameters = &checks.context.epoch.parameters;
         let bytes: u64 = self.operations.iter().map(|operation| operation.len() as u64).sum();
         if self.operations.len() as u64 > parameters.bundle_operations
@@ -507,26 +517,26 @@ impl Rules for Request {
 }
 
 impl Rules for NextKey {
-    fn rules(&self, _: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
         ensure(self.key.listed().is_ok(), Reject::WrongNextKey)
     }
 }
 
 impl Rules for TimerReport {
-    fn rules(&self, _: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
         ensure((1..=MAX_REPORTED_TIMERS).contains(&self.ended.len()), Reject::WrongTimer)
     }
 }
 
 impl Rules for PrePrepare {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_place(self.view, self.seq)?;
         checks.require_primary(self.by, self.view)
     }
 }
 
 impl Rules for Prepare {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_place(self.view, self.seq)?;
         // The pre-prepare is the primary's vote. A prepare would count twice.
         match checks.require_primary(self.by, self.view) {
@@ -537,20 +547,20 @@ impl Rules for Prepare {
 }
 
 impl Rules for super::bodies::Commit {
-    fn rules(&self, _: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
         require_place(self.view, self.seq)
     }
 }
 
 impl Rules for super::bodies::Checkpoint {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_place(View::FIRST, self.seq)?;
         ensure(checks.context.epoch.is_checkpoint(self.seq), Reject::OutOfRange)
     }
 }
 
 impl Rules for ViewChange {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_view(self.view)?;
         if self.view == View::FIRST || self.prepared.len() as u64 > checks.window() {
             return Err(Reject::BadViewChange);
@@ -573,7 +583,7 @@ impl Rules for ViewChange {
 }
 
 impl Rules for NewView {
-    fn rules(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_view(self.view)?;
         if self.view == View::FIRST {
             return Err(Reject::BadNewView);
@@ -585,13 +595,13 @@ impl Rules for NewView {
 }
 
 impl Rules for Confirmation {
-    fn rules(&self, _: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
         Ok(())
     }
 }
 
 impl Rules for Receipt {
-    fn rules(&self, _: &mut Checks<'_>) -> Verdict {
+    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
         require_place(View::FIRST, self.seq)?;
         if self.number == RequestNumber(0) {
             return Err(Reject::OutOfRange);
@@ -601,7 +611,7 @@ impl Rules for Receipt {
 }
 
 impl NewView {
-    fn check_view_changes(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn check_view_changes(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         let replicas: BTreeMap<ReplicaId, &ViewChange> =
             self.view_changes.iter().map(|change| (change.body.by, &change.body)).collect();
         let in_order = self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
@@ -616,7 +626,7 @@ impl NewView {
     }
 
     /// Recomputes the pre-prepares and compares them (VC-11).
-    fn check_pre_prepares(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn check_pre_prepares(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         let expected = new_view::decide(
             checks.context.epoch.start(),
             self.view_changes.iter().map(|change| &change.body),
@@ -637,7 +647,7 @@ impl NewView {
 }
 
 impl Certificate for PreparedCertificate {
-    fn collect(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.members(self.prepares(), checks.context.committee.quorum() - 1)?;
         checks.signed(self.proposal())?;
         for member in self.prepares() {
@@ -650,7 +660,7 @@ impl Certificate for PreparedCertificate {
 }
 
 impl Certificate for CommitCertificate {
-    fn collect(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.members(self.commits(), checks.context.committee.quorum())?;
         for member in self.commits() {
             let vote = self.commit_of(member);
@@ -662,7 +672,7 @@ impl Certificate for CommitCertificate {
 }
 
 impl Certificate for CheckpointCertificate {
-    fn collect(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.members(self.checkpoints(), checks.context.committee.quorum())?;
         for member in self.checkpoints() {
             let vote = self.checkpoint_of(member);
@@ -674,7 +684,7 @@ impl Certificate for CheckpointCertificate {
 }
 
 impl Certificate for ReceiptCertificate {
-    fn collect(&self, checks: &mut Checks<'_>) -> Verdict {
+    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.members(self.receipts(), checks.context.committee.quorum())?;
         for member in self.receipts() {
             let receipt = self.receipt_of(member);

@@ -7,7 +7,7 @@ use crate::admission::{Permit, rate_limit_time};
 use crate::directory::{Directory, Party};
 use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
 use crate::frame::{FrameReader, FrameWriter};
-use crate::hello::{Answer, Hello};
+use crate::hello::{Hello, HelloResponse};
 use crate::refusal::Refusal;
 use crate::verifier::refusal_of;
 use bytes::Bytes;
@@ -119,7 +119,7 @@ impl Drop for Acceptor {
 
 /// Running handshakes, the oldest first.
 struct Handshakes {
-    tasks: JoinSet<Outcome>,
+    tasks: JoinSet<HandshakeResult>,
     running: Vec<(IpAddr, AbortHandle)>,
     /// Addresses of replicas: listed numeric ones, and those from which a replica connected.
     replica_addresses: BTreeSet<IpAddr>,
@@ -130,7 +130,7 @@ struct Handshakes {
 
 /// Result of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum HandshakeResult {
     Replica,
     Client,
     Failed,
@@ -205,17 +205,17 @@ impl Handshakes {
         evicted.map(|(from, _)| from)
     }
 
-    fn remove(&mut self, task: tokio::task::Id, outcome: Outcome) {
+    fn remove(&mut self, task: tokio::task::Id, outcome: HandshakeResult) {
         let Some(index) = self.running.iter().position(|(_, handle)| handle.id() == task) else {
             return;
         };
         let (address, _) = self.running.remove(index);
         match outcome {
-            Outcome::Replica if self.replica_addresses.len() < MAX_REPLICA_ADDRESSES => {
+            HandshakeResult::Replica if self.replica_addresses.len() < MAX_REPLICA_ADDRESSES => {
                 self.replica_addresses.insert(address);
             }
-            Outcome::Replica | Outcome::Client => {}
-            Outcome::Failed => self.record_failure(address),
+            HandshakeResult::Replica | HandshakeResult::Client => {}
+            HandshakeResult::Failed => self.record_failure(address),
         }
     }
 }
@@ -245,7 +245,7 @@ async fn accept_all(
     loop {
         tokio::select! {
             Some(ended) = handshakes.tasks.join_next_with_id() => {
-                let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), Outcome::Failed));
+                let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), HandshakeResult::Failed));
                 handshakes.remove(task, outcome);
             }
             accepted = listener.accept() => match accepted {
@@ -298,15 +298,15 @@ async fn handshake(
     stream: TcpStream,
     from: SocketAddr,
     ready: mpsc::Sender<Connection>,
-) -> Outcome {
+) -> HandshakeResult {
     let admitted =
         tokio::time::timeout(shared.limits.handshake_timeout, admit(&shared, stream, from));
     match admitted.await.unwrap_or(Err(Refusal::HandshakeTimeout.into())) {
         // Sending fails only if the acceptor was dropped.
         Ok(connection) => {
             let outcome = match connection.party {
-                Party::Replica(_) => Outcome::Replica,
-                Party::Client(_) => Outcome::Client,
+                Party::Replica(_) => HandshakeResult::Replica,
+                Party::Client(_) => HandshakeResult::Client,
             };
             let _ = ready.send(connection).await;
             outcome
@@ -316,7 +316,7 @@ async fn handshake(
             let sending = notification.send(&shared, &refusal);
             let deadline = shared.limits.handshake_timeout / LINGER_FRACTION;
             let _ = tokio::time::timeout(deadline, sending).await;
-            Outcome::Failed
+            HandshakeResult::Failed
         }
     }
 }
@@ -352,7 +352,7 @@ async fn admit(
     let max_bytes = shared.directory.max_frame_bytes(party);
     reader.admit(max_bytes, shared.idle_timeout(party), permit.clone());
     writer.admit(permit);
-    let welcome = wire::encode(&Answer::Welcome(shared.hello.clone()));
+    let welcome = wire::encode(&HelloResponse::Welcome(shared.hello.clone()));
     writer.write(&[Bytes::from(welcome)]).await.map_err(failed)?;
     Ok(Connection { party, tls_key, address, reader, writer })
 }
@@ -383,7 +383,7 @@ impl Notification {
             }
             Notification::Text(halves) => {
                 let (mut reader, mut writer) = *halves;
-                let answer = wire::encode(&Answer::refused(&shared.hello, refusal));
+                let answer = wire::encode(&HelloResponse::refused(&shared.hello, refusal));
                 let written = writer.write(&[Bytes::from(answer)]).await;
                 if written.is_ok() && writer.close().await.is_ok() {
                     while let Ok(Some(_)) = reader.next().await {}

@@ -31,7 +31,7 @@ struct State {
     next_number: u64,
     members: BTreeMap<Party, Member>,
     /// Open connections of all clients.
-    max_client_connections: usize,
+    client_connections: usize,
 }
 
 impl State {
@@ -46,7 +46,7 @@ impl State {
             return false;
         };
         oldest.send_replace(true);
-        self.max_client_connections -= 1;
+        self.client_connections -= 1;
         true
     }
 }
@@ -88,10 +88,10 @@ impl Admission {
         }
         let own = member.open.len();
         if is_client
-            && state.max_client_connections >= self.limits.max_client_connections
+            && state.client_connections >= self.limits.max_client_connections
             && !state.end_one_of_most(own + 1)
         {
-            return Err(Refusal::TooManyConnections(state.max_client_connections));
+            return Err(Refusal::TooManyConnections(state.client_connections));
         }
         let member = state.members.entry(party).or_default();
         if !is_client {
@@ -103,7 +103,7 @@ impl Admission {
         let number = state.next_number;
         state.next_number += 1;
         member.open.insert(number, sender);
-        state.max_client_connections += usize::from(is_client);
+        state.client_connections += usize::from(is_client);
         Ok(Permit { admission: Arc::clone(self), party, number, replaced })
     }
 
@@ -113,7 +113,7 @@ impl Admission {
         let open = state.members.get_mut(&party).map(|member| std::mem::take(&mut member.open));
         for (_, connection) in open.into_iter().flatten() {
             connection.send_replace(true);
-            state.max_client_connections -= usize::from(matches!(party, Party::Client(_)));
+            state.client_connections -= usize::from(matches!(party, Party::Client(_)));
         }
     }
 
@@ -147,7 +147,7 @@ impl Drop for Permit {
         let member = state.members.get_mut(&self.party);
         let was_open = member.is_some_and(|member| member.open.remove(&self.number).is_some());
         let is_client = matches!(self.party, Party::Client(_));
-        state.max_client_connections -= usize::from(was_open && is_client);
+        state.client_connections -= usize::from(was_open && is_client);
     }
 }
 

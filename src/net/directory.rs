@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
 use quorate_core::wire;
-use quorate_message::genesis::{BadGenesis, CheckedGenesis, Genesis, Parameters};
+use quorate_message::genesis::{BadGenesis, Genesis, Parameters, VerifiedGenesis};
 use quorate_message::{ActiveEpoch, Contact, Member};
 use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ pub enum BadDirectory {
 /// The replicas and clients of a cluster, by TLS key and by ID. Both may change while the cluster runs.
 #[derive(Debug)]
 pub struct Directory {
-    genesis: Arc<CheckedGenesis>,
+    genesis: Arc<VerifiedGenesis>,
     cluster: ClusterId,
     name: String,
     /// The replicas in the cluster file.
@@ -304,7 +304,7 @@ impl Directory {
     }
 
     /// The members and parameters of the cluster.
-    pub fn genesis(&self) -> &Arc<CheckedGenesis> {
+    pub fn genesis(&self) -> &Arc<VerifiedGenesis> {
         &self.genesis
     }
 

@@ -3,7 +3,7 @@
 use crate::admission::Admission;
 use crate::directory::{Directory, Party};
 use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
-use crate::hello::{Answer, Hello, MAX_HELLO_BYTES, sanitize};
+use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, sanitize};
 use crate::identity::Identity;
 use crate::limits::Limits;
 use crate::refusal::{Counters, Refusal};
@@ -240,14 +240,16 @@ impl Endpoint {
         // A peer that refuses our key sends the reason before it closes the connection.
         // Read it before reporting a failed write.
         let written = writer.write(&[hello]).await;
-        let answer: Answer = first_message(&mut reader).await?;
+        let answer: HelloResponse = first_message(&mut reader).await?;
         written.map_err(failed)?;
         match answer {
-            Answer::Welcome(hello) => {
+            HelloResponse::Welcome(hello) => {
                 let version = self.shared.directory.protocol_version();
                 self.shared.hello.check(&hello, party, version)?;
             }
-            Answer::Refused(_, reason) => return Err(Refusal::RefusedByPeer(sanitize(&reason))),
+            HelloResponse::Refused(_, reason) => {
+                return Err(Refusal::RefusedByPeer(sanitize(&reason)));
+            }
         }
         // No idle timeout: a replica may have nothing to send to peers that dialed it. TCP detects
         // a dead peer. No frame limit: the answer to a status query is not a protocol message.

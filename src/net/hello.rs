@@ -76,17 +76,17 @@ pub(crate) struct Hello {
 
 /// The answer of the dialed side.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub(crate) enum Answer {
+pub(crate) enum HelloResponse {
     /// The connection is established.
     Welcome(Hello),
     /// The connection is refused, with the reason as text.
     Refused(Hello, Blob),
 }
 
-impl Answer {
+impl HelloResponse {
     /// A refusal with its reason.
-    pub fn refused(ours: &Hello, refusal: &Refusal) -> Answer {
-        Answer::Refused(ours.clone(), Blob::from(truncate(&refusal.to_string())))
+    pub fn refused(ours: &Hello, refusal: &Refusal) -> HelloResponse {
+        HelloResponse::Refused(ours.clone(), Blob::from(truncate(&refusal.to_string())))
     }
 }
 
@@ -94,7 +94,7 @@ impl Answer {
 #[doc(hidden)]
 pub fn reencode_messages(bytes: &[u8]) -> [Option<Vec<u8>>; 2] {
     let hello = wire::decode::<Hello>(bytes, MAX_HELLO_BYTES).ok();
-    let answer = wire::decode::<Answer>(bytes, MAX_HELLO_BYTES).ok();
+    let answer = wire::decode::<HelloResponse>(bytes, MAX_HELLO_BYTES).ok();
     [hello.map(|hello| wire::encode(&hello)), answer.map(|answer| wire::encode(&answer))]
 }
 

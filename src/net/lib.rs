@@ -15,7 +15,7 @@
 //! | [`acceptor`], [`endpoint`] | incoming and outgoing connections |
 //! | [`refusal`] | reasons to refuse a connection |
 //! | [`link`] | a permanent connection to one replica |
-//! | [`Links`] | the connections to all replicas |
+//! | [`PeerConnections`] | the connections to all replicas |
 //! | [`outbox`] | the queue of frames to send |
 //! | [`alarm`] | a timer for deadlines that move often |
 //!
@@ -34,9 +34,9 @@ pub mod hello;
 pub mod host;
 pub mod identity;
 pub mod limits;
-pub mod link;
-mod links;
 pub mod outbox;
+pub mod peer_connection;
+mod peer_connections;
 
 pub mod refusal;
 pub mod status;
@@ -53,7 +53,7 @@ pub use endpoint::{Connection, DialError, Endpoint};
 pub use frame::{FrameError, FrameReader, FrameWriter};
 pub use identity::Identity;
 pub use limits::Limits;
-pub use link::{Link, LinkState, Received};
-pub use links::Links;
 pub use outbox::{Outbox, Room};
+pub use peer_connection::{ConnectionState, PeerConnection, Received};
+pub use peer_connections::PeerConnections;
 pub use refusal::Refusal;

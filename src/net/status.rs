@@ -3,7 +3,7 @@
 //! The names of the fields are part of the interface: they are the names in the JSON.
 
 use quorate_core::wire::{self, List};
-use quorate_message::{Evidence, Link};
+use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -190,7 +190,7 @@ pub struct MemoryStatus {
 
 impl Status {
     /// The links to the epoch of the replica. They are not verified.
-    pub fn links(&self) -> Option<List<Link>> {
+    pub fn links(&self) -> Option<List<EpochProof>> {
         wire::decode(&unhex(self.links.as_deref()?)?, wire::MAX_BYTES).ok()
     }
 

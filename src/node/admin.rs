@@ -20,7 +20,7 @@ use super::metrics::{LinkTraffic, Metrics, Traffic};
 use super::outboxes::Outboxes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
-use quorate_net::LinkState;
+use quorate_net::ConnectionState;
 use quorate_net::host::is_allowed_host;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ impl Sources {
     fn traffic(&self) -> Traffic {
         let links = self.outboxes.links().all().into_iter().map(|link| LinkTraffic {
             peer: link.to(),
-            is_connected: link.state() == LinkState::Connected,
+            is_connected: link.state() == ConnectionState::Connected,
             outbox_bytes: link.outbox().depth().1,
             dropped: link.outbox().dropped(),
         });

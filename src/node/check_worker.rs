@@ -4,7 +4,7 @@
 use super::current_verifier::CurrentVerifier;
 use super::event::Event;
 use super::inbox::Inbox;
-use quorate_message::Unchecked;
+use quorate_message::UnverifiedBatch;
 use std::sync::{Arc, mpsc};
 
 /// Maximum signatures that the event loop checks itself. For so few, waking the thread would take
@@ -14,7 +14,7 @@ const MAX_CHECKED_IN_LOOP: usize = 16;
 /// The event loop's handle. The queue is bounded, because the replica submits at most one batch for
 /// each number in its window.
 pub(super) struct CheckWorker {
-    queue: mpsc::Sender<Vec<Unchecked>>,
+    queue: mpsc::Sender<Vec<UnverifiedBatch>>,
 }
 
 impl CheckWorker {
@@ -24,7 +24,7 @@ impl CheckWorker {
         verifier: Arc<CurrentVerifier>,
         inbox: Arc<Inbox<Event>>,
     ) -> std::io::Result<CheckWorker> {
-        let (queue, submitted) = mpsc::channel::<Vec<Unchecked>>();
+        let (queue, submitted) = mpsc::channel::<Vec<UnverifiedBatch>>();
         let run = move || {
             for batches in submitted {
                 let checked = verifier.get().check_all(batches);
@@ -36,8 +36,8 @@ impl CheckWorker {
     }
 
     /// Passes the batches to the thread. Returns them if the event loop should check them itself.
-    pub(super) fn submit(&self, batches: Vec<Unchecked>) -> Vec<Unchecked> {
-        let signatures: usize = batches.iter().map(Unchecked::signatures).sum();
+    pub(super) fn submit(&self, batches: Vec<UnverifiedBatch>) -> Vec<UnverifiedBatch> {
+        let signatures: usize = batches.iter().map(UnverifiedBatch::signatures).sum();
         if signatures <= MAX_CHECKED_IN_LOOP {
             return batches;
         }

@@ -1,7 +1,7 @@
 //! The events that the event loop handles.
 
 use quorate_core::types::{Digest, Seq, View};
-use quorate_message::{Checked, Received, UnverifiedMessage};
+use quorate_message::{BatchVerdict, Received, UnverifiedMessage};
 use quorate_net::Party;
 use quorate_storage::StorageError;
 
@@ -12,7 +12,7 @@ pub(super) enum Event {
     /// A message with valid signatures.
     Verified(Party, Received),
     /// The result of checking the signatures in a batch.
-    BatchChecked(Checked),
+    BatchChecked(BatchVerdict),
     /// The result of writing a checkpoint's state to disk.
     StateSaved(Result<(Seq, Digest), StorageError>),
     /// The vote reservation up to this number is on disk.

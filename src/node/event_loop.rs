@@ -21,9 +21,9 @@ use super::report;
 use super::{NodeError, Published};
 use quorate_core::types::{Digest, Epoch, Instant, Seq, Span};
 use quorate_core::wire;
-use quorate_message::{ActiveEpoch, Link, PeerMessage, Received};
+use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
 use quorate_net::status::{self, PeerStatus, Status, TimerStatus};
-use quorate_net::{Alarm, Endpoint, LinkState, Party};
+use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
 use quorate_replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
 use quorate_storage::{Storage, StorageError};
 use std::collections::BTreeSet;
@@ -215,7 +215,7 @@ impl EventLoop {
             }
             for checked in self.verifier.get().check_all(checks) {
                 let now = self.clock.now();
-                effects.merge(self.replica.handle(now, Input::Checked(checked)));
+                effects.merge(self.replica.handle(now, Input::BatchChecked(checked)));
             }
         }
     }
@@ -233,7 +233,7 @@ impl EventLoop {
                 }
                 Event::Verified(from, message) => verified.push(input(from, message)),
                 Event::BatchChecked(checked) => {
-                    verified.push(VerifiedEvent::Input(Input::Checked(checked)));
+                    verified.push(VerifiedEvent::Input(Input::BatchChecked(checked)));
                 }
                 Event::Unverified(from, message) => unverified.push((from, message)),
             }
@@ -343,11 +343,11 @@ impl EventLoop {
             }
             directory.set_replicas(self.replica.contacts(), self.replica.epoch());
             self.outboxes.exclude(self.replica.departed());
-            self.outboxes.links().follow(&self.endpoint, None);
+            self.outboxes.links().update_from_directory(&self.endpoint, None);
         }
     }
 
-    async fn add_link(&mut self, epoch: Epoch, link: &Link) -> Result<(), NodeError> {
+    async fn add_link(&mut self, epoch: Epoch, link: &EpochProof) -> Result<(), NodeError> {
         self.write(|storage| storage.add_link(epoch, link)).await
     }
 
@@ -467,17 +467,17 @@ impl EventLoop {
     }
 
     fn peers(&self, now: Instant) -> Vec<PeerStatus> {
-        let peer = |link: &Arc<quorate_net::Link>| {
+        let peer = |link: &Arc<quorate_net::PeerConnection>| {
             let latest = self.monitor.latest_from(link.to());
             let reach = link.state();
             PeerStatus {
                 id: link.to().0,
-                connected: reach == LinkState::Connected,
+                connected: reach == ConnectionState::Connected,
                 reason: match reach {
-                    LinkState::Unreachable(why)
-                    | LinkState::Refused(why)
-                    | LinkState::KeyRefused(why) => Some(why.to_string()),
-                    LinkState::Connected | LinkState::Dialing => None,
+                    ConnectionState::Unreachable(why)
+                    | ConnectionState::Refused(why)
+                    | ConnectionState::KeyRefused(why) => Some(why.to_string()),
+                    ConnectionState::Connected | ConnectionState::Dialing => None,
                 },
                 last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
                 view: latest.status.map(|(view, ..)| view),

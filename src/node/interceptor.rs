@@ -2,7 +2,7 @@
 
 use quorate_core::crypto::Signer;
 use quorate_core::types::Instant;
-use quorate_message::{ActiveEpoch, CheckedPeer};
+use quorate_message::{ActiveEpoch, VerifiedPeerMessage};
 use quorate_replica::Outgoing;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub trait Interceptor: Send + Sync {
     }
 
     /// Receives each message of a peer before the replica.
-    fn on_receive(&self, _message: &mut CheckedPeer) {}
+    fn on_receive(&self, _message: &mut VerifiedPeerMessage) {}
 
     /// Sends delayed messages that are due. The event loop calls this in every step.
     fn on_tick(&self, _now: Instant, _send: &mut dyn FnMut(Outgoing)) {}

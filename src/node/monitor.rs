@@ -4,7 +4,7 @@
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
-use quorate_message::{CheckedPeer, Reject};
+use quorate_message::{Reject, VerifiedPeerMessage};
 use quorate_net::status::ViewChangeStatus;
 use quorate_replica::{Input, Notice, Record, ViewChangeReason};
 use std::collections::BTreeMap;
@@ -62,10 +62,10 @@ impl Monitor {
         let latest = self.peers.entry(*from).or_default();
         latest.received_at = Some(now);
         match &**message {
-            CheckedPeer::Status(status) => {
+            VerifiedPeerMessage::Status(status) => {
                 latest.status = Some((status.view.0, status.executed.0, status.stable.0));
             }
-            CheckedPeer::Part(.., part) => {
+            VerifiedPeerMessage::Part(.., part) => {
                 self.metrics.received_parts.inc();
                 self.metrics.received_part_bytes.inc_by(part.encoded_bytes() as u64);
             }

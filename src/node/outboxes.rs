@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_core::wire;
-use quorate_net::{Links, Outbox, Party, Room};
+use quorate_net::{Outbox, Party, PeerConnections, Room};
 use quorate_replica::{Outgoing, To};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 /// The outboxes of one node.
 #[derive(Default)]
 pub struct Outboxes {
-    links: Links,
+    links: PeerConnections,
     /// Replicas that get only messages to them alone, because they have left.
     excluded: Mutex<BTreeSet<ReplicaId>>,
     clients: Mutex<BTreeMap<ClientId, ClientOutbox>>,
@@ -80,7 +80,7 @@ impl Outboxes {
     }
 
     /// The connections to the other replicas.
-    pub(super) fn links(&self) -> &Links {
+    pub(super) fn links(&self) -> &PeerConnections {
         &self.links
     }
 

@@ -4,7 +4,7 @@ use super::Published;
 use bytes::Bytes;
 use quorate_core::wire::{self, List};
 use quorate_message::genesis::PROTOCOL_VERSIONS;
-use quorate_message::{Evidence, Link, SavedEvidence, Verified};
+use quorate_message::{EpochProof, Evidence, SavedEvidence, Verified};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
     ChangeStatus, ClientsStatus, EvidenceRecord, EvidenceSummary, MemoryStatus, RUNNING, Status,
@@ -121,6 +121,6 @@ fn participation_name(participation: &Participation) -> &'static str {
 }
 
 /// The links from epoch 0 to the present one.
-fn links_of(replica: &Replica) -> List<Link> {
-    replica.links().iter().map(|link| Link::clone(link)).collect()
+fn links_of(replica: &Replica) -> List<EpochProof> {
+    replica.links().iter().map(|link| EpochProof::clone(link)).collect()
 }

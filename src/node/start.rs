@@ -17,7 +17,7 @@ use super::report;
 use super::{ConnectionRuntime, Handle, NodeError, Options, Published, Setup, admin};
 use quorate_core::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
-use quorate_message::{ActiveEpoch, CheckedGenesis, Reject};
+use quorate_message::{ActiveEpoch, Reject, VerifiedGenesis};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, Record, Replica, StartOptions, VerifiedRecord};
@@ -276,7 +276,7 @@ fn open_storage(
 /// Verifies the links on disk, and then the records of the log. Returns the verifier of the log's
 /// epoch.
 fn verify_disk(
-    genesis: Arc<CheckedGenesis>,
+    genesis: Arc<VerifiedGenesis>,
     found: storage::Found,
 ) -> Result<(Arc<CurrentVerifier>, DiskContents), NodeError> {
     let epoch = found.records.iter().rev().find_map(|record| match record {

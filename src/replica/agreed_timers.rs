@@ -44,7 +44,7 @@ impl AgreedTimers {
     /// Measures all timers of a state from the beginning.
     pub(super) fn new(state: &State, now: Instant) -> AgreedTimers {
         let mut timers = AgreedTimers { updated: now, ..AgreedTimers::default() };
-        timers.follow(state, now);
+        timers.track_started(state, now);
         timers
     }
 
@@ -63,7 +63,7 @@ impl AgreedTimers {
     }
 
     /// Learns the timers that were started since.
-    pub(super) fn follow(&mut self, state: &State, now: Instant) {
+    pub(super) fn track_started(&mut self, state: &State, now: Instant) {
         let latest = state.last_timer_change();
         if self.followed == Some(latest) {
             return;
@@ -92,7 +92,7 @@ impl AgreedTimers {
     pub(super) fn resume(&mut self, state: &State, now: Instant) {
         // This includes timers that ended earlier: their reports may have been dropped during the transfer.
         self.followed = None;
-        self.follow(state, now);
+        self.track_started(state, now);
     }
 
     /// Forgets the timers that were stopped.

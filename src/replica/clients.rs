@@ -9,8 +9,8 @@ use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{
-    CheckedClient, CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request,
-    Signed, ToClient, Verified,
+    CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
+    Verified, VerifiedClientMessage,
 };
 use quorate_state::tree::KeyRange;
 use quorate_state::{Kept, NumberStatus, Refusal, Touched};
@@ -19,18 +19,20 @@ impl Replica {
     pub(super) fn on_client(
         &mut self,
         from: ClientId,
-        message: CheckedClient,
+        message: VerifiedClientMessage,
     ) -> Result<(), Reject> {
         match message {
-            CheckedClient::Request(request) => self.on_request(from, request),
-            CheckedClient::Read(number, operation) => {
+            VerifiedClientMessage::Request(request) => self.on_request(from, request),
+            VerifiedClientMessage::Read(number, operation) => {
                 self.on_query(from, Query::Read(number, operation))
             }
-            CheckedClient::Prove(number, operation) => self.on_prove(from, number, operation),
-            CheckedClient::Session(nonce) => self.on_query(from, Query::Session(nonce)),
-            CheckedClient::Receipt(number) => self.on_receipt(from, number),
-            CheckedClient::Links(epoch) => self.on_client_links(from, epoch),
-            CheckedClient::Confirm(nonce) => self.on_confirm(from, nonce),
+            VerifiedClientMessage::Prove(number, operation) => {
+                self.on_prove(from, number, operation)
+            }
+            VerifiedClientMessage::Session(nonce) => self.on_query(from, Query::Session(nonce)),
+            VerifiedClientMessage::Receipt(number) => self.on_receipt(from, number),
+            VerifiedClientMessage::EpochProofs(epoch) => self.on_client_links(from, epoch),
+            VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
         }
     }
 

@@ -13,9 +13,9 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View};
 use quorate_message::{
-    Batch, Checked, CheckedClient, CheckedPeer, Checkpoint, CheckpointCertificate, Evidence, Link,
-    NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
-    Unchecked, Verified, ViewChange,
+    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, NewView,
+    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
+    UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
 };
 use quorate_state::Tree;
 use std::sync::Arc;
@@ -39,14 +39,14 @@ pub enum Input {
         /// The epoch that the message names, and for which it was verified.
         epoch: Epoch,
         /// The message.
-        message: Box<CheckedPeer>,
+        message: Box<VerifiedPeerMessage>,
     },
     /// A verified message from a client.
     Client {
         /// The client at the other end of the connection.
         from: ClientId,
         /// The message.
-        message: CheckedClient,
+        message: VerifiedClientMessage,
     },
     /// The state with this sequence number and digest is on disk. The digest tells it from a
     /// wrong state with the same number that a state transfer has replaced.
@@ -57,7 +57,7 @@ pub enum Input {
     /// The process shuts down. This is the last input.
     Stops,
     /// The result of a signature check that [`Parts::checks`] asked for.
-    Checked(Checked),
+    BatchChecked(BatchVerdict),
     /// [`super::Replica::next_deadline`] has passed.
     Tick,
 }
@@ -292,14 +292,14 @@ pub struct Parts {
     /// Messages to send after the sync of the records.
     pub after_sync: Unsynced,
     /// Batches whose signatures are to be checked on any thread. Return the results as
-    /// [`Input::Checked`].
-    pub checks: Vec<Unchecked>,
+    /// [`Input::BatchChecked`].
+    pub checks: Vec<UnverifiedBatch>,
     /// States to write to disk in the background.
     pub saves: Vec<Save>,
     /// Events to report.
     pub notices: Vec<Notice>,
     /// Links to write to disk before the records, each with the epoch that it begins.
-    pub links: Vec<(Epoch, Arc<Link>)>,
+    pub links: Vec<(Epoch, Arc<EpochProof>)>,
 }
 
 impl Effects {
@@ -317,7 +317,7 @@ impl Effects {
     }
 
     /// Writes the link with which an epoch begins to disk.
-    pub(super) fn add_link(&mut self, epoch: Epoch, link: Arc<Link>) {
+    pub(super) fn add_link(&mut self, epoch: Epoch, link: Arc<EpochProof>) {
         self.parts.links.push((epoch, link));
     }
 
@@ -367,7 +367,7 @@ impl Effects {
     }
 
     /// Takes the batches to check, so that the caller can check them first.
-    pub fn take_checks(&mut self) -> Vec<Unchecked> {
+    pub fn take_checks(&mut self) -> Vec<UnverifiedBatch> {
         std::mem::take(&mut self.parts.checks)
     }
 
@@ -409,8 +409,8 @@ impl Effects {
     }
 
     /// Sends links to replicas that are still in an earlier epoch.
-    pub(super) fn send_links(&mut self, to: To, epoch: Epoch, links: Vec<Link>) {
-        let message = PeerMessage::Links(links.into());
+    pub(super) fn send_links(&mut self, to: To, epoch: Epoch, links: Vec<EpochProof>) {
+        let message = PeerMessage::EpochProofs(links.into());
         self.parts.after_sync.0.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
@@ -430,7 +430,7 @@ impl Effects {
         self.parts.after_sync.0.push(own);
     }
 
-    pub(super) fn check(&mut self, batch: Unchecked) {
+    pub(super) fn check(&mut self, batch: UnverifiedBatch) {
         self.parts.checks.push(batch);
     }
 

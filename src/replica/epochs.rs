@@ -21,8 +21,8 @@ use quorate_core::types::{
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::verify::MAX_LINKS;
 use quorate_message::{
-    Body, CheckedLink, CheckpointCertificate, Confirmation, Contact, Item, Learner, Link, Member,
-    NextKey, PeerMessage, Reject, Signed, ToClient, Verified,
+    Body, CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
+    PeerMessage, Reject, Signed, ToClient, Verified, VerifiedEpochProof,
 };
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
@@ -200,16 +200,20 @@ impl Replica {
         let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
         let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
         let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
-        let link = Link { certificate: CheckpointCertificate::clone(&certificate), configuration };
+        let link =
+            EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let epoch = self.epoch.followed_by(self.executor.configuration().clone());
         let epoch = epoch.expect("the state has a valid configuration");
         let previous = self.epoch.number();
-        self.begin_epoch(vec![CheckedLink { link: Arc::new(link.clone()), epoch }], certificate);
+        self.begin_epoch(
+            vec![VerifiedEpochProof { link: Arc::new(link.clone()), epoch }],
+            certificate,
+        );
         self.out.send_links(To::Everyone, previous, vec![link]);
     }
 
     /// Handles the links to later epochs. The verifier has checked that they follow this epoch.
-    pub(super) fn on_links(&mut self, links: Vec<CheckedLink>) -> Result<(), Reject> {
+    pub(super) fn on_links(&mut self, links: Vec<VerifiedEpochProof>) -> Result<(), Reject> {
         let (Some(first), Some(last)) = (links.first(), links.last()) else {
             return Err(Reject::BadLink);
         };
@@ -225,10 +229,14 @@ impl Replica {
     }
 
     /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
-    fn begin_epoch(&mut self, links: Vec<CheckedLink>, start: Verified<CheckpointCertificate>) {
+    fn begin_epoch(
+        &mut self,
+        links: Vec<VerifiedEpochProof>,
+        start: Verified<CheckpointCertificate>,
+    ) {
         let Some(epoch) = links.last().map(|last| Arc::clone(&last.epoch)) else { return };
         self.requeue_undecided_requests();
-        for CheckedLink { link, epoch } in links {
+        for VerifiedEpochProof { link, epoch } in links {
             self.out.add_link(epoch.number(), Arc::clone(&link));
             self.links.push(link);
         }
@@ -352,18 +360,18 @@ impl Replica {
         if links.is_empty() {
             return Err(Reject::NotHere);
         }
-        self.out.reply(from, ToClient::Links(links.into()));
+        self.out.reply(from, ToClient::EpochProofs(links.into()));
         Ok(())
     }
 
     /// Returns the links from epoch 0 to the present one.
-    pub fn links(&self) -> &[Arc<Link>] {
+    pub fn links(&self) -> &[Arc<EpochProof>] {
         &self.links
     }
 }
 
 /// Returns the links that follow an epoch, as many as fit into a message.
-fn links_after(links: &[Arc<Link>], epoch: Epoch) -> Vec<Link> {
+fn links_after(links: &[Arc<EpochProof>], epoch: Epoch) -> Vec<EpochProof> {
     let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
-    links.iter().skip(index).take(MAX_LINKS).map(|link| Link::clone(link)).collect()
+    links.iter().skip(index).take(MAX_LINKS).map(|link| EpochProof::clone(link)).collect()
 }

@@ -12,8 +12,8 @@ use quorate_core::wire::{self, Blob};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::{
-    Batch, CheckedGenesis, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request,
-    SignedCommand, TimerReport,
+    Batch, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request, SignedCommand,
+    TimerReport, VerifiedGenesis,
 };
 use quorate_state::{
     ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
@@ -42,7 +42,7 @@ pub struct Agreed {
 
 /// The outcome of an operation, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct OperationReply {
     /// The client that sent the operation.
     pub client: ClientId,
     /// The number of the operation.
@@ -73,7 +73,7 @@ pub struct ExecutedItem {
 #[derive(Default)]
 pub struct Executed {
     /// Outcomes to report to clients.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<OperationReply>,
     /// The items of the batch.
     pub items: Vec<ExecutedItem>,
     /// Requests without effect, because their keys are not those of the client.
@@ -126,7 +126,7 @@ pub struct Executor {
 
 impl Executor {
     /// Creates the state of a new cluster.
-    pub(super) fn genesis(genesis: &CheckedGenesis, service: Arc<dyn RawService>) -> Executor {
+    pub(super) fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
         let configuration = Configuration::first(genesis);
         let parameters = genesis.parameters;
         let mut state = State::genesis(Arc::clone(&service), limits(&parameters), []);
@@ -377,7 +377,7 @@ impl Executor {
                 ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
             let (client, number) = (request.client, result.number);
-            executed.answers.push(Answer { client, number, seq, operation, outcome });
+            executed.answers.push(OperationReply { client, number, seq, operation, outcome });
         }
         (is_first_time, is_refused)
     }
@@ -402,7 +402,7 @@ impl Executor {
 }
 
 /// The clients of the genesis. They have the names `client-0`, `client-1` and so on.
-fn first_clients(genesis: &CheckedGenesis) -> impl Iterator<Item = (ClientId, ClientRecord)> {
+fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, ClientRecord)> {
     let keys = genesis.clients.iter().zip(&genesis.client_identities);
     (0..).map(ClientId).zip(keys).map(|(id, (signing, tls))| {
         let keys = ClientKeys { signing: *signing, tls: *tls, until: None };

@@ -101,8 +101,8 @@ use progress::ProgressMonitor;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_message::{
-    ActiveEpoch, CheckedPeer, CheckpointCertificate, Evidence, Fetch, Link, PeerMessage, Reject,
-    Verified, Verifier,
+    ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, PeerMessage, Reject, Verified,
+    VerifiedPeerMessage, Verifier,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ pub struct Replica {
     epoch: Arc<ActiveEpoch>,
     committee: Committee,
     /// The links from the first epoch to the present one.
-    links: Vec<Arc<Link>>,
+    links: Vec<Arc<EpochProof>>,
     settings: Settings,
     participation: Participation,
     /// The nonce of the latest start query.
@@ -164,7 +164,7 @@ pub struct Replica {
     batching_delay: batching_delay::BatchingDelay,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
-    checkers: shared_checks::Checkers,
+    checkers: shared_checks::CheckerTrust,
     vote_reservation: vote_reservation::VoteReservation,
     reads: reads::Reads,
     now: Now,
@@ -199,7 +199,7 @@ impl Replica {
                     }
                     (None, Ok(()))
                 }
-                Input::Checked(checked) => self.on_checked(checked),
+                Input::BatchChecked(checked) => self.on_checked(checked),
                 Input::Tick => {
                     self.on_tick();
                     (None, Ok(()))
@@ -210,7 +210,7 @@ impl Replica {
             }
             if self.progress.is_lagging() {
                 // Each end of a lag counts, however short.
-                self.progress.follow_lag(self.is_behind(), self.now.instant);
+                self.progress.track_lag(self.is_behind(), self.now.instant);
             }
         }
         self.begin_due_epoch();
@@ -234,7 +234,7 @@ impl Replica {
                 return effects;
             }
             for checked in verifier.check_all(checks) {
-                effects.merge(self.handle(now, Input::Checked(checked)));
+                effects.merge(self.handle(now, Input::BatchChecked(checked)));
             }
         }
     }
@@ -243,7 +243,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         epoch: Epoch,
-        message: CheckedPeer,
+        message: VerifiedPeerMessage,
     ) -> Result<(), Reject> {
         if from == self.id {
             return Err(Reject::FromSelf);
@@ -253,10 +253,12 @@ impl Replica {
         }
         let is_allowed = match message {
             // The sender or this replica may be in an earlier epoch. Links prove themselves.
-            CheckedPeer::Status(_) | CheckedPeer::Links(_) => true,
+            VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
             // A replica that has left stops when it has this certificate.
-            CheckedPeer::Fetch(Fetch::Stable(_)) => true,
-            CheckedPeer::Fetch(_) | CheckedPeer::NextKey(_) => self.may_have_data(from),
+            VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
+            VerifiedPeerMessage::Fetch(_) | VerifiedPeerMessage::NextKey(_) => {
+                self.may_have_data(from)
+            }
             _ => self.committee.has(from),
         };
         if !is_allowed {
@@ -264,28 +266,30 @@ impl Replica {
         }
         self.peers.note_heard(from, self.now.instant);
         match message {
-            CheckedPeer::Relay(request) => self.on_relay(request),
-            CheckedPeer::TimerReport(report) => self.on_timer_report(report),
-            CheckedPeer::NextKey(next) => self.on_next_key(next),
-            CheckedPeer::Propose(proposal, batch) => self.on_pre_prepare(from, proposal, batch),
-            CheckedPeer::Prepare(vote) => self.on_prepare(vote),
-            CheckedPeer::Commit(vote) => self.on_commit(vote),
-            CheckedPeer::Checkpoint(vote) => self.on_checkpoint(from, vote),
-            CheckedPeer::ViewChange(view_change) => self.on_view_change(view_change),
-            CheckedPeer::NewView(new_view) => self.on_new_view(new_view),
-            CheckedPeer::Stable(certificate) => self.on_stable(from, certificate),
-            CheckedPeer::Status(status) => self.on_status(from, status),
-            CheckedPeer::Fetch(fetch) => self.on_fetch(from, fetch),
-            CheckedPeer::Batch(batch) => self.on_batch(batch),
-            CheckedPeer::Decided(certificate, batch) => self.on_decided(certificate, batch),
-            CheckedPeer::Part(seq, path, part) => self.on_part(from, seq, path, part),
-            CheckedPeer::NoState(seq) => self.on_no_state(from, seq),
-            CheckedPeer::StartQuery(nonce) => self.on_start_query(from, nonce),
-            CheckedPeer::StartAnswer(answer) => self.on_start_answer(from, *answer),
-            CheckedPeer::Evidence(evidence) => self.on_evidence(&evidence),
-            CheckedPeer::Links(links) => self.on_links(links),
+            VerifiedPeerMessage::Relay(request) => self.on_relay(request),
+            VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(report),
+            VerifiedPeerMessage::NextKey(next) => self.on_next_key(next),
+            VerifiedPeerMessage::Propose(proposal, batch) => {
+                self.on_pre_prepare(from, proposal, batch)
+            }
+            VerifiedPeerMessage::Prepare(vote) => self.on_prepare(vote),
+            VerifiedPeerMessage::Commit(vote) => self.on_commit(vote),
+            VerifiedPeerMessage::Checkpoint(vote) => self.on_checkpoint(from, vote),
+            VerifiedPeerMessage::ViewChange(view_change) => self.on_view_change(view_change),
+            VerifiedPeerMessage::NewView(new_view) => self.on_new_view(new_view),
+            VerifiedPeerMessage::Stable(certificate) => self.on_stable(from, certificate),
+            VerifiedPeerMessage::Status(status) => self.on_status(from, status),
+            VerifiedPeerMessage::Fetch(fetch) => self.on_fetch(from, fetch),
+            VerifiedPeerMessage::Batch(batch) => self.on_batch(batch),
+            VerifiedPeerMessage::Decided(certificate, batch) => self.on_decided(certificate, batch),
+            VerifiedPeerMessage::Part(seq, path, part) => self.on_part(from, seq, path, part),
+            VerifiedPeerMessage::NoState(seq) => self.on_no_state(from, seq),
+            VerifiedPeerMessage::StartQuery(nonce) => self.on_start_query(from, nonce),
+            VerifiedPeerMessage::StartAnswer(answer) => self.on_start_answer(from, *answer),
+            VerifiedPeerMessage::Evidence(evidence) => self.on_evidence(&evidence),
+            VerifiedPeerMessage::EpochProofs(links) => self.on_links(links),
             // The verifier was that of an earlier epoch. The sender repeats the message.
-            CheckedPeer::OtherEpoch => Err(Reject::OtherEpoch),
+            VerifiedPeerMessage::OtherEpoch => Err(Reject::OtherEpoch),
         }
     }
 

@@ -7,8 +7,8 @@ use super::tally::Counted;
 use super::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::{
-    Batch, Commit, CommitCertificate, Genuine, Item, PeerMessage, PrePrepare, Prepare, Proposed,
-    Reject, Reply, Signed, ToClient, Verified,
+    Batch, Commit, CommitCertificate, Item, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
+    Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
 
 impl Replica {
@@ -106,7 +106,7 @@ impl Replica {
                 self.reject_proposal(proposal);
                 Err(reject)
             }
-            Proposed::Unchecked(batch) => self.on_unchecked_batch(from, proposal, batch),
+            Proposed::Unverified(batch) => self.on_unchecked_batch(from, proposal, batch),
         }
     }
 
@@ -133,7 +133,7 @@ impl Replica {
     pub(super) fn accept_checked(
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
-        batch: Genuine,
+        batch: VerifiedBatch,
     ) {
         self.accept_proposal(proposal, Some(batch.into_batch()));
     }
@@ -388,7 +388,7 @@ impl Replica {
     ///
     /// A replica that lost its disk sends none. After another crash, it could restart from an older
     /// checkpoint, and then answer reads without the results that it had sent.
-    fn send_replies(&mut self, answers: Vec<super::executor::Answer>) {
+    fn send_replies(&mut self, answers: Vec<super::executor::OperationReply>) {
         if self.awaits_next_epoch() {
             return;
         }

@@ -3,7 +3,8 @@
 use super::vote_guard::Vote;
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{
-    Checkpoint, Commit, Held, NewView, PrePrepare, Prepare, Signed, Status, Verified, ViewChange,
+    Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, SignedVote, Status, Verified,
+    ViewChange,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,17 +26,20 @@ pub(super) struct LatestMessages {
 
 impl LatestMessages {
     /// Returns all messages, to send them.
-    pub(super) fn all(&self) -> Vec<Held> {
-        fn held<T: Clone>(latest: &Latest<T>, kind: fn(Signed<T>) -> Held) -> Option<Held> {
+    pub(super) fn all(&self) -> Vec<SignedVote> {
+        fn held<T: Clone>(
+            latest: &Latest<T>,
+            kind: fn(Signed<T>) -> SignedVote,
+        ) -> Option<SignedVote> {
             latest.as_ref().map(|message| kind(Signed::clone(message)))
         }
         let all = [
-            held(&self.pre_prepare, Held::PrePrepare),
-            held(&self.prepare, Held::Prepare),
-            held(&self.commit, Held::Commit),
-            held(&self.checkpoint, Held::Checkpoint),
-            held(&self.view_change, Held::ViewChange),
-            held(&self.new_view, Held::NewView),
+            held(&self.pre_prepare, SignedVote::PrePrepare),
+            held(&self.prepare, SignedVote::Prepare),
+            held(&self.commit, SignedVote::Commit),
+            held(&self.checkpoint, SignedVote::Checkpoint),
+            held(&self.view_change, SignedVote::ViewChange),
+            held(&self.new_view, SignedVote::NewView),
         ];
         all.into_iter().flatten().collect()
     }

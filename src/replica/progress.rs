@@ -201,7 +201,7 @@ impl ProgressMonitor {
 
     /// Restarts the timers while this replica is behind and when it has caught up, unless it has fallen behind
     /// too often.
-    pub(super) fn follow_lag(&mut self, is_behind: bool, now: Instant) {
+    pub(super) fn track_lag(&mut self, is_behind: bool, now: Instant) {
         if !is_behind && !self.is_lagging {
             return;
         }
@@ -450,7 +450,7 @@ impl Replica {
     pub(super) fn tick_progress(&mut self) {
         let now = self.now.instant;
         self.update_empty_batch_timer();
-        self.progress.follow_lag(self.is_behind(), self.now.instant);
+        self.progress.track_lag(self.is_behind(), self.now.instant);
         if !self.watches_primary() {
             return;
         }
@@ -569,7 +569,7 @@ impl Replica {
         }
         if executed.changed_timers {
             let (executor, now) = (&self.executor, self.now.instant);
-            self.agreed_timers.follow(executor.state(), now);
+            self.agreed_timers.track_started(executor.state(), now);
             self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
             self.pool.remove_void_of_replicas(|item| match item {
                 Item::TimerReport(report) => !executor.accepts_report(&report.body),

@@ -5,7 +5,7 @@
 //! batch when all of these voted for it. A backup that waits too long checks the batch itself, and
 //! does not wait for the silent replicas for some time. So progress never depends on others.
 //!
-//! Safety does not depend on this file: [`quorate_message::genuine`] explains why `W` votes suffice,
+//! Safety does not depend on this file: [`quorate_message::verified_batch`] explains why `W` votes suffice,
 //! and its types forbid a vote for an unchecked batch.
 //!
 //! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
@@ -16,7 +16,7 @@ use super::slot::{BatchState, UnacceptedProposal};
 use quorate_core::types::{
     Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
 };
-use quorate_message::{Checked, PrePrepare, Reject, Signed, Unchecked, Verified};
+use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch, Verified};
 use std::collections::BTreeMap;
 
 /// A silent checker is ignored for this many times the timeout that it missed.
@@ -37,7 +37,7 @@ const FAST: Span = Span::milliseconds(10);
 
 /// What this replica knows about those that check batches for it.
 #[derive(Default)]
-pub(super) struct Checkers {
+pub(super) struct CheckerTrust {
     /// Those that were silent or slow. This replica does not rely on them until the given time.
     distrusted: BTreeMap<ReplicaId, Instant>,
     /// The average time of each from the arrival of a batch to its vote. A faulty one could always vote just
@@ -45,7 +45,7 @@ pub(super) struct Checkers {
     usual: BTreeMap<ReplicaId, Latency>,
 }
 
-impl Checkers {
+impl CheckerTrust {
     fn is_trusted(&self, checker: ReplicaId, now: Instant) -> bool {
         self.distrusted.get(&checker).is_none_or(|until| *until <= now)
     }
@@ -78,7 +78,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         proposal: Verified<Signed<PrePrepare>>,
-        batch: Unchecked,
+        batch: UnverifiedBatch,
     ) -> Result<(), Reject> {
         let (seq, time, now) = (proposal.body.seq, batch.time(), self.now.instant);
         self.report_evidence(self.views.conflict_with_rejected(&proposal));
@@ -107,7 +107,7 @@ impl Replica {
                 self.progress.measure_lateness(lateness);
             }
             self.fetches.on_proposal_received(is_from_primary, batch.size());
-            let body = BatchState::Unchecked(batch);
+            let body = BatchState::Unverified(batch);
             self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
         }
         self.try_accept(seq);
@@ -137,14 +137,14 @@ impl Replica {
             return;
         }
         match body {
-            BatchState::Genuine(batch) => self.accept_checked(proposal, batch),
-            BatchState::Unchecked(batch) if self.must_check(seq, &batch, since) => {
+            BatchState::Verified(batch) => self.accept_checked(proposal, batch),
+            BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
                 self.out.check(batch.clone());
                 let body = BatchState::Checking(batch);
                 self.views.slot_mut(seq, self.now.instant).unaccepted =
                     Some(UnacceptedProposal { proposal, body, since });
             }
-            BatchState::Unchecked(_) | BatchState::Checking(_) => {}
+            BatchState::Unverified(_) | BatchState::Checking(_) => {}
         }
     }
 
@@ -167,7 +167,7 @@ impl Replica {
     }
 
     /// Whether this replica must check a batch itself now (OP-2).
-    fn must_check(&self, seq: Seq, batch: &Unchecked, since: Instant) -> bool {
+    fn must_check(&self, seq: Seq, batch: &UnverifiedBatch, since: Instant) -> bool {
         let now = self.now.instant;
         let must_replace =
             |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
@@ -182,9 +182,9 @@ impl Replica {
     /// that batch, whichever proposal started the check.
     pub(super) fn on_checked(
         &mut self,
-        checked: Checked,
+        checked: BatchVerdict,
     ) -> (Option<ReplicaId>, Result<(), Reject>) {
-        let Checked { epoch, digest, verdict } = checked;
+        let BatchVerdict { epoch, digest, verdict } = checked;
         if epoch != self.epoch.number() {
             return (None, Err(Reject::OtherEpoch));
         }
@@ -200,7 +200,7 @@ impl Replica {
             let slot = self.views.slot_mut(seq, self.now.instant);
             match (&verdict, &mut slot.unaccepted) {
                 (Ok(batch), Some(unaccepted)) => {
-                    unaccepted.body = BatchState::Genuine(batch.clone());
+                    unaccepted.body = BatchState::Verified(batch.clone());
                     self.try_accept(seq);
                 }
                 (Err(_), unaccepted) => {
@@ -223,7 +223,7 @@ impl Replica {
     /// Returns the proposals that wait for others to check their signatures.
     fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
         self.views.unaccepted().filter(|(_, unaccepted)| {
-            matches!(unaccepted.body, BatchState::Unchecked(_))
+            matches!(unaccepted.body, BatchState::Unverified(_))
                 && self.is_time_near(unaccepted.body.time())
         })
     }
@@ -254,7 +254,7 @@ impl Replica {
     /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is slow.
     pub(super) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self.views.slot(seq).and_then(|slot| slot.unaccepted.as_ref());
-        let awaited = awaited.filter(|batch| matches!(batch.body, BatchState::Unchecked(_)));
+        let awaited = awaited.filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn checker_that_always_takes_much_longer_is_slow() {
-        let mut checkers = Checkers::default();
+        let mut checkers = CheckerTrust::default();
         let [fast, slow] = [1, 2].map(ReplicaId);
         assert!(!checkers.record(slow, Span::milliseconds(45)), "there is nothing to compare with");
         assert!((0..9).all(|_| !checkers.record(fast, Span::milliseconds(3))));

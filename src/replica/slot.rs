@@ -5,8 +5,8 @@
 use super::tally::Tally;
 use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp, View};
 use quorate_message::{
-    Batch, Commit, CommitCertificate, Genuine, PrePrepare, Prepare, PreparedCertificate, Signed,
-    Unchecked, Verified,
+    Batch, Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Signed,
+    UnverifiedBatch, Verified, VerifiedBatch,
 };
 use std::collections::BTreeSet;
 
@@ -26,33 +26,33 @@ pub(super) struct UnacceptedProposal {
 #[derive(Clone, Debug)]
 pub(super) enum BatchState {
     /// The check has not started.
-    Unchecked(Unchecked),
+    Unverified(UnverifiedBatch),
     /// The check is running.
-    Checking(Unchecked),
+    Checking(UnverifiedBatch),
     /// All signatures are valid.
-    Genuine(Genuine),
+    Verified(VerifiedBatch),
 }
 
 impl BatchState {
     pub(super) fn digest(&self) -> Digest {
         match self {
-            BatchState::Unchecked(batch) | BatchState::Checking(batch) => batch.digest(),
-            BatchState::Genuine(batch) => batch.digest(),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.digest(),
+            BatchState::Verified(batch) => batch.digest(),
         }
     }
 
     pub(super) fn time(&self) -> Timestamp {
         match self {
-            BatchState::Unchecked(batch) | BatchState::Checking(batch) => batch.time(),
-            BatchState::Genuine(batch) => batch.time(),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.time(),
+            BatchState::Verified(batch) => batch.time(),
         }
     }
 
     /// The batch, for uses that need no signature check because a certificate names its digest.
     pub(super) fn exempt(self) -> Batch {
         match self {
-            BatchState::Unchecked(batch) | BatchState::Checking(batch) => batch.exempt(),
-            BatchState::Genuine(batch) => batch.into_batch(),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.exempt(),
+            BatchState::Verified(batch) => batch.into_batch(),
         }
     }
 }
@@ -166,15 +166,16 @@ impl Slot {
         &self,
         committee: Committee,
         own: ReplicaId,
-    ) -> Option<Genuine> {
+    ) -> Option<VerifiedBatch> {
         let UnacceptedProposal { proposal, body, .. } = self.unaccepted.as_ref()?;
         let votes = self.prepares.matching(proposal.body.digest);
-        let checked =
-            |batch: &Unchecked| Genuine::checked_by_others(committee, own, proposal, batch, votes);
+        let checked = |batch: &UnverifiedBatch| {
+            VerifiedBatch::checked_by_others(committee, own, proposal, batch, votes)
+        };
         match body {
-            BatchState::Unchecked(batch) | BatchState::Checking(batch) => checked(batch),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => checked(batch),
             // The signatures are good, so the votes are needed for the proposed time.
-            BatchState::Genuine(batch) => checked(&batch.as_unchecked()),
+            BatchState::Verified(batch) => checked(&batch.as_unverified()),
         }
     }
 }

@@ -20,8 +20,9 @@ use super::{Effects, Notice, Now, Participation, Replica, Settings, To, Verified
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
 use quorate_message::{
-    ActiveEpoch, Batch, CheckedStartAnswer, Checkpoint, CheckpointCertificate, Commit, Held, Link,
-    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified,
+    ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
+    PrePrepare, Prepare, PreparedCertificate, Reject, SignedVote, StartAnswer, Verified,
+    VerifiedStartAnswer,
 };
 use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
@@ -55,7 +56,7 @@ pub struct DiskContents {
     /// The records of the log in their order, verified again.
     pub records: Vec<VerifiedRecord>,
     /// The links from epoch 0 to the epoch of the log.
-    pub links: Vec<Arc<Link>>,
+    pub links: Vec<Arc<EpochProof>>,
     /// The saved states, from the stable checkpoint on, or an older one if the later ones were lost.
     /// The replica continues from the latest, and sends all of them to peers that fetch a state.
     pub states: BTreeMap<Seq, Tree>,
@@ -380,7 +381,7 @@ impl Replica {
     pub(super) fn on_start_answer(
         &mut self,
         from: ReplicaId,
-        answer: CheckedStartAnswer,
+        answer: VerifiedStartAnswer,
     ) -> Result<(), Reject> {
         match &self.participation {
             Participation::Starting { nonce, .. } if *nonce == answer.nonce => {}
@@ -464,7 +465,7 @@ impl Replica {
 
 /// Returns all votes that a start answer shows, with their authors.
 fn shown_votes(
-    answer: &CheckedStartAnswer,
+    answer: &VerifiedStartAnswer,
     committee: Committee,
 ) -> Vec<(ReplicaId, VoteId, Digest)> {
     fn shown(vote: &impl Vote) -> (ReplicaId, VoteId, Digest) {
@@ -487,12 +488,12 @@ fn shown_votes(
         }));
     }
     votes.extend(answer.held.iter().map(|held| match &**held {
-        Held::PrePrepare(signed) => shown(&signed.body),
-        Held::Prepare(signed) => shown(&signed.body),
-        Held::Commit(signed) => shown(&signed.body),
-        Held::Checkpoint(signed) => shown(&signed.body),
-        Held::ViewChange(signed) => shown(&signed.body),
-        Held::NewView(signed) => shown(&signed.body),
+        SignedVote::PrePrepare(signed) => shown(&signed.body),
+        SignedVote::Prepare(signed) => shown(&signed.body),
+        SignedVote::Commit(signed) => shown(&signed.body),
+        SignedVote::Checkpoint(signed) => shown(&signed.body),
+        SignedVote::ViewChange(signed) => shown(&signed.body),
+        SignedVote::NewView(signed) => shown(&signed.body),
     }));
     votes
 }

@@ -119,7 +119,7 @@ impl Replica {
             return;
         }
         if has_primary_left {
-            self.follow_primary();
+            self.leave_with_primary();
             return;
         }
         if self.may_vote() {
@@ -132,7 +132,7 @@ impl Replica {
     /// Leaves the view with its primary, and forwards the primary's view-change to all peers.
     ///
     /// A faulty primary may have sent it to only some replicas.
-    fn follow_primary(&mut self) {
+    fn leave_with_primary(&mut self) {
         if let Some(view_change) = self.views.view_change_of(self.views.primary()) {
             let message = PeerMessage::ViewChange(Signed::clone(view_change));
             self.out.send_now(To::Everyone, message);

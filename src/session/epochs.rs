@@ -9,7 +9,9 @@ use quorate_core::crypto::Scheme;
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_LINKS;
-use quorate_message::{ActiveEpoch, CheckedLink, ClientMessage, Link, Reject, Verifier};
+use quorate_message::{
+    ActiveEpoch, ClientMessage, EpochProof, Reject, VerifiedEpochProof, Verifier,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ pub(super) struct Epochs<S> {
     scheme: S,
     first: Arc<ActiveEpoch>,
     /// The later epochs, and the links to them.
-    later: Vec<CheckedLink>,
+    later: Vec<VerifiedEpochProof>,
     /// When each replica was last asked for links, and whether it has not answered yet.
     asked: BTreeMap<ReplicaId, (Instant, bool)>,
     /// Minimum time between two questions to one replica.
@@ -36,9 +38,9 @@ impl<S: Scheme> Epochs<S> {
     }
 
     /// The links from epoch 0 to a known epoch.
-    pub(super) fn links_to(&self, epoch: Epoch) -> List<Link> {
+    pub(super) fn links_to(&self, epoch: Epoch) -> List<EpochProof> {
         let count = usize::try_from(epoch.0).unwrap_or(usize::MAX);
-        self.later.iter().take(count).map(|later| Link::clone(&later.link)).collect()
+        self.later.iter().take(count).map(|later| EpochProof::clone(&later.link)).collect()
     }
 
     /// The verifier of an epoch that a replica named. If the epoch is unknown, asks that replica for
@@ -64,7 +66,7 @@ impl<S: Scheme> Epochs<S> {
         let asked = self.asked.get(&from);
         if asked.is_none_or(|(asked, _)| asked.plus(self.retry_interval) <= now) {
             self.asked.insert(from, (now, true));
-            let question = ClientMessage::Links(self.latest().number());
+            let question = ClientMessage::EpochProofs(self.latest().number());
             out.send(Recipient::One(from), question);
         }
     }
@@ -74,7 +76,7 @@ impl<S: Scheme> Epochs<S> {
         &mut self,
         now: Instant,
         from: ReplicaId,
-        links: Vec<Link>,
+        links: Vec<EpochProof>,
         out: &mut Output,
     ) -> Result<(), Reject> {
         // One answer to each question: bad links cost many signature checks.
@@ -87,8 +89,8 @@ impl<S: Scheme> Epochs<S> {
         }
         let (is_full, latest) = (links.len() == MAX_LINKS, Arc::clone(self.latest()));
         // Another replica may have sent the first of them already.
-        let is_known = |link: &Link| link.certificate.seq() <= latest.start();
-        let new: Vec<Link> = links.into_iter().skip_while(is_known).collect();
+        let is_known = |link: &EpochProof| link.certificate.seq() <= latest.start();
+        let new: Vec<EpochProof> = links.into_iter().skip_while(is_known).collect();
         if new.is_empty() {
             return Err(Reject::OldCertificate);
         }

@@ -1,7 +1,7 @@
 //! Verifies saved links, which lead from the genesis to an epoch (EP-9).
 
 use quorate_core::crypto::Scheme;
-use quorate_message::{Link, Reject, Verifier};
+use quorate_message::{EpochProof, Reject, Verifier};
 use std::sync::Arc;
 
 /// Verifies the links from epoch 0 on. Returns the verifier of the epoch to which they lead.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// `first` is the verifier of epoch 0, which knows only the genesis.
 pub fn verifier_after<'a, S: Scheme>(
     first: &'a Verifier<S>,
-    links: &[Link],
+    links: &[EpochProof],
 ) -> Result<Verifier<&'a S>, Reject> {
     let last = first.chain(links.to_vec())?.pop();
     let epoch = last.map_or_else(|| Arc::clone(first.epoch()), |last| last.epoch);

@@ -14,7 +14,7 @@ use quorate_core::crypto::Scheme;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::epoch::{PROTOCOL, agreed_time};
-use quorate_message::{CheckpointCertificate, Link, Reject, Verified, Verifier};
+use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verified, Verifier};
 use quorate_state::state::system_key;
 use quorate_state::tree::{Proof, ProofError};
 use quorate_state::{KeyRange, RawService, Snapshot, answer_from_proof, data};
@@ -27,7 +27,7 @@ pub struct ProvedAnswer {
     /// The agreed time of the checkpoint.
     pub time: Timestamp,
     /// The links from epoch 0 to the epoch of the certificate.
-    pub links: List<Link>,
+    pub links: List<EpochProof>,
     /// The certificate of the checkpoint.
     pub certificate: Verified<CheckpointCertificate>,
     /// The content of the keys that were read.
@@ -56,7 +56,7 @@ pub struct SavedProof {
     /// The operation.
     pub operation: Blob,
     /// The links from epoch 0 to the epoch of the certificate.
-    pub links: List<Link>,
+    pub links: List<EpochProof>,
     /// The certificate of the checkpoint.
     pub certificate: CheckpointCertificate,
     /// The content of the keys that were read.

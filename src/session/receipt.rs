@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq};
 use quorate_core::wire::{self, Blob, List, Malformed};
-use quorate_message::{Link, ReceiptCertificate, Reject, Request, Signed, Verifier};
+use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
 
 /// The first bytes of each encoded receipt.
 const HEAD: &[u8; 15] = b"quorate receipt";
@@ -44,7 +44,7 @@ pub struct Receipt {
     /// The result of the operation, in the service's encoding.
     pub result: Blob,
     /// The links from epoch 0 to the epoch in which the replicas signed.
-    pub links: List<Link>,
+    pub links: List<EpochProof>,
     /// The signatures of the replicas.
     pub certificate: ReceiptCertificate,
 }

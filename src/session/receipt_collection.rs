@@ -17,7 +17,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::List;
 use quorate_message::{
-    ClientMessage, Link, Receipt, ReceiptCertificate, Reject, Request, Signed, Verified,
+    ClientMessage, EpochProof, Receipt, ReceiptCertificate, Reject, Request, Signed, Verified,
 };
 use std::collections::BTreeMap;
 
@@ -266,7 +266,7 @@ fn numbered(
 
 impl Pending {
     /// Builds one receipt for each operation. All of them must have `Q` signatures.
-    fn receipts(&self, committee: Committee, links: List<Link>) -> Vec<receipt::Receipt> {
+    fn receipts(&self, committee: Committee, links: List<EpochProof>) -> Vec<receipt::Receipt> {
         let ExecutedBundle { request, done, .. } = &self.bundle;
         let receipt = |(expected, done): (&Expected, &Done)| {
             let first = &expected.signed.first_key_value().expect("a quorum is not empty").1.body;

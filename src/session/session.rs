@@ -18,8 +18,8 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_message as message;
 use quorate_message::{
-    ActiveEpoch, CheckedGenesis, CheckpointCertificate, ClientMessage, Link, Parameters, Receipt,
-    Reject, Signed, ToClient,
+    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
+    Signed, ToClient, VerifiedGenesis,
 };
 use quorate_state::RawService;
 use quorate_state::tree::Proof;
@@ -42,7 +42,7 @@ fn counts_members(message: &ToClient) -> bool {
         ToClient::Proved { .. }
         | ToClient::NotReady(_)
         | ToClient::Receipt(..)
-        | ToClient::Links(_)
+        | ToClient::EpochProofs(_)
         | ToClient::Confirmed(..) => false,
     }
 }
@@ -71,7 +71,7 @@ pub struct Setup<S> {
     /// Signs requests with the client's key.
     pub signer: Box<dyn Signer>,
     /// The genesis of the cluster.
-    pub genesis: Arc<CheckedGenesis>,
+    pub genesis: Arc<VerifiedGenesis>,
     /// The replicated service. It computes the answers of proved reads.
     pub service: Arc<dyn RawService>,
     /// The signature scheme of the cluster.
@@ -315,7 +315,7 @@ impl<S: Scheme> Session<S> {
         message: ToClient,
     ) -> Result<(), Reject> {
         // Replicas that joined later prove it by links.
-        let may_be_later = matches!(message, ToClient::Links(_) | ToClient::Confirmed(..));
+        let may_be_later = matches!(message, ToClient::EpochProofs(_) | ToClient::Confirmed(..));
         if !may_be_later && !self.committee.has(from) {
             return Err(Reject::UnknownAuthor);
         }
@@ -361,7 +361,7 @@ impl<S: Scheme> Session<S> {
             ToClient::Proved { number, epoch, certificate, proof, time } => {
                 self.on_proved(now, from, number, epoch, (certificate, proof, time))
             }
-            ToClient::Links(links) => self.on_links(now, from, links.0),
+            ToClient::EpochProofs(links) => self.on_links(now, from, links.0),
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
             ToClient::Session { nonce, acknowledged, highest, view, .. } => {
                 self.views.record(from, view);
@@ -535,7 +535,12 @@ impl<S: Scheme> Session<S> {
 
     /// Handles links to later epochs. Receipts and proofs of these epochs were rejected before, so
     /// asks for them again.
-    fn on_links(&mut self, now: Instant, from: ReplicaId, links: Vec<Link>) -> Result<(), Reject> {
+    fn on_links(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        links: Vec<EpochProof>,
+    ) -> Result<(), Reject> {
         self.epochs.on_links(now, from, links, &mut self.out)?;
         // Answers of different members never count together.
         // Replicas report views as if all belonged to epoch 0.

@@ -170,7 +170,7 @@ impl TestClient {
             | ClientMessage::Prove(..)
             | ClientMessage::Session(_)
             | ClientMessage::Receipt(_)
-            | ClientMessage::Links(_)
+            | ClientMessage::EpochProofs(_)
             | ClientMessage::Confirm(_) => None,
         });
         requests.collect()

@@ -10,9 +10,9 @@ use super::checker::OnDisk;
 use quorate_core::crypto::VotingSecret;
 use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Seq};
-use quorate_message::Link;
-use quorate_replica::effects::{Durable, Record};
+use quorate_message::EpochProof;
 use quorate_replica::{Compaction, Save};
+use quorate_replica::{Durable, Record};
 use quorate_state::Tree;
 use quorate_storage as storage;
 use quorate_storage::file_system::FileSystem;
@@ -58,7 +58,7 @@ pub struct Disk {
     /// Appended data that is not synced.
     unsynced: Vec<Appended>,
     /// Links between epochs, each with the epoch that it begins. All are durable at once.
-    links: BTreeMap<Epoch, Arc<Link>>,
+    links: BTreeMap<Epoch, Arc<EpochProof>>,
     /// Whether the disk is slow.
     pub slow: bool,
     /// States that remain after the next crash, if the disk ignores syncs now.
@@ -87,7 +87,7 @@ pub struct Found {
     /// Saved states.
     pub states: BTreeMap<Seq, Tree>,
     /// Links from epoch 0 to the epoch of the log.
-    pub links: Vec<Arc<Link>>,
+    pub links: Vec<Arc<EpochProof>>,
 }
 
 impl Found {
@@ -172,7 +172,7 @@ impl Disk {
     }
 
     /// Returns the links to the epoch of a log. A crash may have come before a later epoch began.
-    fn links_to(&self, records: &[Record]) -> Vec<Arc<Link>> {
+    fn links_to(&self, records: &[Record]) -> Vec<Arc<EpochProof>> {
         let epoch = records.iter().rev().find_map(|record| match record {
             Record::Epoch(epoch) => Some(*epoch),
             _ => None,
@@ -264,7 +264,7 @@ impl Disk {
     }
 
     /// Writes the links with which epochs begin.
-    pub fn add_links(&mut self, links: Vec<(Epoch, Arc<Link>)>) {
+    pub fn add_links(&mut self, links: Vec<(Epoch, Arc<EpochProof>)>) {
         self.links.extend(links);
     }
 

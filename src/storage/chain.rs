@@ -4,7 +4,7 @@ use super::error::StorageError;
 use super::file_system::FileSystem;
 use quorate_core::types::Epoch;
 use quorate_core::wire;
-use quorate_message::Link;
+use quorate_message::EpochProof;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Chain {
     pub(super) fn open(
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
-    ) -> Result<(Chain, Vec<Link>), StorageError> {
+    ) -> Result<(Chain, Vec<EpochProof>), StorageError> {
         super::ensure_directory(&*files, &directory)?;
         let chain = Chain { files, directory };
         let mut links = Vec::new();
@@ -38,7 +38,7 @@ impl Chain {
         self.directory.join(format!("epoch-{epoch}"))
     }
 
-    fn read(&self, epoch: Epoch) -> Result<Option<Link>, StorageError> {
+    fn read(&self, epoch: Epoch) -> Result<Option<EpochProof>, StorageError> {
         let path = self.path(epoch);
         let bytes = match self.files.read(&path) {
             Ok(bytes) => bytes,
@@ -52,7 +52,7 @@ impl Chain {
     }
 
     /// Writes the link with which an epoch begins, durably. An existing file is replaced.
-    pub(super) fn write(&self, epoch: Epoch, link: &Link) -> Result<(), StorageError> {
+    pub(super) fn write(&self, epoch: Epoch, link: &EpochProof) -> Result<(), StorageError> {
         let path = self.path(epoch);
         let written = self.replace(&path, &wire::encode(link));
         written.map_err(|error| StorageError::from_io("writing", &path, error))

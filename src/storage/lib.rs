@@ -60,8 +60,8 @@ use lock::Lock;
 use log::Log;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Seq};
-use quorate_message::Link;
-use quorate_replica::effects::Durable;
+use quorate_message::EpochProof;
+use quorate_replica::Durable;
 use quorate_replica::{Compaction, Record, Save};
 use quorate_state::Tree;
 use state_writer::{OnSaved, StateWriter};
@@ -113,7 +113,7 @@ pub struct Found {
     /// States from the stable checkpoint on, each with its original digest.
     pub states: BTreeMap<Seq, Tree>,
     /// Links between epochs, from the first on.
-    pub links: Vec<Link>,
+    pub links: Vec<EpochProof>,
     /// Whether the directory was empty: the replica is new, or its data was lost.
     pub is_new: bool,
     /// Bytes cut off the log, of a record that a crash interrupted.
@@ -240,7 +240,7 @@ impl Storage {
     }
 
     /// Writes the link with which an epoch begins, durably.
-    pub fn add_link(&self, epoch: Epoch, link: &Link) -> Result<(), StorageError> {
+    pub fn add_link(&self, epoch: Epoch, link: &EpochProof) -> Result<(), StorageError> {
         self.chain.write(epoch, link)
     }
 

@@ -14,7 +14,7 @@ use super::synced::Synced;
 use super::{Identity, Options, ensure_directory};
 use quorate_core::types::Seq;
 use quorate_core::wire::MAX_BYTES;
-use quorate_replica::effects::Durable;
+use quorate_replica::Durable;
 use quorate_replica::{Compaction, Record};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

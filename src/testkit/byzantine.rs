@@ -8,8 +8,8 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, View};
 use quorate_kv::{KvResult, Outcome};
 use quorate_message::{
-    ActiveEpoch, CheckedPeer, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
-    ToClient, ViewChange,
+    ActiveEpoch, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome, ToClient,
+    VerifiedPeerMessage, ViewChange,
 };
 use quorate_net::Directory;
 use quorate_node::Interceptor;
@@ -83,7 +83,7 @@ impl Interceptor for ByzantineInterceptor {
         }
     }
 
-    fn on_receive(&self, message: &mut CheckedPeer) {
+    fn on_receive(&self, message: &mut VerifiedPeerMessage) {
         self.sender().replica.hear(message);
     }
 
@@ -189,7 +189,7 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::Relay(_) => "a client's request".to_owned(),
         PeerMessage::NextKey(_) => "a voting key for the next epoch".to_owned(),
         PeerMessage::TimerReport(_) => "a report of ended timers".to_owned(),
-        PeerMessage::Links(_) => "the links to later epochs".to_owned(),
+        PeerMessage::EpochProofs(_) => "the links to later epochs".to_owned(),
         PeerMessage::Stable(certificate) => {
             format!("the certificate of checkpoint {}", certificate.seq())
         }
@@ -226,7 +226,7 @@ pub fn describe_answer(message: &ToClient) -> String {
         ToClient::NotReady(_) => "not ready".to_owned(),
         ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
         ToClient::Session { highest, .. } => format!("executed requests up to {highest}"),
-        ToClient::Links(_) => "the links to later epochs".to_owned(),
+        ToClient::EpochProofs(_) => "the links to later epochs".to_owned(),
         ToClient::Confirmed(epoch, _) => format!("a member of epoch {epoch}"),
         ToClient::Receipt(_, receipt) => format!("a receipt for a result at {}", receipt.body.seq),
     }

@@ -11,9 +11,9 @@ use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate_message::bodies::MAX_REPORTED_TIMERS;
 use quorate_message::verify::MAX_LINKS;
 use quorate_message::{
-    Batch, CheckedPeer, ClientMessage, Evidence, Fetch, Held, Item, NewView, Parameters,
-    PeerMessage, Received, Request, Signed, SlotStatus, StartAnswer, Status, UnverifiedMessage,
-    Verifier, ViewChange,
+    Batch, ClientMessage, Evidence, Fetch, Item, NewView, Parameters, PeerMessage, Received,
+    Request, Signed, SignedVote, SlotStatus, StartAnswer, Status, UnverifiedMessage,
+    VerifiedPeerMessage, Verifier, ViewChange,
 };
 use quorate_replica::{Durable, Input, Outgoing, Settings, To};
 use quorate_state::KeyRange;
@@ -116,7 +116,7 @@ impl Bench {
         cost.judging = began.elapsed();
         let input = match judged.expect("a valid signature") {
             Received::Peer(epoch, message) => {
-                if let CheckedPeer::Part(_, path, part) = *message {
+                if let VerifiedPeerMessage::Part(_, path, part) = *message {
                     return Cost { handling: self.accept_part(&path, part), ..cost };
                 }
                 Input::Peer { from: ReplicaId(3), epoch, message }
@@ -272,7 +272,7 @@ fn large_reads(world: &World) -> Signed<Request> {
 
 /// A start answer in which all six signed messages are full new-views.
 fn start_answer(world: &World) -> PeerMessage {
-    let held = (1..=6).map(|view| Held::NewView(new_view(world, view, [0, 1, 2]))).collect();
+    let held = (1..=6).map(|view| SignedVote::NewView(new_view(world, view, [0, 1, 2]))).collect();
     let answer = StartAnswer { nonce: Nonce(7), view: View(0), highest: None, stable: None, held };
     PeerMessage::StartAnswer(Box::new(answer))
 }
@@ -285,7 +285,7 @@ fn links(world: &World) -> PeerMessage {
         cluster = next;
         link
     };
-    PeerMessage::Links((1..=MAX_LINKS as u64).map(link).collect())
+    PeerMessage::EpochProofs((1..=MAX_LINKS as u64).map(link).collect())
 }
 
 /// A state with short keys and empty values: its parts have the most nodes for their size.
@@ -369,7 +369,7 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
         Kind::peer("decided batch of 256 such sorts", &decided_scans(world, next + 1)),
         Kind::peer("new view", &PeerMessage::NewView(new_view(world, 2, [0, 2, 3]))),
         Kind::peer("16 links", &links(world)),
-        Kind::client("query for links", &ClientMessage::Links(Epoch::FIRST)),
+        Kind::client("query for links", &ClientMessage::EpochProofs(Epoch::FIRST)),
         // The last message, because its many allocations slow down later ones.
         Kind::peer("relayed request, too many operations", &PeerMessage::Relay(empty(500_000))),
     ]);

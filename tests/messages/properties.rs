@@ -13,10 +13,10 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
-    Endorsement, Evidence, Fetch, Genesis, Held, Item, Link, NewView, NextKey, Parameters,
+    Endorsement, EpochProof, Evidence, Fetch, Genesis, Item, NewView, NextKey, Parameters,
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Reject,
-    Reply, ReplyOutcome, Request, Signed, StartAnswer, Status, TimerReport, ToClient, Verifier,
-    ViewChange,
+    Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer, Status, TimerReport, ToClient,
+    Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::Refusal;
@@ -176,9 +176,9 @@ fn timer_report() -> impl Strategy<Value = Signed<TimerReport>> {
     }))
 }
 
-fn links() -> impl Strategy<Value = List<Link>> {
+fn links() -> impl Strategy<Value = List<EpochProof>> {
     let proof = Samples::new().proof();
-    let link = move |certificate| Link { certificate, configuration: proof.clone() };
+    let link = move |certificate| EpochProof { certificate, configuration: proof.clone() };
     vec(stable().prop_map(link), 0..3).prop_map(List)
 }
 
@@ -224,14 +224,14 @@ fn fetch() -> impl Strategy<Value = Fetch> {
     ]
 }
 
-fn held() -> impl Strategy<Value = Held> {
+fn held() -> impl Strategy<Value = SignedVote> {
     prop_oneof![
-        pre_prepare().prop_map(Held::PrePrepare),
-        prepare().prop_map(Held::Prepare),
-        commit().prop_map(Held::Commit),
-        checkpoint().prop_map(Held::Checkpoint),
-        view_change().prop_map(Held::ViewChange),
-        new_view().prop_map(Held::NewView),
+        pre_prepare().prop_map(SignedVote::PrePrepare),
+        prepare().prop_map(SignedVote::Prepare),
+        commit().prop_map(SignedVote::Commit),
+        checkpoint().prop_map(SignedVote::Checkpoint),
+        view_change().prop_map(SignedVote::ViewChange),
+        new_view().prop_map(SignedVote::NewView),
     ]
 }
 
@@ -287,7 +287,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         number().prop_map(|nonce| PeerMessage::StartQuery(Nonce(nonce))),
         start_answer().prop_map(|answer| PeerMessage::StartAnswer(Box::new(answer))),
         evidence().prop_map(PeerMessage::Evidence),
-        links().prop_map(PeerMessage::Links),
+        links().prop_map(PeerMessage::EpochProofs),
     ]
 }
 
@@ -300,7 +300,7 @@ fn client_message() -> impl Strategy<Value = ClientMessage> {
             .prop_map(|(number, read)| { ClientMessage::Prove(RequestNumber(number), read) }),
         number().prop_map(|nonce| ClientMessage::Session(Nonce(nonce))),
         number().prop_map(|number| ClientMessage::Receipt(RequestNumber(number))),
-        number().prop_map(|epoch| ClientMessage::Links(Epoch(epoch))),
+        number().prop_map(|epoch| ClientMessage::EpochProofs(Epoch(epoch))),
     ]
 }
 
@@ -354,7 +354,7 @@ fn to_client() -> impl Strategy<Value = ToClient> {
         }),
         (number(), signed(receipt()))
             .prop_map(|(epoch, receipt)| ToClient::Receipt(Epoch(epoch), receipt)),
-        links().prop_map(ToClient::Links),
+        links().prop_map(ToClient::EpochProofs),
     ]
 }
 
@@ -615,7 +615,7 @@ fn signature_covers_each_bit_of_a_message() {
             | PeerMessage::ViewChange(_)
             | PeerMessage::Stable(_)
             | PeerMessage::Evidence(_)
-            | PeerMessage::Links(_) => true,
+            | PeerMessage::EpochProofs(_) => true,
             // Parts of these are checked elsewhere, by their digest, or not at all.
             PeerMessage::Propose(..)
             | PeerMessage::NewView(_)

@@ -10,9 +10,9 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, Evidence, Fetch, Genesis,
-    Held, Item, Link, NewView, PeerMessage, PreparedCertificate, Reply, ReplyOutcome, Signed,
-    SlotStatus, StartAnswer, Status, ToClient, ViewChange,
+    Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof, Evidence, Fetch,
+    Genesis, Item, NewView, PeerMessage, PreparedCertificate, Reply, ReplyOutcome, Signed,
+    SignedVote, SlotStatus, StartAnswer, Status, ToClient, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::tree::{Part, Path, Proof};
@@ -54,7 +54,7 @@ variants! {
         StartAnswer(_) => "start-answer",
         Evidence(_) => "evidence",
         TimerReport(_) => "timer-report",
-        Links(_) => "links",
+        EpochProofs(_) => "links",
     }
     name_of_client, CLIENT, ClientMessage, "client": {
         Request(_) => "request",
@@ -62,7 +62,7 @@ variants! {
         Prove(..) => "prove",
         Session(_) => "session",
         Receipt(_) => "receipt",
-        Links(_) => "links",
+        EpochProofs(_) => "links",
         Confirm(_) => "confirm",
     }
     name_of_to_client, TO_CLIENT, ToClient, "to-client": {
@@ -73,7 +73,7 @@ variants! {
         Refused(..) => "refused",
         Session { .. } => "session",
         Receipt(..) => "receipt",
-        Links(_) => "links",
+        EpochProofs(_) => "links",
         Confirmed(..) => "confirmed",
     }
     name_of_fetch, FETCH, Fetch, "fetch": {
@@ -84,7 +84,7 @@ variants! {
         Stable(_) => "stable",
         Proposal(..) => "proposal",
     }
-    name_of_held, HELD, Held, "held": {
+    name_of_held, HELD, SignedVote, "held": {
         PrePrepare(_) => "pre-prepare",
         Prepare(_) => "prepare",
         Commit(_) => "commit",
@@ -246,15 +246,15 @@ impl Samples {
         ]
     }
 
-    pub(crate) fn held(&self) -> Vec<Held> {
+    pub(crate) fn held(&self) -> Vec<SignedVote> {
         let cluster = &self.cluster;
         vec![
-            Held::PrePrepare(cluster.pre_prepare(2, 9, digest("batch"))),
-            Held::Prepare(cluster.prepare(3, 2, 9, digest("batch"))),
-            Held::Commit(cluster.commit(3, 2, 9, digest("batch"))),
-            Held::Checkpoint(cluster.checkpoint(3, 8, digest("state"))),
-            Held::ViewChange(self.view_change(2)),
-            Held::NewView(self.new_view()),
+            SignedVote::PrePrepare(cluster.pre_prepare(2, 9, digest("batch"))),
+            SignedVote::Prepare(cluster.prepare(3, 2, 9, digest("batch"))),
+            SignedVote::Commit(cluster.commit(3, 2, 9, digest("batch"))),
+            SignedVote::Checkpoint(cluster.checkpoint(3, 8, digest("state"))),
+            SignedVote::ViewChange(self.view_change(2)),
+            SignedVote::NewView(self.new_view()),
         ]
     }
 
@@ -325,7 +325,7 @@ impl Samples {
             PeerMessage::StartAnswer(Box::new(self.start_answer())),
             PeerMessage::Evidence(self.evidence().swap_remove(2)),
             PeerMessage::TimerReport(cluster.timer_report(2, &[(7, Seq(4)), (8, Seq(5))])),
-            PeerMessage::Links(self.links()),
+            PeerMessage::EpochProofs(self.links()),
         ]
     }
 
@@ -336,7 +336,7 @@ impl Samples {
             ClientMessage::Prove(RequestNumber(4), Blob::from("get")),
             ClientMessage::Session(Nonce(5)),
             ClientMessage::Receipt(RequestNumber(7)),
-            ClientMessage::Links(Epoch(1)),
+            ClientMessage::EpochProofs(Epoch(1)),
             ClientMessage::Confirm(Nonce(7)),
         ]
     }
@@ -375,7 +375,7 @@ impl Samples {
                 view: View(2),
             },
             ToClient::Receipt(Epoch(1), self.cluster.receipt(3, 9, digest("done"))),
-            ToClient::Links(self.links()),
+            ToClient::EpochProofs(self.links()),
             ToClient::Confirmed(
                 Epoch(1),
                 self.cluster.sign(Confirmation {
@@ -406,7 +406,7 @@ impl Samples {
     }
 
     /// The links to epochs 1 and 2.
-    pub(crate) fn links(&self) -> List<Link> {
+    pub(crate) fn links(&self) -> List<EpochProof> {
         let (next, first) = self.cluster.next_epoch(40);
         let (_, second) = next.next_epoch(80);
         List(vec![first, second])

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{Commit, Reject, Signed, Verified};
-use quorate_replica::tally::{Counted, Tally};
+use quorate_replica::{Counted, Tally};
 use std::sync::OnceLock;
 use world::Cluster;
 

@@ -6,8 +6,8 @@
 use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
-    Batch, CheckedPeer, ClientMessage, Fetch, Held, Item, Link, NextKey, Parameters, PeerMessage,
-    Reject, Signed, ToClient,
+    Batch, ClientMessage, EpochProof, Fetch, Item, NextKey, Parameters, PeerMessage, Reject,
+    Signed, SignedVote, ToClient, VerifiedPeerMessage,
 };
 use quorate_replica::{
     Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
@@ -30,7 +30,7 @@ fn votes_of_former_epoch_are_rejected() {
     assert_eq!(solo.verify(vote.clone()), Some(Reject::BadSignature));
     let (epoch, message) =
         solo.verifier.peer_frame(&vote.to_frame(Epoch(0))).expect("an old message is no fault");
-    assert!(matches!(message, CheckedPeer::OtherEpoch));
+    assert!(matches!(message, VerifiedPeerMessage::OtherEpoch));
     let input = Input::Peer { from: ReplicaId(0), epoch, message: Box::new(message) };
     assert_eq!(solo.input(input).reject(), Some(Reject::OtherEpoch));
     assert_eq!(solo.commit_from(0, 0, 41, batch.digest()).reject(), None);
@@ -322,7 +322,7 @@ fn replica_with_first_secret_and_empty_disk_halts() {
     solo.disk = Disk::default();
     let _ = solo.start();
     let digest = solo.batch(1).digest();
-    let vote = Held::Prepare(solo.prepare(1, 0, 1, digest));
+    let vote = SignedVote::Prepare(solo.prepare(1, 0, 1, digest));
     solo.answer_start_from(2, vec![vote]);
     assert_eq!(*solo.participation(), Participation::Halted);
 }
@@ -341,7 +341,7 @@ fn replica_with_restored_disk_of_former_epoch_halts() {
         PeerMessage::Prepare(vote) => Some(vote.clone()),
         _ => None,
     });
-    for held in [Held::Checkpoint(checkpoint), Held::Prepare(vote[0].clone())] {
+    for held in [SignedVote::Checkpoint(checkpoint), SignedVote::Prepare(vote[0].clone())] {
         solo.crash();
         solo.disk = old.clone();
         let _ = solo.start();
@@ -573,11 +573,11 @@ fn message_of_earlier_epoch_is_answered_with_links_once() {
     let mut solo = in_next_epoch(1);
     let mut hear = || {
         let (from, epoch) = (R2, Epoch(0));
-        solo.input(Input::Peer { from, epoch, message: Box::new(CheckedPeer::OtherEpoch) })
+        solo.input(Input::Peer { from, epoch, message: Box::new(VerifiedPeerMessage::OtherEpoch) })
     };
     let out = hear();
     assert_eq!(out.reject(), Some(Reject::OtherEpoch));
-    assert!(matches!(out.peers()[..], [(To::Peer(R2), PeerMessage::Links(_))]));
+    assert!(matches!(out.peers()[..], [(To::Peer(R2), PeerMessage::EpochProofs(_))]));
     assert!(hear().peers().is_empty());
 }
 
@@ -585,10 +585,13 @@ fn message_of_earlier_epoch_is_answered_with_links_once() {
 #[test]
 fn client_gets_links_and_receipt_of_present_epoch() {
     let mut solo = in_next_epoch(1);
-    let out = solo.client(0, ClientMessage::Links(Epoch(0)));
-    let [(_, ToClient::Links(links))] = &out.to_clients()[..] else { panic!("no links") };
+    let out = solo.client(0, ClientMessage::EpochProofs(Epoch(0)));
+    let [(_, ToClient::EpochProofs(links))] = &out.to_clients()[..] else { panic!("no links") };
     assert_eq!(links.len(), 1);
-    assert_eq!(solo.client(0, ClientMessage::Links(Epoch(1))).reject(), Some(Reject::NotHere));
+    assert_eq!(
+        solo.client(0, ClientMessage::EpochProofs(Epoch(1))).reject(),
+        Some(Reject::NotHere)
+    );
     let request = solo.request(1, 1, 0, &[&put("a", "b")]);
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 41, &batch);
@@ -662,7 +665,7 @@ fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
     let wrong = solo.batch_of(&[&solo.write(3, 1)]);
     solo.decide(0, 33, &wrong);
     solo.decide_up_to(40);
-    let links = |link: &Link| PeerMessage::Links(List(vec![link.clone()]));
+    let links = |link: &EpochProof| PeerMessage::EpochProofs(List(vec![link.clone()]));
     solo.peer(0, links(&link));
     assert!(solo.replica().is_diverged());
     solo.peer(0, links(&link));
@@ -822,8 +825,8 @@ fn secrets(disk: &Disk) -> Vec<quorate_core::crypto::VotingSecret> {
     disk.log.iter().filter_map(secret).collect()
 }
 
-fn links(link: &Link) -> PeerMessage {
-    PeerMessage::Links(List(vec![link.clone()]))
+fn links(link: &EpochProof) -> PeerMessage {
+    PeerMessage::EpochProofs(List(vec![link.clone()]))
 }
 
 /// The epoch of each running replica.

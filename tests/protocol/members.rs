@@ -8,8 +8,8 @@ use quorate_core::wire::{Blob, List};
 use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
 use quorate_message::bodies::Confirmation;
 use quorate_message::{
-    ActiveEpoch, Admins, Change, ClientMessage, Command, Configuration, Learner, Link, Parameters,
-    Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
+    ActiveEpoch, Admins, Change, ClientMessage, Command, Configuration, EpochProof, Learner,
+    Parameters, Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
 };
 use quorate_session as client;
 use quorate_session::{Outcome, Session, Setup, Start};
@@ -43,7 +43,7 @@ fn order(solo: &mut Solo, client: u32, number: u64, command: &SignedCommand) {
 }
 
 /// All remaining members announce their keys, and the epoch ends.
-fn finish_epoch(solo: &mut Solo, members: std::ops::Range<u16>) -> Vec<Arc<Link>> {
+fn finish_epoch(solo: &mut Solo, members: std::ops::Range<u16>) -> Vec<Arc<EpochProof>> {
     let keys = members.map(|id| solo.next_key(id, 0)).collect();
     solo.order_next_keys(solo.executed() + 1, keys);
     let end = solo.replica().agreed().next_epoch.end().expect("the epoch ends");
@@ -161,7 +161,7 @@ fn reply(number: u64, view: u64, operation: &[u8]) -> ToClient {
 }
 
 /// The next epoch, with a change of its configuration, and the link to it.
-fn next_with(cluster: &Cluster, change: impl Fn(&mut Configuration)) -> (Cluster, Link) {
+fn next_with(cluster: &Cluster, change: impl Fn(&mut Configuration)) -> (Cluster, EpochProof) {
     let mut configuration = cluster.configuration(40, |id| cluster.next_key(id, 0).body.key);
     change(&mut configuration);
     let link = cluster.link_to(&configuration, 40);
@@ -170,11 +170,11 @@ fn next_with(cluster: &Cluster, change: impl Fn(&mut Configuration)) -> (Cluster
 }
 
 /// A replica names an unknown epoch, and sends the link to it.
-fn follow(session: &mut Session<Ed25519>, next: &Cluster, link: Link, now: Instant) {
+fn follow(session: &mut Session<Ed25519>, next: &Cluster, link: EpochProof, now: Instant) {
     let body = Confirmation { client: ME, nonce: Nonce(7), by: ReplicaId(0) };
     let _ = session.on_message(now, ReplicaId(0), ToClient::Confirmed(Epoch(1), next.sign(body)));
     session.take_outgoing();
-    let links = ToClient::Links(vec![link].into());
+    let links = ToClient::EpochProofs(vec![link].into());
     assert_eq!(session.on_message(now, ReplicaId(0), links), Ok(()));
 }
 
@@ -289,7 +289,7 @@ fn client_finds_primary_of_next_epoch() {
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
     let body = Confirmation { client: ME, nonce: Nonce(7), by: ReplicaId(0) };
     let _ = session.on_message(now, ReplicaId(0), ToClient::Confirmed(Epoch(1), next.sign(body)));
-    let links = ToClient::Links(vec![link].into());
+    let links = ToClient::EpochProofs(vec![link].into());
     session.take_outgoing();
     assert_eq!(session.on_message(now, ReplicaId(0), links), Ok(()));
     confirm(&mut session, &next, now, &[0, 1, 2]);

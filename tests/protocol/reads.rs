@@ -5,7 +5,7 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
-use quorate_replica::executor::Agreed;
+use quorate_replica::Agreed;
 use quorate_replica::{Participation, Settings};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;

@@ -6,8 +6,8 @@ use quorate_core::types::{Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, T
 use quorate_core::wire::{Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, ClientMessage, Evidence, Fetch, Link, NextKey, Parameters, PeerMessage, Reject,
-    StartAnswer,
+    Author, Batch, ClientMessage, EpochProof, Evidence, Fetch, NextKey, Parameters, PeerMessage,
+    Reject, StartAnswer,
 };
 use quorate_replica::{Input, Settings, To};
 use world::parameters;
@@ -287,8 +287,8 @@ fn link_to_epoch_after_next() -> Option<Reject> {
     let (next, _) = solo.next_epoch(40);
     let (_, link) = next.next_epoch(80);
     let (_, first) = solo.next_epoch(40);
-    let skipping = Link { configuration: link.configuration, ..first };
-    solo.verify(PeerMessage::Links(List(vec![skipping])))
+    let skipping = EpochProof { configuration: link.configuration, ..first };
+    solo.verify(PeerMessage::EpochProofs(List(vec![skipping])))
 }
 
 fn message_of_next_epoch() -> Option<Reject> {

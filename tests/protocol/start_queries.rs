@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, Nonce, Seq, Span, View};
 use quorate_core::wire::List;
-use quorate_message::{Held, PeerMessage, Reject, StartAnswer};
+use quorate_message::{PeerMessage, Reject, SignedVote, StartAnswer};
 use quorate_replica::{Notice, Participation, Settings};
 use world::solo::Solo;
 use world::{Disk, parameters};
@@ -102,9 +102,9 @@ fn start_answer_holds_latest_signatures_and_highest_certificates() {
     assert_eq!(answer.stable.as_ref().map(|certificate| certificate.seq()), Some(Seq(8)));
     assert_eq!(answer.highest.as_ref().map(|certificate| certificate.seq()), Some(Seq(10)));
     let digest = batches[1].digest();
-    assert!(answer.held.contains(&Held::Commit(solo.commit(2, 0, 10, digest))));
-    assert!(answer.held.contains(&Held::Prepare(solo.prepare(2, 0, 10, digest))));
-    assert!(answer.held.contains(&Held::ViewChange(view_change)));
+    assert!(answer.held.contains(&SignedVote::Commit(solo.commit(2, 0, 10, digest))));
+    assert!(answer.held.contains(&SignedVote::Prepare(solo.prepare(2, 0, 10, digest))));
+    assert!(answer.held.contains(&SignedVote::ViewChange(view_change)));
     assert_eq!(answer.held.len(), 3);
     assert_eq!(solo.verify(PeerMessage::StartAnswer(Box::new(answer.clone()))), None);
 }
@@ -115,12 +115,12 @@ fn replica_halts_if_its_log_lacks_own_signature() {
     let digest = Digest::of(b"lost");
     assert!(halts_on(|solo| own_votes(solo, digest, 0, 9).remove(0)), "a prepare");
     assert!(halts_on(|solo| own_votes(solo, digest, 0, 9).remove(1)), "a commit");
-    assert!(halts_on(|solo| Held::PrePrepare(solo.pre_prepare(1, 9, digest))));
-    assert!(halts_on(|solo| Held::Checkpoint(solo.checkpoint(1, 16, digest))));
-    assert!(halts_on(|solo| Held::ViewChange(solo.view_change(1, 1))));
+    assert!(halts_on(|solo| SignedVote::PrePrepare(solo.pre_prepare(1, 9, digest))));
+    assert!(halts_on(|solo| SignedVote::Checkpoint(solo.checkpoint(1, 16, digest))));
+    assert!(halts_on(|solo| SignedVote::ViewChange(solo.view_change(1, 1))));
     assert!(halts_on(|solo| {
         let view_changes = [0, 2, 3].map(|by| solo.view_change(by, 1)).to_vec();
-        Held::NewView(solo.new_view(1, view_changes))
+        SignedVote::NewView(solo.new_view(1, view_changes))
     }));
 }
 
@@ -133,7 +133,7 @@ fn replica_halts_if_its_log_lacks_own_new_view() {
     assert_eq!((solo.view(), solo.replica().is_active()), (1, false));
     let _ = solo.start();
     let view_changes = [0, 1, 2].map(|by| solo.view_change(by, 1)).to_vec();
-    let new_view = Held::NewView(solo.new_view(1, view_changes));
+    let new_view = SignedVote::NewView(solo.new_view(1, view_changes));
     solo.answer_start_from(2, vec![new_view]);
     assert_eq!(*solo.participation(), Participation::Halted);
 }
@@ -144,7 +144,7 @@ fn replica_does_not_halt_on_own_new_view_in_log() {
     solo.view_change_from(0, 1);
     let new_view = solo.view_change_from(2, 1).new_views().remove(0);
     let _ = solo.start();
-    solo.answer_start_from(2, vec![Held::NewView(new_view)]);
+    solo.answer_start_from(2, vec![SignedVote::NewView(new_view)]);
     assert!(matches!(solo.participation(), Participation::Starting { .. }));
 }
 
@@ -154,7 +154,7 @@ fn replica_does_not_halt_on_own_signatures_below_checkpoint() {
     let digest = Digest::of(b"lost");
     assert!(!halts_on(|solo| own_votes(solo, digest, 0, 8).remove(0)));
     assert!(!halts_on(|solo| own_votes(solo, digest, 0, 8).remove(1)));
-    assert!(!halts_on(|solo| Held::Checkpoint(solo.checkpoint(1, 8, digest))));
+    assert!(!halts_on(|solo| SignedVote::Checkpoint(solo.checkpoint(1, 8, digest))));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn replica_does_not_halt_on_own_votes_in_log() {
 
 #[test]
 fn replica_does_not_halt_on_signature_of_other_replica() {
-    assert!(!halts_on(|solo| Held::ViewChange(solo.view_change(2, 3))));
+    assert!(!halts_on(|solo| SignedVote::ViewChange(solo.view_change(2, 3))));
 }
 
 /// ST-5: the certificate holds a checkpoint signed by this replica.
@@ -200,7 +200,7 @@ fn replica_halts_if_certificate_holds_own_lost_signature() {
 #[test]
 fn halted_replica_ignores_all_messages() {
     let mut solo = starting(1);
-    let view_change = Held::ViewChange(solo.view_change(1, 1));
+    let view_change = SignedVote::ViewChange(solo.view_change(1, 1));
     solo.answer_start_from(2, vec![view_change]);
     assert_eq!(*solo.participation(), Participation::Halted);
     let batch = solo.batch(1);
@@ -238,15 +238,15 @@ fn starting(id: u16) -> Solo {
 }
 
 /// A prepare and a commit signed by the replica itself.
-fn own_votes(solo: &Solo, digest: Digest, view: u64, seq: u64) -> Vec<Held> {
+fn own_votes(solo: &Solo, digest: Digest, view: u64, seq: u64) -> Vec<SignedVote> {
     vec![
-        Held::Prepare(solo.prepare(solo.id.0, view, seq, digest)),
-        Held::Commit(solo.commit(solo.id.0, view, seq, digest)),
+        SignedVote::Prepare(solo.prepare(solo.id.0, view, seq, digest)),
+        SignedVote::Commit(solo.commit(solo.id.0, view, seq, digest)),
     ]
 }
 
 /// Whether a replica with stable checkpoint 8 halts if a start answer shows it this message.
-fn halts_on(held: impl Fn(&Solo) -> Held) -> bool {
+fn halts_on(held: impl Fn(&Solo) -> SignedVote) -> bool {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let _ = solo.start();

@@ -1,7 +1,7 @@
 //! Vote reservations: rules OP-3 to OP-5.
 
 use quorate_core::types::{Digest, Seq, View};
-use quorate_message::{Held, PeerMessage};
+use quorate_message::{PeerMessage, SignedVote};
 use quorate_replica::{Input, Notice, Outgoing, Participation, Record, Settings, ViewChangeReason};
 use world::parameters;
 use world::solo::{Out, Solo};
@@ -148,16 +148,16 @@ fn regular_stop_releases_reserved_range() {
 fn lost_prepare_in_reserved_range_does_not_halt_replica() {
     let (mut solo, digest) = with_lost_vote();
     let _ = solo.start();
-    let vote = Held::Prepare(solo.prepare(1, 0, 2, digest));
+    let vote = SignedVote::Prepare(solo.prepare(1, 0, 2, digest));
     let out = solo.answer_start_from(2, vec![vote]);
     assert!(!out.notices.contains(&Notice::RolledBack));
-    let commit = Held::Commit(solo.commit(1, 0, 2, digest));
+    let commit = SignedVote::Commit(solo.commit(1, 0, 2, digest));
     solo.answer_start_from(3, vec![commit]);
     assert_eq!(*solo.participation(), Participation::Halted);
 
     let (mut solo, digest) = with_lost_vote();
     let _ = solo.start();
-    let beyond = Held::Prepare(solo.prepare(1, 0, 2 + AHEAD, digest));
+    let beyond = SignedVote::Prepare(solo.prepare(1, 0, 2 + AHEAD, digest));
     solo.answer_start_from(2, vec![beyond]);
     assert_eq!(*solo.participation(), Participation::Halted);
 }

@@ -27,8 +27,8 @@ use quorate_core::wire::{Blob, List};
 use quorate_kv::KvOperation;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, CheckedClient, Checkpoint, CheckpointCertificate, Evidence, Fetch, Item,
-    PeerMessage, PrePrepare, Reject, Request, Signed, Status, ToClient, ViewChange,
+    Author, Batch, Checkpoint, CheckpointCertificate, Evidence, Fetch, Item, PeerMessage,
+    PrePrepare, Reject, Request, Signed, Status, ToClient, VerifiedClientMessage, ViewChange,
 };
 use quorate_replica::{Notice, Replica, Settings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -425,7 +425,7 @@ impl Scenario {
         let mut lines = Vec::new();
         for to in &words.to {
             let before = self.world().to_clients.len();
-            let message = CheckedClient::Read(RequestNumber(1), Blob::from(&operation[..]));
+            let message = VerifiedClientMessage::Read(RequestNumber(1), Blob::from(&operation[..]));
             self.world().client_input(ClientId(client), *to, message);
             let answers = &self.world().to_clients[before..];
             lines.extend(answers.iter().map(|(from, _, what)| (*from, show::to_client(what))));

@@ -5,8 +5,8 @@ use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Times
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::epoch::PROTOCOL;
+use quorate_replica::Agreed;
 use quorate_replica::NextEpoch;
-use quorate_replica::executor::Agreed;
 use quorate_session::SavedProof;
 use quorate_session::statement::{self, Report};
 use quorate_state::state::system_key;

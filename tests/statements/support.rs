@@ -6,8 +6,8 @@ use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire::{self, List};
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
-    ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, Genesis, Link, Parameters,
-    Signed, Verified, Verifier,
+    ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis,
+    Parameters, Signed, Verified, Verifier,
 };
 use quorate_session::statement::Report;
 use quorate_state::state::system_key;
@@ -41,7 +41,7 @@ pub struct Cluster {
     /// All that a third party has.
     pub verifier: Verifier<Model>,
     pub epoch: Arc<ActiveEpoch>,
-    pub links: List<Link>,
+    pub links: List<EpochProof>,
 }
 
 impl Cluster {
@@ -67,7 +67,7 @@ impl Cluster {
         next.members.0[1].key = key(9);
         let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&entry, wire::encode(&next).into(), next.start);
-        let link = Link {
+        let link = EpochProof {
             certificate: first.certify(next.start, state.digest()),
             configuration: state.prove(&KeyRange::single(&entry)),
         };

@@ -15,10 +15,10 @@ use quorate_core::wire::{self, Blob, List, Wire};
 use quorate_kv::KvOperation;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
-    ActiveEpoch, Author, Body, CheckedGenesis, Checkpoint, CheckpointCertificate, Commit,
-    CommitCertificate, Configuration, Endorsement, Genesis, Link, NewView, NextKey, Parameters,
-    PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Request, Signed,
-    TimerReport, Verified, Verifier, ViewChange, new_view,
+    ActiveEpoch, Author, Body, Checkpoint, CheckpointCertificate, Commit, CommitCertificate,
+    Configuration, Endorsement, EpochProof, Genesis, NewView, NextKey, Parameters, PrePrepare,
+    Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Request, Signed, TimerReport,
+    Verified, VerifiedGenesis, Verifier, ViewChange, new_view,
 };
 use quorate_state::state::system_key;
 use quorate_state::{KeyRange, Tree};
@@ -145,7 +145,7 @@ impl Member for u16 {
 /// A cluster in one epoch, and the keys of its members.
 #[derive(Clone)]
 pub struct Cluster {
-    pub genesis: Arc<CheckedGenesis>,
+    pub genesis: Arc<VerifiedGenesis>,
     pub epoch: Arc<ActiveEpoch>,
     pub committee: Committee,
     pub signatures: Signatures,
@@ -193,7 +193,7 @@ impl Cluster {
 
     /// The next epoch, in which each replica has the key that follows from its secret, and the link
     /// to it. The state at its start holds only the configuration.
-    pub fn next_epoch(&self, start: u64) -> (Cluster, Link) {
+    pub fn next_epoch(&self, start: u64) -> (Cluster, EpochProof) {
         let configuration = self.configuration(start, |id| self.next_key(id, 0).body.key);
         let link = self.link_to(&configuration, start);
         let epoch = self.epoch.followed_by(configuration).expect("a valid configuration");
@@ -214,12 +214,12 @@ impl Cluster {
     }
 
     /// A link to any configuration, certified at any number.
-    pub fn link_to(&self, configuration: &Configuration, certified_at: u64) -> Link {
+    pub fn link_to(&self, configuration: &Configuration, certified_at: u64) -> EpochProof {
         let (mut state, key) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&key, wire::encode(configuration).into(), Seq(certified_at));
         let voters: Vec<u16> = (0..self.quorum()).collect();
         let certificate = self.stable(certified_at, state.digest(), &voters);
-        Link { certificate, configuration: state.prove(&KeyRange::single(&key)) }
+        EpochProof { certificate, configuration: state.prove(&KeyRange::single(&key)) }
     }
 
     /// The number of replicas.

@@ -15,7 +15,8 @@ pub use node::*;
 
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Span, View};
 use quorate_message::{
-    Batch, CheckedClient, ClientMessage, Parameters, PeerMessage, Reject, Request, Signed, ToClient,
+    Batch, ClientMessage, Parameters, PeerMessage, Reject, Request, Signed, ToClient,
+    VerifiedClientMessage,
 };
 use quorate_replica::{Input, Notice, Now, Outgoing, Participation, Replica, Settings, To};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -359,7 +360,7 @@ impl World {
         self.ids().for_each(|id| self.submit(request, id));
     }
 
-    pub fn client_input(&mut self, from: ClientId, to: ReplicaId, message: CheckedClient) {
+    pub fn client_input(&mut self, from: ClientId, to: ReplicaId, message: VerifiedClientMessage) {
         self.input(to, Input::Client { from, message });
     }
 

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, RANDOM, replica_key, voting_secret};
 use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
 use quorate_kv::KeyValue;
-use quorate_message::{ActiveEpoch, Author, Link};
+use quorate_message::{ActiveEpoch, Author, EpochProof};
 use quorate_replica::{
     Compaction, DiskContents, Durable, Effects, Input, Notice, Now, Outgoing, Participation,
     Record, Replica, Save, Settings, StartError, StartOptions, VerifiedRecord,
@@ -22,7 +22,7 @@ pub const START_TIME: Timestamp = Timestamp(1_700_000_000_000_000);
 pub struct Disk {
     pub log: Vec<Record>,
     /// The links to all epochs. A crash may leave more of them than the log needs.
-    pub links: BTreeMap<Epoch, Arc<Link>>,
+    pub links: BTreeMap<Epoch, Arc<EpochProof>>,
     pub states: BTreeMap<Seq, Tree>,
 }
 
@@ -55,7 +55,7 @@ pub struct Out {
     pub saves: Vec<Save>,
     pub compaction: Option<Compaction>,
     pub notices: Vec<Notice>,
-    pub links: Vec<(Epoch, Arc<Link>)>,
+    pub links: Vec<(Epoch, Arc<EpochProof>)>,
 }
 
 impl Out {
@@ -185,9 +185,9 @@ impl Node {
         Ok(self.apply(effects))
     }
 
-    fn enter_epoch_after(&mut self, links: &[Arc<Link>]) {
+    fn enter_epoch_after(&mut self, links: &[Arc<EpochProof>]) {
         let first = ActiveEpoch::first(Arc::clone(&self.genesis));
-        let links = links.iter().map(|link| Link::clone(link)).collect();
+        let links = links.iter().map(|link| EpochProof::clone(link)).collect();
         let chain = self.cluster.in_epoch(&first).verifier.chain(links).expect("valid links");
         let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
         self.cluster = self.cluster.in_epoch(&epoch);

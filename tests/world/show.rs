@@ -34,7 +34,7 @@ pub fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::StartQuery(_) => "start-query",
         PeerMessage::StartAnswer(_) => "start-answer",
         PeerMessage::Evidence(_) => "evidence",
-        PeerMessage::Links(_) => "links",
+        PeerMessage::EpochProofs(_) => "links",
     }
 }
 
@@ -59,7 +59,7 @@ pub fn seq(message: &PeerMessage) -> Option<Seq> {
         | PeerMessage::StartQuery(_)
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)
-        | PeerMessage::Links(_) => None,
+        | PeerMessage::EpochProofs(_) => None,
     }
 }
 
@@ -151,7 +151,7 @@ pub fn to_client(message: &ToClient) -> String {
         ToClient::Session { acknowledged, highest, .. } => {
             format!("acknowledged {acknowledged}, highest {highest}")
         }
-        ToClient::Links(links) => format!("{} links", links.len()),
+        ToClient::EpochProofs(links) => format!("{} links", links.len()),
         ToClient::Confirmed(epoch, _) => format!("confirms {epoch:?}"),
         ToClient::Receipt(_, receipt) => {
             format!("a receipt for {} at {}", receipt.body.number, receipt.body.seq)

@@ -5,10 +5,10 @@ pub use crate::{Out, SESSION, get, put};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    Batch, CheckedClient, Checkpoint, CheckpointCertificate, ClientMessage, Commit, Evidence,
-    Fetch, Held, Item, NewView, NextKey, Parameters, PeerMessage, Prepare, PreparedCertificate,
-    Proposed, Reject, Reply, Request, Signed, SlotStatus, StartAnswer, Status, ToClient, Verified,
-    ViewChange,
+    Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, Evidence, Fetch, Item,
+    NewView, NextKey, Parameters, PeerMessage, Prepare, PreparedCertificate, Proposed, Reject,
+    Reply, Request, Signed, SignedVote, SlotStatus, StartAnswer, Status, ToClient, Verified,
+    VerifiedClientMessage, ViewChange,
 };
 use quorate_replica::{Input, Notice, Outgoing, Participation, Settings, To, ViewChangeReason};
 use quorate_state::tree::Path;
@@ -98,7 +98,7 @@ impl Solo {
     /// Whether the batch is within the limits and all its requests have valid signatures.
     pub fn is_genuine(&self, batch: &Batch) -> bool {
         match self.verifier.proposed(batch.clone()) {
-            Proposed::Unchecked(batch) => self.verifier.check(batch).verdict.is_ok(),
+            Proposed::Unverified(batch) => self.verifier.check(batch).verdict.is_ok(),
             Proposed::Null | Proposed::Invalid(..) => false,
         }
     }
@@ -145,7 +145,7 @@ impl Solo {
         out
     }
 
-    pub fn answer_start_from(&mut self, from: u16, held: Vec<Held>) -> Out {
+    pub fn answer_start_from(&mut self, from: u16, held: Vec<SignedVote>) -> Out {
         let answer = StartAnswer {
             nonce: self.nonce(),
             view: View(0),
@@ -161,7 +161,7 @@ impl Solo {
         self.checked_client(from, checked.expect("a valid message"))
     }
 
-    pub fn checked_client(&mut self, from: u32, message: CheckedClient) -> Out {
+    pub fn checked_client(&mut self, from: u32, message: VerifiedClientMessage) -> Out {
         self.input(Input::Client { from: ClientId(from), message })
     }
 

@@ -7,7 +7,7 @@ use quorate_client::{NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Wire};
-use quorate_message::{CheckpointCertificate, Link, Verifier};
+use quorate_message::{CheckpointCertificate, EpochProof, Verifier};
 use quorate_net::status::Status;
 use quorate_net::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
 use quorate_session::links::verifier_after;
@@ -239,7 +239,7 @@ fn verify_checkpoint(
         return Ok(0);
     };
     let certificate: CheckpointCertificate = decode_hex(certificate)?;
-    let links: Option<List<Link>> = links.as_deref().map(decode_hex).transpose()?;
+    let links: Option<List<EpochProof>> = links.as_deref().map(decode_hex).transpose()?;
     let verifier = verifier_after(verifier, &links.unwrap_or_default());
     let certificate = verifier.and_then(|verifier| verifier.certificate(certificate));
     let certificate =

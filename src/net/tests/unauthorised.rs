@@ -1,7 +1,7 @@
 //! Faults D1, X1 and X4: data from strangers, and from members before the end of the handshake.
 
 use super::support::*;
-use crate::hello::{Answer, Hello, MAX_HELLO_BYTES};
+use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES};
 use crate::tls::PROTOCOL;
 use crate::{Acceptor, Limits, Party};
 use quorate_core::crypto::ClusterId;
@@ -211,7 +211,7 @@ fn hello_of(cluster: &TestCluster, party: Party) -> Hello {
 }
 
 /// Sends the first message of replica 1 and returns the answer.
-async fn answer_to(cluster: &TestCluster, first: &[u8], to: SocketAddr) -> Option<Answer> {
+async fn answer_to(cluster: &TestCluster, first: &[u8], to: SocketAddr) -> Option<HelloResponse> {
     let mut stream = dial_as(replica(1), to).await;
     stream.write_all(first).await.expect("the connection is open");
     let mut head = [0; 4];
@@ -219,7 +219,7 @@ async fn answer_to(cluster: &TestCluster, first: &[u8], to: SocketAddr) -> Optio
     let mut body = vec![0; u32::from_le_bytes(head) as usize];
     stream.read_exact(&mut body).await.ok()?;
     let answer = wire::decode(&body, MAX_HELLO_BYTES).expect("an answer");
-    let (Answer::Welcome(theirs) | Answer::Refused(theirs, _)) = &answer;
+    let (HelloResponse::Welcome(theirs) | HelloResponse::Refused(theirs, _)) = &answer;
     assert_eq!(*theirs, hello_of(cluster, replica(0)));
     Some(answer)
 }
@@ -248,7 +248,7 @@ async fn invalid_hello_is_refused_with_reason() {
         let mut cluster = TestCluster::default();
         let (listening, acceptor) = cluster.listen().await;
         let answer = answer_to(&cluster, &first, acceptor.local_addr()).await;
-        let Some(Answer::Refused(_, reason)) = answer else { panic!("{cause}: {answer:?}") };
+        let Some(HelloResponse::Refused(_, reason)) = answer else { panic!("{cause}: {answer:?}") };
         assert!(reason.len() > 20, "{cause}: {reason:?}");
         wait_for_refusal(&listening, cause).await;
     }
@@ -257,7 +257,7 @@ async fn invalid_hello_is_refused_with_reason() {
     let (_listening, acceptor) = cluster.listen().await;
     let first = changed(|hello| hello.versions = vec![9, PROTOCOL_VERSIONS[0]].into());
     let answer = answer_to(&cluster, &first, acceptor.local_addr()).await;
-    assert!(matches!(answer, Some(Answer::Welcome(_))), "{answer:?}");
+    assert!(matches!(answer, Some(HelloResponse::Welcome(_))), "{answer:?}");
 }
 
 /// A dialed replica must send a valid answer.

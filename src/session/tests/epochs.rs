@@ -10,7 +10,7 @@ use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::verify::MAX_LINKS;
-use quorate_message::{ActiveEpoch, Configuration, Link, Signed};
+use quorate_message::{ActiveEpoch, Configuration, EpochProof, Signed};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 
@@ -38,19 +38,19 @@ fn next(epoch: &ActiveEpoch) -> Configuration {
 }
 
 /// The link to an epoch, made at the checkpoint `at` of the epoch before.
-fn link_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> Link {
+fn link_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> EpochProof {
     let key = system_key(CONFIGURATION);
     let mut tree = state("value");
     tree.put(&key, wire::encode(configuration).into(), configuration.start);
     let keys = [0, 1, 2].map(|replica| voting_key(before.number(), replica));
-    Link {
+    EpochProof {
         certificate: certificate_by(at, tree.digest(), &before.id(), keys),
         configuration: tree.prove(&KeyRange::single(&key)),
     }
 }
 
 /// The epochs from 0 to `last`, and the links between them.
-fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<Link>) {
+fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<EpochProof>) {
     let genesis = genesis(4).checked().expect("a valid genesis");
     let (mut epochs, mut links) = (vec![ActiveEpoch::first(Arc::clone(&genesis))], Vec::new());
     for _ in 0..last {
@@ -69,15 +69,15 @@ fn receipt(epoch: &ActiveEpoch, by: u16) -> ToClient {
     ToClient::Receipt(epoch.number(), signed)
 }
 
-fn links_message(links: &[Link]) -> ToClient {
-    ToClient::Links(links.to_vec().into())
+fn links_message(links: &[EpochProof]) -> ToClient {
+    ToClient::EpochProofs(links.to_vec().into())
 }
 
 /// Takes the outgoing questions for links: the replicas and the latest known epochs.
 fn asked_for_links(client: &mut TestClient) -> Vec<(Recipient, u64)> {
     let outgoing = client.session.take_outgoing().into_iter();
     let asked = outgoing.filter_map(|(to, message)| match message {
-        ClientMessage::Links(epoch) => Some((to, epoch.0)),
+        ClientMessage::EpochProofs(epoch) => Some((to, epoch.0)),
         _ => None,
     });
     asked.collect()

@@ -17,7 +17,7 @@ pub use behaviours::{AlternatingBehaviour, behaviours};
 use quorate_core::crypto::{ClusterId, Signer};
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId};
-use quorate_message::{ActiveEpoch, Body, CheckedPeer, PeerMessage, Signed, ToClient};
+use quorate_message::{ActiveEpoch, Body, PeerMessage, Signed, ToClient, VerifiedPeerMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -183,8 +183,8 @@ impl ByzantineReplica {
     ///
     /// Start answers lose the signatures that this replica made before. Otherwise its code would
     /// take its false messages for signs of a rolled-back disk, and stop.
-    pub fn hear(&mut self, message: &mut CheckedPeer) {
-        if let CheckedPeer::StartAnswer(answer) = message {
+    pub fn hear(&mut self, message: &mut VerifiedPeerMessage) {
+        if let VerifiedPeerMessage::StartAnswer(answer) = message {
             (answer.highest, answer.stable) = (None, None);
             answer.held.clear();
         }
@@ -212,17 +212,19 @@ impl ByzantineReplica {
 }
 
 /// Converts a received message back to its signed form, if it has one.
-fn signed(message: &CheckedPeer) -> Option<PeerMessage> {
+fn signed(message: &VerifiedPeerMessage) -> Option<PeerMessage> {
     Some(match message {
-        CheckedPeer::Propose(proposal, batch) => {
+        VerifiedPeerMessage::Propose(proposal, batch) => {
             PeerMessage::Propose(Signed::clone(proposal), batch.clone().exempt())
         }
-        CheckedPeer::Prepare(vote) => PeerMessage::Prepare(Signed::clone(vote)),
-        CheckedPeer::Commit(vote) => PeerMessage::Commit(Signed::clone(vote)),
-        CheckedPeer::ViewChange(view_change) => PeerMessage::ViewChange(Signed::clone(view_change)),
-        CheckedPeer::NewView(new_view) => PeerMessage::NewView(Signed::clone(new_view)),
-        CheckedPeer::NextKey(next) => PeerMessage::NextKey(Signed::clone(next)),
-        CheckedPeer::TimerReport(report) => PeerMessage::TimerReport(Signed::clone(report)),
+        VerifiedPeerMessage::Prepare(vote) => PeerMessage::Prepare(Signed::clone(vote)),
+        VerifiedPeerMessage::Commit(vote) => PeerMessage::Commit(Signed::clone(vote)),
+        VerifiedPeerMessage::ViewChange(view_change) => {
+            PeerMessage::ViewChange(Signed::clone(view_change))
+        }
+        VerifiedPeerMessage::NewView(new_view) => PeerMessage::NewView(Signed::clone(new_view)),
+        VerifiedPeerMessage::NextKey(next) => PeerMessage::NextKey(Signed::clone(next)),
+        VerifiedPeerMessage::TimerReport(report) => PeerMessage::TimerReport(Signed::clone(report)),
         _ => return None,
     })
 }

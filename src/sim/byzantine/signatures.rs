@@ -9,9 +9,9 @@ use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
     Batch, Body, Checkpoint, CheckpointCertificate, Command, Commit, CommitCertificate,
-    Confirmation, Endorsement, Evidence, Held, Item, Link, NewView, NextKey, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Receipt, Request, Signed, SignedCommand, StartAnswer,
-    TimerReport, ToClient, ViewChange,
+    Confirmation, Endorsement, EpochProof, Evidence, Item, NewView, NextKey, PeerMessage,
+    PrePrepare, Prepare, PreparedCertificate, Receipt, Request, Signed, SignedCommand, SignedVote,
+    StartAnswer, TimerReport, ToClient, ViewChange,
 };
 
 /// Sees the signatures of a message, inner ones first. Each method returns whether it changed any.
@@ -106,7 +106,7 @@ structs! {
     ViewChange { stable, prepared; view, by }
     NewView { view_changes, pre_prepares; view, by }
     StartAnswer { highest, stable, held; nonce, view }
-    Link { certificate; configuration }
+    EpochProof { certificate; configuration }
 }
 
 impl<T: Statement> Visit for Signed<T> {
@@ -214,15 +214,15 @@ impl Visit for CheckpointCertificate {
     }
 }
 
-impl Visit for Held {
+impl Visit for SignedVote {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         match self {
-            Held::PrePrepare(signed) => signed.visit(visitor),
-            Held::Prepare(signed) => signed.visit(visitor),
-            Held::Commit(signed) => signed.visit(visitor),
-            Held::Checkpoint(signed) => signed.visit(visitor),
-            Held::ViewChange(signed) => signed.visit(visitor),
-            Held::NewView(signed) => signed.visit(visitor),
+            SignedVote::PrePrepare(signed) => signed.visit(visitor),
+            SignedVote::Prepare(signed) => signed.visit(visitor),
+            SignedVote::Commit(signed) => signed.visit(visitor),
+            SignedVote::Checkpoint(signed) => signed.visit(visitor),
+            SignedVote::ViewChange(signed) => signed.visit(visitor),
+            SignedVote::NewView(signed) => signed.visit(visitor),
         }
     }
 }
@@ -265,7 +265,7 @@ impl Visit for PeerMessage {
             }
             PeerMessage::StartAnswer(answer) => answer.visit(visitor),
             PeerMessage::Evidence(evidence) => evidence.visit(visitor),
-            PeerMessage::Links(links) => links.visit(visitor),
+            PeerMessage::EpochProofs(links) => links.visit(visitor),
             PeerMessage::Status(_)
             | PeerMessage::Fetch(_)
             | PeerMessage::Part(_, _, _)
@@ -282,7 +282,7 @@ impl Visit for ToClient {
                 certificate.visit(visitor)
             }
             ToClient::Receipt(_, receipt) => receipt.visit(visitor),
-            ToClient::Links(links) => links.visit(visitor),
+            ToClient::EpochProofs(links) => links.visit(visitor),
             ToClient::Confirmed(_, confirmation) => confirmation.visit(visitor),
             ToClient::Reply(_)
             | ToClient::NotReady(_)

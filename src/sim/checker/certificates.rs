@@ -9,7 +9,7 @@ use quorate_core::types::{Digest, Epoch, ReplicaId};
 use quorate_core::wire;
 use quorate_message::batch::NULL;
 use quorate_message::{NewView, PreparedCertificate, Signed, ViewChange};
-use quorate_replica::effects::Record;
+use quorate_replica::Record;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Checker {

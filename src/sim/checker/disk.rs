@@ -3,7 +3,7 @@
 use super::ledger::{Vote, VoteKind, digest_of};
 use quorate_core::types::{Digest, Epoch, Seq};
 use quorate_message::batch::NULL;
-use quorate_replica::effects::Record;
+use quorate_replica::Record;
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use super::members::{id_of, quorum};
 use super::{Checker, Invariant};
 use quorate_core::crypto::{ClusterId, PublicKey};
 use quorate_core::types::{Epoch, ReplicaId, Seq};
-use quorate_message::{ActiveEpoch, CheckedStartAnswer, Configuration, Held, PeerMessage};
+use quorate_message::{ActiveEpoch, Configuration, PeerMessage, SignedVote, VerifiedStartAnswer};
 use quorate_replica::{Record, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -232,7 +232,7 @@ impl Checker {
         &self,
         id: ReplicaId,
         from: ReplicaId,
-        answer: &CheckedStartAnswer,
+        answer: &VerifiedStartAnswer,
         on_disk: &OnDisk<'_>,
     ) -> Option<Vote> {
         let epoch = self.epoch_of(id);
@@ -240,7 +240,7 @@ impl Checker {
             return None;
         }
         // A new-view also holds pre-prepares. A replica that left the view needs none of them.
-        let held = answer.held.iter().filter(|held| !matches!(***held, Held::NewView(_)));
+        let held = answer.held.iter().filter(|held| !matches!(***held, SignedVote::NewView(_)));
         let held = held.flat_map(|held| ledger::votes_in(epoch, &message_of(held)));
         let mut own = held.filter(|vote| vote.by == id && self.honest.contains(&id));
         own.find(|vote| !on_disk.knows_of(vote))
@@ -253,13 +253,13 @@ impl Checker {
     }
 }
 
-fn message_of(held: &Held) -> PeerMessage {
+fn message_of(held: &SignedVote) -> PeerMessage {
     match held {
-        Held::PrePrepare(signed) => PeerMessage::Propose(signed.clone(), None),
-        Held::Prepare(signed) => PeerMessage::Prepare(signed.clone()),
-        Held::Commit(signed) => PeerMessage::Commit(signed.clone()),
-        Held::Checkpoint(signed) => PeerMessage::Checkpoint(signed.clone()),
-        Held::ViewChange(signed) => PeerMessage::ViewChange(signed.clone()),
-        Held::NewView(signed) => PeerMessage::NewView(signed.clone()),
+        SignedVote::PrePrepare(signed) => PeerMessage::Propose(signed.clone(), None),
+        SignedVote::Prepare(signed) => PeerMessage::Prepare(signed.clone()),
+        SignedVote::Commit(signed) => PeerMessage::Commit(signed.clone()),
+        SignedVote::Checkpoint(signed) => PeerMessage::Checkpoint(signed.clone()),
+        SignedVote::ViewChange(signed) => PeerMessage::ViewChange(signed.clone()),
+        SignedVote::NewView(signed) => PeerMessage::NewView(signed.clone()),
     }
 }

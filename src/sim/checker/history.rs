@@ -10,7 +10,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
-use quorate_message::{CheckedClient, Receipt, ReplyOutcome, Signed, ToClient};
+use quorate_message::{Receipt, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
 use quorate_replica::{Participation, Replica};
 use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
@@ -30,10 +30,10 @@ pub(super) enum Question {
 }
 
 impl Question {
-    fn asked(client: ClientId, message: &CheckedClient) -> Option<Question> {
+    fn asked(client: ClientId, message: &VerifiedClientMessage) -> Option<Question> {
         match message {
-            CheckedClient::Read(number, _) => Some(Question::Read(client, *number)),
-            CheckedClient::Session(nonce) => Some(Question::Session(client, *nonce)),
+            VerifiedClientMessage::Read(number, _) => Some(Question::Read(client, *number)),
+            VerifiedClientMessage::Session(nonce) => Some(Question::Session(client, *nonce)),
             _ => None,
         }
     }
@@ -219,7 +219,7 @@ impl Checker {
             }
             ToClient::NotReady(_)
             | ToClient::Refused(..)
-            | ToClient::Links(_)
+            | ToClient::EpochProofs(_)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
                 let Receipt { client: whose, number, seq, operation, result, by } = receipt.body;
@@ -283,7 +283,12 @@ impl Checker {
     /// Records which number a replica must execute before it answers a read (RD-3).
     ///
     /// That is the highest decided number for which it had sent a commit when the question came.
-    pub fn record_question(&mut self, id: ReplicaId, client: ClientId, message: &CheckedClient) {
+    pub fn record_question(
+        &mut self,
+        id: ReplicaId,
+        client: ClientId,
+        message: &VerifiedClientMessage,
+    ) {
         let Some(question) = Question::asked(client, message) else { return };
         if !self.honest.contains(&id) || self.may_lack_data(id) {
             return;

@@ -100,7 +100,7 @@ pub fn votes_in(epoch: Epoch, message: &PeerMessage) -> Vec<Vote> {
         | PeerMessage::StartQuery(_)
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)
-        | PeerMessage::Links(_) => vec![],
+        | PeerMessage::EpochProofs(_) => vec![],
     }
 }
 

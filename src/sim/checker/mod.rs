@@ -60,8 +60,8 @@ use quorate_message::{
     ActiveEpoch, Batch, Body, Evidence, Genesis, Item, NextKey, Parameters, PeerMessage, Request,
     Signed, ToClient, Verified,
 };
-use quorate_replica::effects::{Record, ViewChangeReason};
 use quorate_replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
+use quorate_replica::{Record, ViewChangeReason};
 use quorate_session::Ticket;
 use replay::{Replay, StateSummary};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 
 use super::{Checker, Invariant, Observation};
 use quorate_core::types::{Epoch, Instant, ReplicaId};
-use quorate_replica::effects::ViewChangeReason;
+use quorate_replica::ViewChangeReason;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Steps that a backup may take after its timeout before it leaves the view.

@@ -4,7 +4,7 @@ use super::{Checker, Invariant, ledger};
 use crate::byzantine::signatures::{Role, Statement, Visit, Visitor};
 use quorate_core::crypto::{Check, PublicKey, Signature};
 use quorate_core::types::{ClientId, Epoch, ReplicaId};
-use quorate_message::{Author, Command, Link, PeerMessage, Signed, ToClient};
+use quorate_message::{Author, Command, EpochProof, PeerMessage, Signed, ToClient};
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
 struct Audit<'a> {
@@ -53,7 +53,7 @@ impl Checker {
     }
 
     /// Verifies the links that follow an epoch, in order (EP-8).
-    fn audit_links(&self, after: Epoch, links: &[Link]) -> Result<(), String> {
+    fn audit_links(&self, after: Epoch, links: &[EpochProof]) -> Result<(), String> {
         let new = links.iter().skip_while(|link| link.certificate.seq().0 <= self.start_of(after));
         let epochs = (after.0..).map(Epoch).take_while(|e| self.epochs.known.contains_key(e));
         epochs.zip(new).try_for_each(|(epoch, link)| {
@@ -69,7 +69,7 @@ impl Checker {
             PeerMessage::Propose(proposal, _) => self.audit(epoch, proposal),
             PeerMessage::Decided(certificate, _) => self.audit(epoch, certificate),
             PeerMessage::Batch(_) => Ok(()),
-            PeerMessage::Links(links) => self.audit_links(epoch, links),
+            PeerMessage::EpochProofs(links) => self.audit_links(epoch, links),
             // Only the outer signatures count: the bodies of a faulty replica may break any rule.
             PeerMessage::Evidence(evidence) => {
                 let is_valid =
@@ -85,7 +85,7 @@ impl Checker {
     /// Checks a message that a client did not reject. `known` was its latest epoch before.
     pub fn check_accepted(&mut self, client: ClientId, known: Epoch, message: &ToClient) {
         let verdict = match message {
-            ToClient::Links(links) => self.audit_links(known, links),
+            ToClient::EpochProofs(links) => self.audit_links(known, links),
             ToClient::Proved { epoch, .. }
             | ToClient::Receipt(epoch, _)
             | ToClient::Confirmed(epoch, _) => self.audit(*epoch, message),

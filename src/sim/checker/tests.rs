@@ -10,12 +10,12 @@ use quorate_core::types::{Instant, Nonce, RequestNumber, SessionId, View};
 use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvResult, Outcome as Found};
 use quorate_message::{
-    Admins, Change, CheckedClient, Checkpoint, CheckpointCertificate, Command, CommandRefusal,
-    Commit, Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, Reply,
-    ReplyOutcome, SignedCommand, ToClient, Verifier, ViewChange,
+    Admins, Change, Checkpoint, CheckpointCertificate, Command, CommandRefusal, Commit,
+    Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, Reply, ReplyOutcome,
+    SignedCommand, ToClient, VerifiedClientMessage, Verifier, ViewChange,
 };
+use quorate_replica::Record;
 use quorate_replica::To;
-use quorate_replica::effects::Record;
 use quorate_session::{Done, Outcome};
 use quorate_state::Tree;
 
@@ -653,7 +653,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a read answered before a decided batch is executed", Invariant::Clients, |checker| {
         (0..2).for_each(|id| record_sent(checker, &commit(id, 0, 5, A)));
         let nonce = Nonce(1);
-        checker.record_question(r(0), ClientId(0), &CheckedClient::Session(nonce));
+        checker.record_question(r(0), ClientId(0), &VerifiedClientMessage::Session(nonce));
         checker.check_read_position(r(0), 4, Question::Session(ClientId(0), nonce));
     }),
     ("a wrong highest request number", Invariant::Clients, |checker| {
@@ -779,7 +779,7 @@ fn reports_nothing_for_correct_behaviour() {
     record_sent(&mut checker, &commit(0, 0, 2, A));
     record_signed(&mut checker, &commit(1, 0, 2, A));
     let question = (ClientId(0), Nonce(1));
-    checker.record_question(r(0), question.0, &CheckedClient::Session(question.1));
+    checker.record_question(r(0), question.0, &VerifiedClientMessage::Session(question.1));
     record_sent(&mut checker, &commit(1, 0, 2, A));
     checker.check_read_position(r(0), 1, Question::Session(question.0, question.1));
     assert_eq!(checker.violation, None);

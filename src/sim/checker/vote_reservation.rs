@@ -4,7 +4,7 @@ use super::disk::OnDisk;
 use super::ledger::{VoteKind, votes_in};
 use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, ReplicaId, Seq, View};
-use quorate_replica::effects::Record;
+use quorate_replica::Record;
 use quorate_replica::{Notice, Outgoing, Replica, ViewChangeReason};
 use std::collections::BTreeMap;
 

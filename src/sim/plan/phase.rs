@@ -257,7 +257,7 @@ impl MessageInfo {
             | PeerMessage::StartQuery(_)
             | PeerMessage::StartAnswer(_)
             | PeerMessage::Evidence(_)
-            | PeerMessage::Links(_) => of(MessageKinds::All, None, None),
+            | PeerMessage::EpochProofs(_) => of(MessageKinds::All, None, None),
         }
     }
 

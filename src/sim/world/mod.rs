@@ -46,7 +46,7 @@ use crate::{Coverage, Options, Report};
 use quorate_core::model::public_keys;
 use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Instant, ReplicaId, Span, View};
-use quorate_message::{CheckedGenesis, ClientMessage, Genesis, Reject, ToClient, Unchecked};
+use quorate_message::{ClientMessage, Genesis, Reject, ToClient, UnverifiedBatch, VerifiedGenesis};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -99,7 +99,7 @@ enum Task {
     WriteStates { host: Host, process: u64 },
     ReportSavedState { host: Host, process: u64, saved: Box<(quorate_core::types::Seq, Digest)> },
     ReportReservation { host: Host, process: u64, view: View, up_to: quorate_core::types::Seq },
-    FinishBatchCheck { host: Host, process: u64, batch: Box<Unchecked> },
+    FinishBatchCheck { host: Host, process: u64, batch: Box<UnverifiedBatch> },
     ApplyEffects { host: Host, process: u64 },
     RestartByOperator { host: Host, process: u64, recover: bool },
     FreeDiskSpace { host: Host },
@@ -144,7 +144,7 @@ impl Ord for Scheduled {
 /// A simulated cluster with its environment.
 pub struct World {
     plan: Plan,
-    genesis: Arc<CheckedGenesis>,
+    genesis: Arc<VerifiedGenesis>,
     nodes: Vec<Node>,
     clients: Vec<Client>,
     hostile: Vec<Hostile>,
@@ -381,7 +381,7 @@ impl World {
     }
 }
 
-fn genesis(plan: &Plan) -> Arc<CheckedGenesis> {
+fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
     let replicas = usize::from(plan.replicas);
     let clients = usize::try_from(plan.clients).unwrap_or(1) + plan.hostile.len();
     let all = public_keys(replicas + clients);

@@ -8,7 +8,9 @@ use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, Span};
 use quorate_message::batch::NULL;
-use quorate_message::{CheckedPeer, ClientMessage, PeerMessage, Reject, ToClient, Verifier};
+use quorate_message::{
+    ClientMessage, PeerMessage, Reject, ToClient, VerifiedPeerMessage, Verifier,
+};
 use quorate_replica::{Input, Notice, Outgoing, Participation, To};
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -24,7 +26,7 @@ pub(super) struct Packet {
     info: MessageInfo,
     /// Whether the message has passed through a byzantine behaviour.
     is_altered: bool,
-    verdict: OnceCell<Result<CheckedPeer, Reject>>,
+    verdict: OnceCell<Result<VerifiedPeerMessage, Reject>>,
 }
 
 impl Packet {
@@ -33,9 +35,9 @@ impl Packet {
         Rc::new(Packet { epoch, message, info, is_altered, verdict: OnceCell::new() })
     }
 
-    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<CheckedPeer, Reject> {
+    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<VerifiedPeerMessage, Reject> {
         if verifier.epoch().number() != self.epoch {
-            return Ok(CheckedPeer::OtherEpoch);
+            return Ok(VerifiedPeerMessage::OtherEpoch);
         }
         self.verdict.get_or_init(|| verifier.peer(self.message.clone())).clone()
     }
@@ -362,7 +364,7 @@ impl World {
         }
         match packet.verify(&verifier) {
             Ok(mut message) => {
-                if packet.is_altered && !matches!(message, CheckedPeer::OtherEpoch) {
+                if packet.is_altered && !matches!(message, VerifiedPeerMessage::OtherEpoch) {
                     self.checker.check_verified(self.nodes[to].id, packet.epoch, &packet.message);
                 }
                 if let Some((byzantine, _)) = &mut self.nodes[to].byzantine {
@@ -383,8 +385,8 @@ impl World {
         }
     }
 
-    fn note_start_answer(&mut self, from: ReplicaId, to: Host, message: &CheckedPeer) {
-        let CheckedPeer::StartAnswer(answer) = message else { return };
+    fn note_start_answer(&mut self, from: ReplicaId, to: Host, message: &VerifiedPeerMessage) {
+        let VerifiedPeerMessage::StartAnswer(answer) = message else { return };
         let node = &self.nodes[to];
         let participation = node.replica.as_ref().map(|replica| replica.participation());
         if matches!(participation, Some(Participation::Starting { nonce, .. }) if *nonce == answer.nonce)
@@ -398,9 +400,9 @@ impl World {
         &self,
         from: ReplicaId,
         to: Host,
-        message: &CheckedPeer,
+        message: &VerifiedPeerMessage,
     ) -> Option<Vote> {
-        let CheckedPeer::StartAnswer(answer) = message else { return None };
+        let VerifiedPeerMessage::StartAnswer(answer) = message else { return None };
         let node = &self.nodes[to];
         if node.has_unsynced_effects() {
             return None;
@@ -534,7 +536,7 @@ fn name_of_proof(message: &PeerMessage) -> Option<&'static str> {
         }
         PeerMessage::Part(..) => Some("shown part of a state"),
         PeerMessage::Evidence(_) => Some("shown evidence"),
-        PeerMessage::Links(_) => Some("shown links"),
+        PeerMessage::EpochProofs(_) => Some("shown links"),
         _ => None,
     }
 }

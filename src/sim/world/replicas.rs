@@ -11,7 +11,7 @@ use quorate_core::model::{Signatures, seed};
 use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
 use quorate_kv::KeyValue;
-use quorate_message::{Link, Unchecked, Verifier};
+use quorate_message::{EpochProof, UnverifiedBatch, Verifier};
 use quorate_replica::{
     DiskContents, Effects, Input, Notice, Now, Replica, StartOptions, Unsynced, VerifiedRecord,
 };
@@ -198,7 +198,7 @@ impl World {
         let first_secret = node.first_secret.clone().filter(|_| !recover);
         let executed = states.keys().next_back().copied().unwrap_or_default();
         let first = Verifier::new(Arc::clone(&self.genesis), self.plan.signatures);
-        let chain = first.chain(links.iter().map(|link| Link::clone(link)).collect());
+        let chain = first.chain(links.iter().map(|link| EpochProof::clone(link)).collect());
         let chain = chain.expect("a replica writes only valid links");
         let epoch =
             chain.last().map_or_else(|| Arc::clone(first.epoch()), |last| Arc::clone(&last.epoch));
@@ -434,7 +434,7 @@ impl World {
     }
 
     /// Checks a batch outside the replica: mostly at once, and before healing sometimes very late.
-    fn schedule_batch_check(&mut self, host: Host, batch: Unchecked) {
+    fn schedule_batch_check(&mut self, host: Host, batch: UnverifiedBatch) {
         let node = &mut self.nodes[host];
         let max =
             if self.healed.is_none() && node.random.in_thousand(50) { 300_000 } else { 3_000 };
@@ -446,7 +446,7 @@ impl World {
         );
     }
 
-    pub(super) fn finish_batch_check(&mut self, host: Host, process: u64, batch: Unchecked) {
+    pub(super) fn finish_batch_check(&mut self, host: Host, process: u64, batch: UnverifiedBatch) {
         if self.nodes[host].process != process {
             return;
         }
@@ -455,7 +455,7 @@ impl World {
             return self.schedule_at(at, Task::FinishBatchCheck { host, process, batch });
         }
         if let Some(verifier) = self.verifier_of(host) {
-            self.input(host, Input::Checked(verifier.check(batch)));
+            self.input(host, Input::BatchChecked(verifier.check(batch)));
         }
     }
 

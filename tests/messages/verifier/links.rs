@@ -4,12 +4,12 @@ use super::{clusters, refused};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_LINKS;
-use quorate_message::{Configuration, Link, PeerMessage, Reject};
+use quorate_message::{Configuration, EpochProof, PeerMessage, Reject};
 use world::Cluster;
 use world::certificates::digest;
 
-fn judge(cluster: &Cluster, links: Vec<Link>) -> Result<(), Reject> {
-    cluster.verifier.peer(PeerMessage::Links(List(links))).map(drop)
+fn judge(cluster: &Cluster, links: Vec<EpochProof>) -> Result<(), Reject> {
+    cluster.verifier.peer(PeerMessage::EpochProofs(List(links))).map(drop)
 }
 
 #[test]

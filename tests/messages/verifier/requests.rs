@@ -5,7 +5,8 @@ use quorate_core::types::{ClientId, RequestNumber, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::Proposed;
 use quorate_message::{
-    Author, Batch, CheckedPeer, ClientMessage, Item, Parameters, PeerMessage, Reject, Signed,
+    Author, Batch, ClientMessage, Item, Parameters, PeerMessage, Reject, Signed,
+    VerifiedPeerMessage,
 };
 use world::Cluster;
 use world::certificates::{CLIENTS, parameters, request_body};
@@ -92,7 +93,7 @@ fn judge_batch(cluster: &Cluster, items: Vec<Item>) -> Result<(), Reject> {
     // The verifier accepts the proposal and judges its batch separately, because a batch that a
     // new-view chose is accepted whatever it contains (NC-7).
     let proposal = cluster.pre_prepare(0, 1, batch.digest());
-    let Ok(CheckedPeer::Propose(_, proposed)) =
+    let Ok(VerifiedPeerMessage::Propose(_, proposed)) =
         cluster.verifier.peer(PeerMessage::Propose(proposal, Some(batch.clone())))
     else {
         panic!("the proposal itself is valid")
@@ -101,7 +102,7 @@ fn judge_batch(cluster: &Cluster, items: Vec<Item>) -> Result<(), Reject> {
     match proposed {
         Proposed::Null => panic!("not the null batch"),
         Proposed::Invalid(_, reject) => Err(reject),
-        Proposed::Unchecked(unchecked) => {
+        Proposed::Unverified(unchecked) => {
             let checked = cluster.verifier.check(unchecked.clone());
             let together = cluster.verifier.check_all(vec![unchecked.clone(), unchecked]);
             assert_eq!(together, [checked.clone(), checked.clone()]);
@@ -116,7 +117,7 @@ fn verdict_on(cluster: &Cluster, batch: Batch) -> Result<(), Reject> {
     match cluster.verifier.proposed(batch) {
         Proposed::Null => panic!("not the null batch"),
         Proposed::Invalid(_, reject) => Err(reject),
-        Proposed::Unchecked(batch) => cluster.verifier.check(batch).verdict.map(drop),
+        Proposed::Unverified(batch) => cluster.verifier.check(batch).verdict.map(drop),
     }
 }
 

@@ -116,7 +116,7 @@ fn proposal_with_forged_request_passes_until_its_batch_is_checked() {
     let verdicts = verifier.verify_messages(vec![((), unjudged)]);
     let verdicts: Vec<String> = verdicts.into_iter().map(|(_, verdict)| text(verdict)).collect();
     assert_eq!(verdicts, [alone(verifier, From::Peer, &frame)]);
-    assert!(verdicts[0].contains("Unchecked"), "{verdicts:?}");
+    assert!(verdicts[0].contains("Unverified"), "{verdicts:?}");
 }
 
 #[test]

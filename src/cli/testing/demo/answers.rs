@@ -34,7 +34,7 @@ impl LatestAnswers {
             | ToClient::NotReady(number) => (Kind::Read, *number),
             ToClient::Session { .. }
             | ToClient::Receipt(..)
-            | ToClient::Links(_)
+            | ToClient::EpochProofs(_)
             | ToClient::Confirmed(..) => return,
         };
         let highest = self.highest.entry(kind).or_default().entry(from).or_insert(number);

@@ -161,7 +161,7 @@ impl Behaviour for Prover {
         _: ClientId,
         message: ToClient,
     ) -> Vec<ToClient> {
-        if matches!(message, ToClient::Links(_)) {
+        if matches!(message, ToClient::EpochProofs(_)) {
             return forgery::flip_bit(sender, &message).into_iter().collect();
         }
         let ToClient::Proved { number, epoch, certificate, proof, time } = message else {

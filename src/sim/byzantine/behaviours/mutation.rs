@@ -207,8 +207,8 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
                 bodies.map(|ended| TimerReport { ended: List(ended), ..report.body.clone() });
             resigned(sender, bodies.collect(), PeerMessage::TimerReport)
         }
-        PeerMessage::Links(links) => {
-            lists(links).into_iter().map(|links| PeerMessage::Links(List(links))).collect()
+        PeerMessage::EpochProofs(links) => {
+            lists(links).into_iter().map(|links| PeerMessage::EpochProofs(List(links))).collect()
         }
         PeerMessage::Evidence(evidence) => {
             evidence_variants(evidence).into_iter().map(PeerMessage::Evidence).collect()

@@ -39,7 +39,7 @@ pub struct Received {
 
 /// State of the connection to a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum LinkState {
+pub enum ConnectionState {
     /// The first attempt to connect is pending.
     Dialing,
     /// The connection is established.
@@ -53,22 +53,22 @@ pub enum LinkState {
 }
 
 /// A permanent connection to one replica.
-pub struct Link {
+pub struct PeerConnection {
     to: ReplicaId,
     outbox: Outbox,
-    state: Mutex<LinkState>,
+    state: Mutex<ConnectionState>,
     /// Whether this link or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
     capacity: Arc<Semaphore>,
 }
 
-impl Link {
-    /// Creates a link. [`Link::run`] connects it.
-    pub fn new(to: ReplicaId, was_connected: Arc<AtomicBool>) -> Link {
-        Link {
+impl PeerConnection {
+    /// Creates a link. [`PeerConnection::run`] connects it.
+    pub fn new(to: ReplicaId, was_connected: Arc<AtomicBool>) -> PeerConnection {
+        PeerConnection {
             to,
             outbox: Outbox::new(Room::DISCONNECTED),
-            state: Mutex::new(LinkState::Dialing),
+            state: Mutex::new(ConnectionState::Dialing),
             was_connected,
             capacity: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
         }
@@ -85,7 +85,7 @@ impl Link {
     }
 
     /// The state of the connection.
-    pub fn state(&self) -> LinkState {
+    pub fn state(&self) -> ConnectionState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -100,7 +100,7 @@ impl Link {
                     let start = Instant::now();
                     self.set_connected();
                     let reason = self.transfer(connection, received.as_ref()).await;
-                    self.set_disconnected(LinkState::Unreachable(
+                    self.set_disconnected(ConnectionState::Unreachable(
                         format!("the connection ended: {reason}").into(),
                     ));
                     if start.elapsed() >= STABLE_CONNECTION {
@@ -167,16 +167,17 @@ impl Link {
         tracing::info!(replica = self.to.0, "connected");
         self.was_connected.store(true, Ordering::SeqCst);
         self.outbox.resize(Room::PEER);
-        self.set_state(LinkState::Connected);
+        self.set_state(ConnectionState::Connected);
     }
 
     /// Sets the state and logs its reason, unless it is unchanged.
-    pub fn set_disconnected(&self, state: LinkState) {
+    pub fn set_disconnected(&self, state: ConnectionState) {
         if self.state() == state {
             return;
         }
-        if let LinkState::Unreachable(why) | LinkState::Refused(why) | LinkState::KeyRefused(why) =
-            &state
+        if let ConnectionState::Unreachable(why)
+        | ConnectionState::Refused(why)
+        | ConnectionState::KeyRefused(why) = &state
         {
             tracing::info!(replica = self.to.0, %why, "not connected");
         }
@@ -184,16 +185,18 @@ impl Link {
         self.set_state(state);
     }
 
-    fn set_state(&self, state: LinkState) {
+    fn set_state(&self, state: ConnectionState) {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 }
 
 /// The state of a link after a failed attempt to connect.
-pub fn link_state_after(error: &DialError) -> LinkState {
+pub fn link_state_after(error: &DialError) -> ConnectionState {
     let reason = error.to_string().into();
     match error {
-        DialError::Unknown(_) | DialError::Unreachable { .. } => LinkState::Unreachable(reason),
+        DialError::Unknown(_) | DialError::Unreachable { .. } => {
+            ConnectionState::Unreachable(reason)
+        }
         DialError::Refused { refusal, .. } => match refusal {
             // Temporary reasons.
             Refusal::HandshakeFailed(_)
@@ -203,9 +206,9 @@ pub fn link_state_after(error: &DialError) -> LinkState {
             | Refusal::TooManyFailures
             | Refusal::TooManyConnectionsOfClient(..)
             | Refusal::TooManyConnections(_)
-            | Refusal::TooManyReconnects(_) => LinkState::Unreachable(reason),
-            Refusal::KeyRefused(_) => LinkState::KeyRefused(reason),
-            _ => LinkState::Refused(reason),
+            | Refusal::TooManyReconnects(_) => ConnectionState::Unreachable(reason),
+            Refusal::KeyRefused(_) => ConnectionState::KeyRefused(reason),
+            _ => ConnectionState::Refused(reason),
         },
     }
 }
@@ -226,7 +229,7 @@ mod tests {
     /// Fault K1: a replica that sends faster than this node processes cannot fill its memory.
     #[test]
     fn bytes_of_unprocessed_frames_are_limited() {
-        let link = Link::new(ReplicaId(1), Arc::default());
+        let link = PeerConnection::new(ReplicaId(1), Arc::default());
         let frame = Bytes::from(vec![0; MAX_RECEIVED_BYTES / 2]);
         let mut context = Context::from_waker(Waker::noop());
         let mut receive =

@@ -1,6 +1,6 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, Link, Listed, Party, Received};
+use super::{Endpoint, Listed, Party, PeerConnection, Received};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::ReplicaId;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 /// One link to each replica of the directory.
 #[derive(Default)]
-pub struct Links {
+pub struct PeerConnections {
     running: RwLock<BTreeMap<ReplicaId, Running>>,
     was_connected: Arc<AtomicBool>,
 }
@@ -19,16 +19,20 @@ pub struct Links {
 /// A link with the task that keeps it connected.
 struct Running {
     tls_key: PublicKey,
-    link: Arc<Link>,
+    link: Arc<PeerConnection>,
     /// Ends when this is dropped.
     _task: JoinSet<()>,
 }
 
-impl Links {
+impl PeerConnections {
     /// Connects to the new replicas of the endpoint's directory, and disconnects from those that it
-    /// does not list any more. See [`Link::run`]. A replica with another address stays connected: that
+    /// does not list any more. See [`PeerConnection::run`]. A replica with another address stays connected: that
     /// address may be an older one.
-    pub fn follow(&self, endpoint: &Endpoint, received: Option<&mpsc::Sender<Received>>) {
+    pub fn update_from_directory(
+        &self,
+        endpoint: &Endpoint,
+        received: Option<&mpsc::Sender<Received>>,
+    ) {
         let mut listed = endpoint.directory().replicas();
         if let Party::Replica(own) = endpoint.party() {
             listed.remove(&own);
@@ -38,7 +42,7 @@ impl Links {
         links.retain(|id, running| key_of(id) == Some(running.tls_key));
         for (id, Listed { tls_key, .. }) in listed {
             links.entry(id).or_insert_with(|| {
-                let link = Arc::new(Link::new(id, Arc::clone(&self.was_connected)));
+                let link = Arc::new(PeerConnection::new(id, Arc::clone(&self.was_connected)));
                 let (task, endpoint) = (Arc::clone(&link), endpoint.clone());
                 let received = received.cloned();
                 let mut running = JoinSet::new();
@@ -58,29 +62,29 @@ impl Links {
     }
 
     /// Calls a function with each link.
-    pub fn for_each(&self, mut call: impl FnMut(&Link)) {
+    pub fn for_each(&self, mut call: impl FnMut(&PeerConnection)) {
         self.read().values().for_each(|running| call(&running.link));
     }
 
     /// All links, in the order of the replicas.
-    pub fn all(&self) -> Vec<Arc<Link>> {
+    pub fn all(&self) -> Vec<Arc<PeerConnection>> {
         self.read().values().map(|running| Arc::clone(&running.link)).collect()
     }
 
     /// The link to a replica.
-    pub fn to(&self, replica: ReplicaId) -> Option<Arc<Link>> {
+    pub fn to(&self, replica: ReplicaId) -> Option<Arc<PeerConnection>> {
         self.read().get(&replica).map(|running| Arc::clone(&running.link))
     }
 
     /// Links without tasks, for tests that need no connections.
     #[cfg(any(test, feature = "testing"))]
-    pub fn idle(replicas: impl IntoIterator<Item = ReplicaId>) -> Links {
-        let links = Links::default();
+    pub fn idle(replicas: impl IntoIterator<Item = ReplicaId>) -> PeerConnections {
+        let links = PeerConnections::default();
         let running = |id| {
-            let link = Arc::new(Link::new(id, Arc::clone(&links.was_connected)));
+            let link = Arc::new(PeerConnection::new(id, Arc::clone(&links.was_connected)));
             (id, Running { tls_key: PublicKey([0; 32]), link, _task: JoinSet::new() })
         };
         let running = replicas.into_iter().map(running).collect();
-        Links { running: RwLock::new(running), ..links }
+        PeerConnections { running: RwLock::new(running), ..links }
     }
 }

@@ -1,13 +1,13 @@
 //! Types that tell whether the clients' signatures in a batch are valid (NC-5, OP-1).
 //!
-//! A batch arrives as [`Unchecked`]. A backup accepts a proposal only with a [`Genuine`] batch.
+//! A batch arrives as [`UnverifiedBatch`]. A backup accepts a proposal only with a [`VerifiedBatch`] batch.
 //! There are two ways to one:
 //!
 //! - [`super::Verifier::check`] verifies every signature.
-//! - Enough other replicas accepted the batch ([`Genuine::checked_by_others`]).
+//! - Enough other replicas accepted the batch ([`VerifiedBatch::checked_by_others`]).
 //!
 //! If the digest alone suffices, because a new-view or a certificate shows it,
-//! [`Unchecked::exempt`] returns the batch without a check (NC-7).
+//! [`UnverifiedBatch::exempt`] returns the batch without a check (NC-7).
 //!
 //! # Why shared signature checks are safe
 //!
@@ -42,17 +42,17 @@ pub enum Proposed {
     /// The null batch, which has no content.
     Null,
     /// Within all limits and without duplicates. The clients' signatures are not verified.
-    Unchecked(Unchecked),
+    Unverified(UnverifiedBatch),
     /// Above a limit, or with a duplicate item. Acceptable only if a new-view chose it.
     Invalid(Batch, Reject),
 }
 
 impl Proposed {
-    /// The batch without a check of signatures or limits; see [`Unchecked::exempt`].
+    /// The batch without a check of signatures or limits; see [`UnverifiedBatch::exempt`].
     pub fn exempt(self) -> Option<Batch> {
         match self {
             Proposed::Null => None,
-            Proposed::Unchecked(batch) => Some(batch.exempt()),
+            Proposed::Unverified(batch) => Some(batch.exempt()),
             Proposed::Invalid(batch, _) => Some(batch),
         }
     }
@@ -60,12 +60,12 @@ impl Proposed {
 
 /// A batch whose clients' signatures are not verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unchecked(Batch);
+pub struct UnverifiedBatch(Batch);
 
-impl Unchecked {
+impl UnverifiedBatch {
     /// Called by the verifier for a batch within the limits.
-    pub(super) fn within_limits(batch: Batch) -> Unchecked {
-        Unchecked(batch)
+    pub(super) fn within_limits(batch: Batch) -> UnverifiedBatch {
+        UnverifiedBatch(batch)
     }
 
     /// The digest of the batch.
@@ -114,12 +114,12 @@ impl Unchecked {
 
 /// A batch in which every request is signed by its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Genuine(Batch);
+pub struct VerifiedBatch(Batch);
 
-impl Genuine {
+impl VerifiedBatch {
     /// Called by the verifier after checking all signatures.
-    pub(super) fn checked(batch: Unchecked) -> Genuine {
-        Genuine(batch.0)
+    pub(super) fn checked(batch: UnverifiedBatch) -> VerifiedBatch {
+        VerifiedBatch(batch.0)
     }
 
     /// Accepts the batch of a proposal if `W` replicas other than `own` did (OP-1).
@@ -130,9 +130,9 @@ impl Genuine {
         committee: Committee,
         own: ReplicaId,
         proposal: &Verified<Signed<PrePrepare>>,
-        batch: &Unchecked,
+        batch: &UnverifiedBatch,
         prepares: impl IntoIterator<Item = &'a Verified<Signed<Prepare>>>,
-    ) -> Option<Genuine> {
+    ) -> Option<VerifiedBatch> {
         let PrePrepare { view, seq, digest, by } = proposal.body;
         let matching = prepares
             .into_iter()
@@ -143,7 +143,7 @@ impl Genuine {
             .filter(|replica| *replica != own)
             .collect();
         let is_accepted = batch.digest() == digest && accepted_by.len() >= committee.weak_quorum();
-        is_accepted.then(|| Genuine(batch.0.clone()))
+        is_accepted.then(|| VerifiedBatch(batch.0.clone()))
     }
 
     /// The proposed time.
@@ -157,8 +157,8 @@ impl Genuine {
     }
 
     /// The batch as a type that requires a new check.
-    pub fn as_unchecked(&self) -> Unchecked {
-        Unchecked(self.0.clone())
+    pub fn as_unverified(&self) -> UnverifiedBatch {
+        UnverifiedBatch(self.0.clone())
     }
 
     /// The batch.
@@ -169,11 +169,11 @@ impl Genuine {
 
 /// The result of checking a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Checked {
+pub struct BatchVerdict {
     /// The epoch for which the signatures were checked.
     pub epoch: Epoch,
     /// The digest of the batch.
     pub digest: Digest,
     /// The batch, or the reason to refuse it.
-    pub verdict: Result<Genuine, Reject>,
+    pub verdict: Result<VerifiedBatch, Reject>,
 }

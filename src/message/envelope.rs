@@ -6,10 +6,10 @@ use super::bodies::{
     Signed, TimerReport, ViewChange,
 };
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
-use super::epoch::{CheckedLink, Link};
+use super::epoch::{EpochProof, VerifiedEpochProof};
 use super::evidence::Evidence;
-use super::genuine::Proposed;
 use super::verified::Verified;
+use super::verified_batch::Proposed;
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire::{self, Blob, List};
@@ -58,10 +58,10 @@ pub enum PeerMessage {
     /// A replica's report of ended timers.
     TimerReport(Signed<TimerReport>),
     /// The links to later epochs, in order. The first follows the epoch of the recipient.
-    Links(List<Link>),
+    EpochProofs(List<EpochProof>),
 }
 
-/// The index of [`PeerMessage::Links`] in an encoded message.
+/// The index of [`PeerMessage::EpochProofs`] in an encoded message.
 const LINKS_INDEX: u32 = 19;
 
 impl PeerMessage {
@@ -80,7 +80,7 @@ impl PeerMessage {
 
     /// Whether an encoded message holds links. Decodes only its tag.
     pub(super) fn is_links(message: &[u8]) -> bool {
-        // `Links` is the last variant.
+        // `EpochProofs` is the last variant.
         message.starts_with(&LINKS_INDEX.to_le_bytes())
     }
 
@@ -94,7 +94,7 @@ impl PeerMessage {
 
 /// A verified [`PeerMessage`]. Rules that need state are not checked yet.
 #[derive(Clone, Debug)]
-pub enum CheckedPeer {
+pub enum VerifiedPeerMessage {
     /// See [`PeerMessage::Relay`].
     Relay(Verified<Signed<Request>>),
     /// See [`PeerMessage::NextKey`].
@@ -130,11 +130,11 @@ pub enum CheckedPeer {
     /// See [`PeerMessage::StartQuery`].
     StartQuery(Nonce),
     /// See [`PeerMessage::StartAnswer`].
-    StartAnswer(Box<CheckedStartAnswer>),
+    StartAnswer(Box<VerifiedStartAnswer>),
     /// See [`PeerMessage::Evidence`].
     Evidence(Verified<Evidence>),
-    /// See [`PeerMessage::Links`].
-    Links(Vec<CheckedLink>),
+    /// See [`PeerMessage::EpochProofs`].
+    EpochProofs(Vec<VerifiedEpochProof>),
     /// Any message of another epoch. Its content is not decoded.
     OtherEpoch,
 }
@@ -189,7 +189,7 @@ pub enum Fetch {
 
 /// A message signed by the starting replica, which another replica kept.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum Held {
+pub enum SignedVote {
     /// A proposal.
     PrePrepare(Signed<PrePrepare>),
     /// A prepare.
@@ -217,12 +217,12 @@ pub struct StartAnswer {
     /// The sender's stable checkpoint; none for the start of the epoch.
     pub stable: Option<CheckpointCertificate>,
     /// The latest message of each kind that the starting replica signed.
-    pub held: List<Held>,
+    pub held: List<SignedVote>,
 }
 
 /// A verified [`StartAnswer`].
 #[derive(Clone, Debug)]
-pub struct CheckedStartAnswer {
+pub struct VerifiedStartAnswer {
     /// See [`StartAnswer::nonce`].
     pub nonce: Nonce,
     /// See [`StartAnswer::view`].
@@ -232,7 +232,7 @@ pub struct CheckedStartAnswer {
     /// See [`StartAnswer::stable`].
     pub stable: Option<Verified<CheckpointCertificate>>,
     /// See [`StartAnswer::held`].
-    pub held: Vec<Verified<Held>>,
+    pub held: Vec<Verified<SignedVote>>,
 }
 
 /// A message from a client to a replica. The connection identifies the client.
@@ -249,14 +249,14 @@ pub enum ClientMessage {
     /// Asks for a receipt for the operation with this number (CL-11).
     Receipt(RequestNumber),
     /// Asks for the links that follow this epoch (EP-9).
-    Links(Epoch),
+    EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
     Confirm(Nonce),
 }
 
 /// A verified [`ClientMessage`]. Rules that need state are not checked yet.
 #[derive(Clone, Debug)]
-pub enum CheckedClient {
+pub enum VerifiedClientMessage {
     /// See [`ClientMessage::Request`].
     Request(Verified<Signed<Request>>),
     /// See [`ClientMessage::Read`].
@@ -267,8 +267,8 @@ pub enum CheckedClient {
     Session(Nonce),
     /// See [`ClientMessage::Receipt`].
     Receipt(RequestNumber),
-    /// See [`ClientMessage::Links`].
-    Links(Epoch),
+    /// See [`ClientMessage::EpochProofs`].
+    EpochProofs(Epoch),
     /// See [`ClientMessage::Confirm`].
     Confirm(Nonce),
 }
@@ -324,7 +324,7 @@ pub enum ToClient {
     /// A signed receipt, and the epoch in which it was signed.
     Receipt(Epoch, Signed<Receipt>),
     /// The links to later epochs, in order.
-    Links(List<Link>),
+    EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
 }
@@ -344,7 +344,7 @@ impl ToClient {
             | ToClient::Session { .. }
             | ToClient::Receipt(..)
             | ToClient::Confirmed(..) => 0,
-            ToClient::Links(links) => wire::size(links),
+            ToClient::EpochProofs(links) => wire::size(links),
         }
     }
 }
