@@ -8,7 +8,7 @@
 
 pub use super::outgoing::{Outgoing, To};
 
-use super::deferred::DeferredAnswer;
+use crate::serve::deferred::DeferredAnswer;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View};

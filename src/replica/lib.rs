@@ -2,113 +2,79 @@
 //!
 //! [`Replica::handle`] takes one input and the current time. It returns [`Effects`]: the
 //! records to write to disk, and the messages to send. [`Replica::next_deadline`] is the time
-//! at which the replica must be called even if no input arrives. This module uses no sockets,
+//! at which the replica must be called even if no input arrives. This crate uses no sockets,
 //! files, clocks, threads or random numbers, and no iteration order that may vary.
 //!
 //! The rules have numbers such as `VC-7`: see `docs/protocol.md`.
 //!
-//! | module | implements |
-//! | --- | --- |
-//! | `normal_case` | proposals, prepares, commits, execution (NC) |
-//! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
-//! | `shared_checks` | which replicas check clients' signatures (OP-1, OP-2) |
-//! | `fetches` | fetching missing batches and proposals (NC-11) |
-//! | `checkpoints` | checkpoints, the window, garbage collection, divergence (CP) |
-//! | `view_change` | sending view-changes, sending and entering new-views (VC) |
-//! | `progress` | the view-change timeout, slow primaries, rotation (VC-1 to VC-3, VC-8, VC-14, VC-16) |
-//! | `evidence` | evidence against faulty replicas, and leaving their views (EV) |
-//! | `start` | starting from the log (ST) |
-//! | `epochs` | voting keys, and the beginning of the next epoch (EP) |
-//! | `catch_up` | status, retransmission, answers to fetches, fetching decided batches (VC-15, SY-1) |
-//! | `timers` | the list of all deadlines |
-//! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
-//! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
-//! | `clients` | requests and receipts (CL) |
-//! | `reads` | reads, and from when on they are answered (RD) |
-//! | `vote_reservation` | votes that are sent before they are on disk (OP-3 to OP-5) |
-//! | `deferred` | answers that another thread prepares |
+//! # Reading guide
 //!
-//! These modules are parts of [`Replica`], which coordinates components. A component owns its state
-//! and its rules, and returns results. It does not know the replica, and calls no other component.
-//! Most modules above begin with their component, e.g. `Checkpoints` or `Accusations`. These
-//! components have files of their own:
+//! The directories are grouped by what a mistake in them costs. Each `mod.rs` lists the invariants
+//! and the files of its directory.
 //!
-//! | component | holds |
-//! | --- | --- |
-//! | `views` | the view, its slots, and the view-changes |
-//! | `entries` | prepared and decided certificates, and their batches |
-//! | `peers` | the statuses and latest messages of other replicas |
-//! | `pool`, `fairness` | waiting requests, and the recently executed ones |
-//! | `vote_guard` | the kinds of votes, and the signed ones, to prevent conflicts |
-//! | `executor`, `next_epoch` | the replicated state |
+//! | directory | responsibility | cost of a mistake |
+//! | --- | --- | --- |
+//! | `agreement/` | ordering batches, view changes, checkpoints | a fork |
+//! | `epoch/` | restarts, voting keys, membership changes | a fork |
+//! | `serve/` | execution, reads, receipts | a wrong answer |
+//! | `sync/` | retransmission, fetches, state transfer | a slow replica |
+//! | `watchdog/` | when to leave a view | a slow cluster |
+//! | `mempool/` | waiting requests, batching, forwarding | a slow client |
 //!
-//! `slot`, `tally`, `effects`, `outgoing` and `settings` have their data types.
+//! - **To follow a write**, read `on_request` in `serve/clients.rs`, then `agreement/normal_case.rs`
+//!   from top to bottom.
+//! - **To audit safety**, read `agreement/` and `epoch/`, and `effects.rs` for the order of writes
+//!   and sends. The rules that need no state are in [`quorate_message`]: a replica receives only
+//!   [`Verified`] votes and certificates.
+//! - **To host a replica**, start with [`Input`] and [`Effects`].
+//! - **To find a deadline**, see `timers.rs`, which lists them all.
 
-mod agreed_timers;
-mod batching_delay;
-mod catch_up;
-mod checkpoints;
-mod clients;
-mod deferred;
-pub mod effects;
-mod entries;
-mod epochs;
-mod evidence;
-pub mod executor;
-mod fairness;
-mod fetches;
-pub mod next_epoch;
-mod normal_case;
+mod agreement;
+mod effects;
+mod epoch;
+mod mempool;
 mod outgoing;
-mod peers;
-pub mod pool;
-mod progress;
-mod reads;
-pub mod settings;
-mod shared_checks;
-mod slot;
-mod start;
-pub mod tally;
+mod serve;
+mod settings;
+mod sync;
 mod timers;
-mod transfer;
-mod view_change;
-mod views;
-pub mod vote_guard;
-mod vote_reservation;
+mod watchdog;
 
-pub use deferred::DeferredAnswer;
+pub use agreement::tally::{Counted, Tally};
 pub use effects::{
     Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Parts, Record, Save, To, Unsynced,
     VerifiedRecord, ViewChangeReason,
 };
-pub use epochs::RandomBytes;
-pub use evidence::MAX_EVIDENCE;
-pub use next_epoch::NextEpoch;
+pub use epoch::epochs::RandomBytes;
+pub use epoch::next_epoch::NextEpoch;
+pub use epoch::start::{DiskContents, StartError, StartOptions};
+pub use serve::deferred::DeferredAnswer;
+pub use serve::executor::Agreed;
 pub use settings::Settings;
-pub use start::{DiskContents, StartError, StartOptions};
+pub use watchdog::evidence::MAX_EVIDENCE;
 
-use agreed_timers::AgreedTimers;
-use checkpoints::Checkpoints;
-use entries::Entries;
-use epochs::VotingKeys;
-use evidence::Accusations;
-use executor::Executor;
-use fairness::Fairness;
-use fetches::Fetches;
-use peers::Peers;
-use pool::Pool;
-use progress::ProgressMonitor;
+use agreement::checkpoints::Checkpoints;
+use agreement::entries::Entries;
+use agreement::views::Views;
+use agreement::vote_guard::VoteGuard;
+use epoch::epochs::VotingKeys;
+use mempool::pool::Pool;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, PeerMessage, Reject, Verified,
     VerifiedPeerMessage, Verifier,
 };
+use serve::agreed_timers::AgreedTimers;
+use serve::executor::Executor;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use transfer::Transfer;
-use views::Views;
-use vote_guard::VoteGuard;
+use sync::fetches::Fetches;
+use sync::peers::Peers;
+use sync::transfer::Transfer;
+use watchdog::evidence::Accusations;
+use watchdog::fairness::Fairness;
+use watchdog::progress::ProgressMonitor;
 
 /// Whether this replica may vote, and why not.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -161,12 +127,12 @@ pub struct Replica {
     transfer: Option<Transfer>,
     agreed_timers: AgreedTimers,
     accusations: Accusations,
-    batching_delay: batching_delay::BatchingDelay,
+    batching_delay: mempool::batching_delay::BatchingDelay,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
-    checkers: shared_checks::CheckerTrust,
-    vote_reservation: vote_reservation::VoteReservation,
-    reads: reads::Reads,
+    checkers: agreement::shared_checks::CheckerTrust,
+    vote_reservation: agreement::vote_reservation::VoteReservation,
+    reads: serve::reads::Reads,
     now: Now,
     /// The checkpoint that became stable while handling the current input.
     compact_below: Option<Seq>,
@@ -341,7 +307,7 @@ impl Replica {
     }
 
     /// The part of the replicated state that belongs to the protocol.
-    pub fn agreed(&self) -> &executor::Agreed {
+    pub fn agreed(&self) -> &Agreed {
         self.executor.agreed()
     }
 

@@ -1,0 +1,465 @@
+//! Checkpoints, the window, garbage collection and divergence (CP-1, CP-2, CP-5).
+
+use super::tally::{Counted, Tally};
+use crate::serve::deferred::DeferredAnswer;
+use crate::sync::fetches::Missing;
+use crate::{Compaction, Notice, Record, Replica, To};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
+use quorate_state::Tree;
+use std::collections::BTreeMap;
+use std::mem;
+
+/// This replica's state at a checkpoint.
+struct OwnCheckpoint {
+    digest: Digest,
+    tree: Tree,
+    /// Whether the state can be restored from this replica's disk.
+    saved: bool,
+}
+
+/// Maximum time for which a replica keeps a state for a peer that fetches it (SY-3).
+const MAX_FETCH_TIME: Span = Span::seconds(600);
+
+/// A state is no longer kept if the peer has not asked for this time.
+const MAX_FETCH_PAUSE: Span = Span::seconds(30);
+
+/// A state that a peer fetches.
+struct FetchedState {
+    seq: Seq,
+    tree: Tree,
+    /// When the state was last one of this replica's own checkpoints.
+    held_at: Instant,
+    asked_at: Instant,
+}
+
+/// The checkpoints of this replica and of its peers.
+#[derive(Default)]
+pub(crate) struct Checkpoints {
+    /// `h`, the number of the stable checkpoint.
+    stable: Seq,
+    /// The certificate of the stable checkpoint. None at the start of an epoch, until the members
+    /// have signed that checkpoint in this epoch, too.
+    pub(crate) certificate: Option<Verified<CheckpointCertificate>>,
+    /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
+    /// state on disk.
+    best: Option<Verified<CheckpointCertificate>>,
+    /// Lower certificates than `best`. This replica may have their states on disk earlier.
+    superseded: BTreeMap<Seq, Verified<CheckpointCertificate>>,
+    /// This replica's states, at most `L/K + 2`.
+    ///
+    /// The oldest is that of the stable checkpoint before the current one.
+    own: BTreeMap<Seq, OwnCheckpoint>,
+    /// The state that each peer fetches. It shares memory with the own states.
+    fetched: BTreeMap<ReplicaId, FetchedState>,
+    /// States that peers no longer fetch, to be freed.
+    unused: Vec<FetchedState>,
+    /// The votes on checkpoints within the window; at most two for each replica and checkpoint.
+    votes: BTreeMap<Seq, Tally<Checkpoint>>,
+    /// Whether this replica's state differs from a certified one.
+    pub(crate) diverged: bool,
+    /// The certificate of the last checkpoint of the epoch, if it became stable while handling the
+    /// current input.
+    pub(crate) last_of_epoch: Option<Verified<CheckpointCertificate>>,
+}
+
+impl Checkpoints {
+    /// Begins an epoch at its first checkpoint. Keeps this replica's own states and those that peers
+    /// fetch, unless they may be wrong.
+    pub(crate) fn begin_epoch(&mut self, start: Seq) {
+        if self.diverged {
+            self.own.clear();
+            self.unused.extend(mem::take(&mut self.fetched).into_values());
+        }
+        *self = Checkpoints {
+            stable: start,
+            own: mem::take(&mut self.own),
+            fetched: mem::take(&mut self.fetched),
+            unused: mem::take(&mut self.unused),
+            diverged: self.diverged,
+            ..Checkpoints::default()
+        };
+    }
+
+    /// The number of the stable checkpoint.
+    pub(crate) fn stable(&self) -> Seq {
+        self.stable
+    }
+
+    /// Whether the stable checkpoint is the latest one that this replica knows.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.highest_certified() == self.stable
+            && self.own.keys().next_back().is_none_or(|seq| *seq <= self.stable)
+    }
+
+    /// Keeps this replica's state at a checkpoint. Returns its digest.
+    pub(crate) fn add_state(&mut self, seq: Seq, tree: Tree, saved: bool) -> Digest {
+        let digest = tree.digest();
+        self.own.insert(seq, OwnCheckpoint { digest, tree, saved });
+        digest
+    }
+
+    /// This replica's state at a checkpoint, if it is still held.
+    pub(crate) fn state(&self, seq: Seq) -> Option<&Tree> {
+        self.own.get(&seq).map(|own| &own.tree)
+    }
+
+    /// The numbers of this replica's states.
+    pub(crate) fn states(&self) -> Vec<Seq> {
+        self.own.keys().copied().collect()
+    }
+
+    /// Whether this replica can restore the stable state, or a later one, from its own disk.
+    pub(crate) fn is_stable_state_saved(&self) -> bool {
+        let is_saved = self.own.range(self.stable..).any(|(_, own)| own.saved);
+        self.stable == Seq::GENESIS || is_saved && !self.diverged
+    }
+
+    /// Whether this replica can restore a state from its own disk. True if there was no checkpoint yet.
+    pub(crate) fn has_any_state_saved(&self) -> bool {
+        self.highest_certified() == Seq::GENESIS || self.last_saved() > Seq::GENESIS
+    }
+
+    /// The latest state that this replica can restore from its own disk.
+    pub(crate) fn last_saved(&self) -> Seq {
+        let mut own = self.own.iter().rev();
+        own.find(|(_, own)| own.saved).map_or(Seq::GENESIS, |(seq, _)| *seq)
+    }
+
+    /// Whether a number may get a checkpoint certificate that this replica lacks.
+    pub(crate) fn is_open(&self, seq: Seq) -> bool {
+        seq > self.stable || seq == self.stable && self.certificate.is_none()
+    }
+
+    /// The number of states, certificates and votes held.
+    pub(crate) fn held(&self) -> usize {
+        let votes = self.votes.values().map(Tally::held).sum::<usize>();
+        self.own.len() + self.fetched.len() + self.superseded.len() + votes
+    }
+
+    /// The state at a checkpoint, for a peer that fetches it. From the first request on, it is kept
+    /// for that peer.
+    pub(crate) fn state_for(&mut self, peer: ReplicaId, seq: Seq, now: Instant) -> Option<Tree> {
+        if let Some(own) = self.own.get(&seq) {
+            let tree = own.tree.clone();
+            let fetched = FetchedState { seq, tree: tree.clone(), held_at: now, asked_at: now };
+            let former = self.fetched.insert(peer, fetched);
+            // To free a state that is still an own one costs nothing.
+            let is_unused = |former: &FetchedState| !self.own.contains_key(&former.seq);
+            self.unused.extend(former.filter(is_unused));
+            return Some(tree);
+        }
+        let fetched = self.fetched.get_mut(&peer).filter(|fetched| fetched.seq == seq)?;
+        fetched.asked_at = now;
+        Some(fetched.tree.clone())
+    }
+
+    /// Takes the states that peers no longer fetch, or have fetched for too long.
+    fn take_unused_states(&mut self, now: Instant) -> Vec<FetchedState> {
+        let is_used = |(_, fetched): &(ReplicaId, FetchedState)| {
+            now.since(fetched.held_at) < MAX_FETCH_TIME
+                && now.since(fetched.asked_at) < MAX_FETCH_PAUSE
+        };
+        let fetched = mem::take(&mut self.fetched).into_iter();
+        let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) = fetched.partition(is_used);
+        self.fetched = used;
+        self.unused.extend(unused.into_values());
+        mem::take(&mut self.unused)
+    }
+
+    /// The highest number with a checkpoint certificate.
+    pub(crate) fn highest_certified(&self) -> Seq {
+        self.best.as_ref().map_or(self.stable, |certificate| certificate.seq()).max(self.stable)
+    }
+
+    /// The highest certificate seen since the beginning of the epoch.
+    pub(crate) fn best(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.best.as_ref()
+    }
+
+    /// The votes of a replica from a checkpoint on.
+    pub(crate) fn votes_of(
+        &self,
+        by: ReplicaId,
+        first: Seq,
+    ) -> impl Iterator<Item = &Signed<Checkpoint>> {
+        self.votes
+            .range(first..)
+            .filter_map(move |(_, tally)| tally.vote_of(by).map(|vote| &**vote))
+    }
+
+    /// The vote of a replica for the start of the epoch, until that checkpoint has a certificate.
+    pub(crate) fn uncertified_vote(&self, by: ReplicaId) -> Option<&Signed<Checkpoint>> {
+        let tally = self.votes.get(&self.stable).filter(|_| self.certificate.is_none())?;
+        tally.vote_of(by).map(|vote| &**vote)
+    }
+
+    /// Returns the missing own vote for a checkpoint with a saved state (CP-1).
+    fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
+        let own = self.own.get(&seq).filter(|own| own.saved)?;
+        let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
+        let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);
+        is_owed.then_some(Checkpoint { seq, digest: own.digest, by })
+    }
+
+    /// Keeps a certificate if it is the highest so far. Returns whether it is.
+    fn add_certificate(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        window_end: Seq,
+    ) -> bool {
+        if certificate.seq() <= self.highest_certified() {
+            return false;
+        }
+        let window = self.stable.next()..=window_end;
+        let superseded = self.best.replace(certificate);
+        if let Some(superseded) = superseded.filter(|former| window.contains(&former.seq())) {
+            self.superseded.insert(superseded.seq(), superseded);
+        }
+        true
+    }
+
+    /// Returns the highest certificate with a saved or different own state, and that state's digest.
+    fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
+        let certificates = self.best.iter().chain(self.superseded.values().rev());
+        certificates
+            .filter(|certificate| certificate.seq() > self.stable)
+            .filter_map(|certificate| Some((certificate, self.own.get(&certificate.seq())?)))
+            .find(|(certificate, own)| own.saved || own.digest != certificate.digest())
+            .map(|(certificate, own)| (certificate.clone(), own.digest))
+    }
+
+    /// Makes a checkpoint stable, and drops the older ones.
+    fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
+        let (seq, before) = (certificate.seq(), self.stable);
+        assert!(seq > before, "the stable checkpoint never decreases");
+        (self.stable, self.certificate) = (seq, Some(certificate));
+        self.superseded.retain(|number, _| *number > seq);
+        self.own.retain(|number, _| *number >= before);
+        self.votes.retain(|number, _| *number > seq);
+    }
+
+    /// Restores a stable checkpoint from the log.
+    pub(crate) fn restore(&mut self, certificate: Verified<CheckpointCertificate>) {
+        if certificate.seq() >= self.stable {
+            self.stable = certificate.seq();
+            self.certificate = Some(certificate.clone());
+            self.best = Some(certificate);
+        }
+    }
+
+    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong.
+    ///
+    /// The certificate stays even if a higher one is known. Otherwise, a replica that fetches states
+    /// more slowly than its peers make them would never have a stable checkpoint.
+    pub(crate) fn add_fetched_state(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        tree: Tree,
+    ) {
+        let (seq, had_diverged) = (certificate.seq(), mem::take(&mut self.diverged));
+        self.own.retain(|number, _| *number < seq && (!had_diverged || *number <= self.stable));
+        self.add_state(seq, tree, false);
+        if self.highest_certified() > seq {
+            self.superseded.insert(seq, certificate);
+        }
+    }
+}
+
+impl Replica {
+    /// Saves this replica's state at a checkpoint. Its vote follows when the state is on disk
+    /// (CP-1).
+    pub(crate) fn on_own_checkpoint(&mut self, seq: Seq, tree: Tree) {
+        let digest = self.checkpoints.add_state(seq, tree.clone(), false);
+        self.out.save(seq, digest, tree);
+        self.compare_with_certificates();
+    }
+
+    /// Handles the report that the state at a checkpoint is on disk.
+    pub(crate) fn on_state_saved(&mut self, seq: Seq, digest: Digest) {
+        let own = self.checkpoints.own.get_mut(&seq).filter(|own| own.digest == digest);
+        let Some(own) = own else { return };
+        own.saved = true;
+        self.vote_for_checkpoint(seq);
+        self.compare_with_certificates();
+        self.try_begin_voting();
+    }
+
+    /// Frees the states that peers no longer fetch. Each may hold millions of overwritten entries, so another
+    /// thread does it, as an answer to this replica itself without a message.
+    pub(crate) fn free_unused_states(&mut self) {
+        let states = self.checkpoints.take_unused_states(self.now.instant);
+        if !states.is_empty() {
+            let free = move || {
+                drop(states);
+                Vec::new()
+            };
+            self.out.defer_answer(DeferredAnswer::to_replica(self.id, self.epoch.number(), free));
+        }
+    }
+
+    pub(crate) fn vote_for_checkpoint(&mut self, seq: Seq) {
+        let Some(body) = self.checkpoints.owed_vote(seq, self.id) else { return };
+        if !self.may_vote() || !self.vote_guard.allows(&body) {
+            return;
+        }
+        let vote = self.vote_guard.sign(body);
+        self.out.record(Record::Checkpoint(Signed::clone(&vote)));
+        self.out.send(To::Everyone, PeerMessage::Checkpoint(Signed::clone(&vote)));
+        self.checkpoints.votes.entry(seq).or_default().count_own(vote);
+        self.try_certify_checkpoint(seq);
+    }
+
+    /// Handles the checkpoint vote of a peer.
+    pub(crate) fn on_checkpoint(
+        &mut self,
+        from: ReplicaId,
+        vote: Verified<Signed<Checkpoint>>,
+    ) -> Result<(), Reject> {
+        let Checkpoint { seq, by, .. } = vote.body;
+        if by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.checkpoint, &vote);
+        if !self.checkpoints.is_open(seq) {
+            // The peer lacks the certificate for the start of the epoch.
+            if from == by && seq == self.epoch.start() && seq == self.stable() {
+                self.send_stable(by);
+            }
+            return Err(Reject::BelowWindow);
+        }
+        if seq > self.window_end() {
+            return Err(Reject::AboveWindow);
+        }
+        let tally = self.checkpoints.votes.entry(seq).or_default();
+        if let Counted::Conflicting(earlier) = tally.count(vote.clone())? {
+            self.report_evidence(vote.conflict(&earlier));
+        }
+        self.try_certify_checkpoint(seq);
+        Ok(())
+    }
+
+    /// Makes a checkpoint certificate once `Q` votes match.
+    fn try_certify_checkpoint(&mut self, seq: Seq) {
+        let Some(tally) = self.checkpoints.votes.get(&seq) else { return };
+        let certificate = tally.digests().find_map(|digest| {
+            CheckpointCertificate::new(self.committee, seq, digest, tally.matching(digest))
+        });
+        if let Some(certificate) = certificate {
+            self.learn_certificate(certificate);
+        }
+    }
+
+    /// Keeps a checkpoint certificate if it is the highest so far. Returns whether it is.
+    pub(crate) fn learn_certificate(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+    ) -> bool {
+        if certificate.seq() == self.stable() && self.checkpoints.certificate.is_none() {
+            self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
+            self.checkpoints.certificate = Some(certificate);
+            return true;
+        }
+        let is_highest = self.checkpoints.add_certificate(certificate, self.window_end());
+        if is_highest {
+            self.compare_with_certificates();
+        }
+        is_highest
+    }
+
+    /// Compares this replica's states with the certificates, the highest first.
+    ///
+    /// An equal state that is on disk makes its checkpoint stable (CP-2). A different one means
+    /// that this replica has diverged (CP-5).
+    fn compare_with_certificates(&mut self) {
+        let Some((certificate, own)) = self.checkpoints.find_comparable() else { return };
+        if own == certificate.digest() {
+            self.advance_stable(certificate);
+        } else {
+            self.on_divergence(&certificate, own);
+        }
+    }
+
+    /// Reports that this replica's state differs from the certified one, and fetches that (CP-5).
+    ///
+    /// Until then, this replica stops executing and voting on checkpoints.
+    pub(crate) fn on_divergence(
+        &mut self,
+        certificate: &Verified<CheckpointCertificate>,
+        own: Digest,
+    ) {
+        if self.checkpoints.diverged {
+            return;
+        }
+        self.checkpoints.diverged = true;
+        let (seq, certified) = (certificate.seq(), certificate.digest());
+        self.out.notice(Notice::Diverged { seq, certified, own });
+        self.begin_transfer(certificate.clone());
+    }
+
+    /// Moves the window to a new stable checkpoint, and drops everything up to it (CP-2).
+    ///
+    /// The last checkpoint of an epoch begins the next one.
+    fn advance_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
+        if self.epoch_end() == Some(certificate.seq()) {
+            self.checkpoints.last_of_epoch = Some(certificate);
+            return;
+        }
+        let seq = certificate.seq();
+        self.out.notice(Notice::Stable(seq, certificate.digest()));
+        self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
+        self.checkpoints.advance(certificate);
+        self.entries.remove_through(seq);
+        self.views.remove_through(seq);
+        for digest in self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant) {
+            self.fetch_batch(digest, Vec::new());
+        }
+        self.delete_unused_batches();
+        self.vote_guard.forget_settled(seq, self.view());
+        self.compact_below = Some(seq);
+        self.fairness.prune(self.pool.min_excused());
+        self.advance_all_slots();
+        self.consider_rotation();
+        self.propose();
+    }
+
+    /// Deletes the batches that no certificate and no accepted proposal names, and stops fetching
+    /// items that are no longer needed.
+    pub(crate) fn delete_unused_batches(&mut self) {
+        let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);
+        let needed = self.entries.remove_unused_batches(accepted);
+        let (stable, is_active) = (self.stable(), self.is_active());
+        self.fetches.retain(|item| match item {
+            // During a view change, the new primary also fetches batches that others have prepared.
+            Missing::Batch(digest) => !is_active || needed.contains(&digest),
+            Missing::Proposal(seq) => seq > stable,
+        });
+    }
+
+    /// Permits to compact the log if a checkpoint became stable while handling this input.
+    ///
+    /// This runs last, so that the new head of the log includes all changes.
+    pub(crate) fn permit_compaction(&mut self) {
+        if let Some(below) = self.compact_below.take() {
+            let head = self.compacted_head();
+            self.out.compact(Compaction { below, begins_epoch: false, head });
+        }
+    }
+
+    /// The first records of a log that begins at the stable checkpoint.
+    pub(crate) fn compacted_head(&self) -> Vec<Record> {
+        let mut head = self.voting_keys.records(self.epoch.number());
+        if let Some(certificate) = &self.checkpoints.certificate {
+            head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
+        }
+        if let Some(entered) = self.views.entered() {
+            head.push(Record::NewView(Signed::clone(entered)));
+        }
+        if let Some(own) = self.views.own_view_change() {
+            head.push(Record::ViewChange(Signed::clone(own)));
+        }
+        head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
+        head.extend(self.accusations.repeated());
+        head
+    }
+}

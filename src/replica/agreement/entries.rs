@@ -1,0 +1,181 @@
+//! The entry log: all prepared and decided batches above the stable checkpoint.
+
+use super::slot::Slot;
+use crate::effects::Record;
+use quorate_core::types::{Committee, Digest, Seq};
+use quorate_message::batch::NULL;
+use quorate_message::{
+    Batch, CommitCertificate, PeerMessage, PreparedCertificate, Signed, SlotStatus, Verified,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The certificates above the stable checkpoint, and the batches that they name.
+pub(crate) struct Entries {
+    /// For each number, the prepared certificate of the highest view (VC-5). The log has each
+    /// certificate and its batch.
+    prepared: BTreeMap<Seq, Verified<PreparedCertificate>>,
+    decided: BTreeMap<Seq, Verified<CommitCertificate>>,
+    /// All numbers from the stable checkpoint up to here are decided.
+    decided_through: Seq,
+    /// The batches of all certificates and accepted proposals. Never holds an unchecked batch,
+    /// because this replica may propose its requests again.
+    batches: BTreeMap<Digest, Batch>,
+}
+
+impl Entries {
+    /// No entries yet, in an epoch that began at `start`.
+    pub(crate) fn new(start: Seq) -> Entries {
+        let (prepared, decided, batches) = Default::default();
+        Entries { prepared, decided, decided_through: start, batches }
+    }
+
+    /// Returns all prepared certificates in the order of their numbers.
+    pub(crate) fn all_prepared(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = &Verified<PreparedCertificate>> + ExactSizeIterator {
+        self.prepared.values()
+    }
+
+    /// Returns the record of a certificate and its batch, as far as the log lacks them.
+    ///
+    /// After a view change, the log may have the batch, and after a restart the certificate.
+    pub(crate) fn prepared_record(
+        &self,
+        certificate: &Verified<PreparedCertificate>,
+        has_batch: bool,
+    ) -> Option<Record> {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let known = self.prepared.get(&seq).filter(|known| known.digest() == digest);
+        if known.is_some_and(|known| known.view() == certificate.view()) {
+            return None;
+        }
+        let has_batch = has_batch || known.is_some();
+        let batch = self.batch(digest).filter(|_| !has_batch).cloned();
+        Some(Record::Prepared(certificate.clone().into_inner(), batch))
+    }
+
+    /// Stores a prepared certificate, unless one of the same or a higher view is known.
+    pub(crate) fn add_prepared(&mut self, certificate: Verified<PreparedCertificate>) {
+        let known = self.prepared.get(&certificate.seq());
+        if known.is_none_or(|known| known.view() < certificate.view()) {
+            self.prepared.insert(certificate.seq(), certificate);
+        }
+    }
+
+    /// Returns the commit certificate for a number.
+    pub(crate) fn decided(&self, seq: Seq) -> Option<&Verified<CommitCertificate>> {
+        self.decided.get(&seq)
+    }
+
+    /// Whether a number has a commit certificate.
+    pub(crate) fn is_decided(&self, seq: Seq) -> bool {
+        self.decided.contains_key(&seq)
+    }
+
+    /// Returns the number of commit certificates.
+    pub(crate) fn count_decided(&self) -> usize {
+        self.decided.len()
+    }
+
+    /// Returns the highest decided number.
+    pub(crate) fn last_decided(&self) -> Option<Seq> {
+        self.decided.keys().next_back().copied()
+    }
+
+    /// Returns the last number up to which all numbers are decided.
+    pub(crate) fn decided_through(&self) -> Seq {
+        self.decided_through
+    }
+
+    /// Stores a commit certificate.
+    pub(crate) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
+        self.decided.insert(certificate.seq(), certificate);
+        self.advance_decided_through();
+    }
+
+    fn advance_decided_through(&mut self) {
+        while self.is_decided(self.decided_through.next()) {
+            self.decided_through = self.decided_through.next();
+        }
+    }
+
+    /// Returns the commit certificate for a number, if its batch is here.
+    pub(crate) fn executable(&self, seq: Seq) -> Option<&Verified<CommitCertificate>> {
+        self.decided(seq).filter(|certificate| self.has_batch(certificate.digest()))
+    }
+
+    /// Returns up to `max` decided batches from `start` on, for a peer. Adds none after `max_bytes`.
+    pub(crate) fn decided_from(&self, start: Seq, max: u64, max_bytes: usize) -> Vec<PeerMessage> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        for seq in (start.0..start.plus(max).0).map(Seq) {
+            let Some(certificate) = self.executable(seq).filter(|_| bytes < max_bytes) else {
+                break;
+            };
+            let batch = self.batch(certificate.digest()).cloned();
+            bytes += batch.as_ref().map_or(0, Batch::size);
+            messages.push(PeerMessage::Decided(CommitCertificate::clone(certificate), batch));
+        }
+        messages
+    }
+
+    /// Returns how far agreement on a number has come.
+    pub(crate) fn status(&self, seq: Seq, slot: Option<&Slot>, committee: Committee) -> SlotStatus {
+        if self.is_decided(seq) {
+            return SlotStatus::Decided;
+        }
+        match slot.filter(|slot| slot.digest().is_some_and(|digest| self.has_batch(digest))) {
+            Some(slot) if slot.is_prepared(committee) => SlotStatus::Prepared,
+            Some(_) => SlotStatus::Proposed,
+            None => SlotStatus::Empty,
+        }
+    }
+
+    /// Returns the accepted proposal of a slot with its batch, if both are here.
+    pub(crate) fn proposal_message(&self, slot: &Slot) -> Option<PeerMessage> {
+        let proposal =
+            slot.proposal.as_ref().filter(|signed| self.has_batch(signed.body.digest))?;
+        let batch = self.batch(proposal.body.digest).cloned();
+        Some(PeerMessage::Propose(Signed::clone(proposal), batch))
+    }
+
+    /// Returns a batch. The null batch has none.
+    pub(crate) fn batch(&self, digest: Digest) -> Option<&Batch> {
+        self.batches.get(&digest)
+    }
+
+    /// Whether the batch with this digest is here. The null batch needs no storage.
+    pub(crate) fn has_batch(&self, digest: Digest) -> bool {
+        digest == NULL || self.batches.contains_key(&digest)
+    }
+
+    /// Stores a batch.
+    pub(crate) fn add_batch(&mut self, batch: Batch) {
+        self.batches.insert(batch.digest(), batch);
+    }
+
+    /// Returns the number of batches.
+    pub(crate) fn batches(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// Deletes the certificates up to a stable checkpoint.
+    pub(crate) fn remove_through(&mut self, stable: Seq) {
+        self.prepared.retain(|seq, _| *seq > stable);
+        self.decided.retain(|seq, _| *seq > stable);
+        self.decided_through = self.decided_through.max(stable);
+        self.advance_decided_through();
+    }
+
+    /// Deletes the batches that neither a certificate nor an accepted proposal names. Returns the
+    /// digests of all others, even if their batches are missing.
+    pub(crate) fn remove_unused_batches(
+        &mut self,
+        accepted: impl Iterator<Item = Digest>,
+    ) -> BTreeSet<Digest> {
+        let prepared = self.prepared.values().map(|certificate| certificate.digest());
+        let decided = self.decided.values().map(|certificate| certificate.digest());
+        let needed: BTreeSet<Digest> = prepared.chain(decided).chain(accepted).collect();
+        self.batches.retain(|digest, _| needed.contains(digest));
+        needed
+    }
+}

@@ -1,0 +1,444 @@
+//! The normal case: propose, prepare, commit, execute (NC-3 to NC-9).
+
+use super::tally::Counted;
+use crate::mempool::batching_delay::batch_limits;
+use crate::sync::fetches::Missing;
+use crate::watchdog::progress::earliest_arrivals;
+use crate::{Notice, Record, Replica, To};
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{
+    Batch, Commit, CommitCertificate, Item, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
+    Reply, Signed, ToClient, Verified, VerifiedBatch,
+};
+
+impl Replica {
+    // Proposing, as the primary.
+
+    /// Proposes waiting requests, as far as the pipeline and the batching delay allow.
+    pub(crate) fn propose(&mut self) {
+        while let Some(seq) = self.next_seq_to_propose() {
+            if self.should_delay_batch(seq) && !self.is_empty_batch_due() {
+                return;
+            }
+            let (max_items, max_bytes) = batch_limits(&self.epoch.parameters);
+            let items = self.pool.pick(max_items, max_bytes);
+            self.batching_delay.end();
+            if items.is_empty() && !self.is_empty_batch_due() {
+                return;
+            }
+            // Backups compare this time with their clocks, so it is not the agreed time, which may
+            // be later.
+            let batch = Batch::new(self.now.wall, items);
+            self.propose_batch(seq, batch);
+        }
+    }
+
+    /// The next number to propose, if this replica may propose now.
+    pub(crate) fn next_seq_to_propose(&self) -> Option<Seq> {
+        let next = self.views.next_seq(self.executed())?;
+        let in_flight = next.previous().since(self.executed());
+        let may_propose = self.may_vote()
+            && self.views.is_primary()
+            && in_flight < self.pipeline()
+            && next <= self.window_end()
+            && self.views.bytes_in_flight(self.executed(), next.previous())
+                < self.epoch.parameters.batch_bytes
+            && !self.vote_guard.is_lost(self.view(), next);
+        may_propose.then_some(next)
+    }
+
+    /// Maximum batches that a correct primary has in progress.
+    ///
+    /// At the end of an epoch, most of them are empty. Many at once share the syncs of the log, and
+    /// clients wait less.
+    pub(crate) fn pipeline(&self) -> u64 {
+        let factor = if self.epoch_end().is_some() { 8 } else { 1 };
+        self.settings.pipeline.saturating_mul(factor)
+    }
+
+    fn propose_batch(&mut self, seq: Seq, batch: Batch) {
+        let digest = batch.digest();
+        let proposal =
+            self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
+        self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
+        let message = PeerMessage::Propose(Signed::clone(&proposal), Some(batch.clone()));
+        self.send_vote(seq, message);
+        self.views.note_proposed(seq);
+        self.accept_proposal(proposal, Some(batch));
+    }
+
+    // Accepting a proposal.
+
+    /// Handles a pre-prepare (NC-4).
+    ///
+    /// Another module checks the batch, which may take time (NC-5, NC-6).
+    pub(crate) fn on_pre_prepare(
+        &mut self,
+        from: ReplicaId,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: Proposed,
+    ) -> Result<(), Reject> {
+        let PrePrepare { view, seq, by, .. } = proposal.body;
+        if by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.pre_prepare, &proposal);
+        self.require_active_view(view, by)?;
+        self.require_window(seq)?;
+        if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.proposal.clone()) {
+            return self.on_repeated_proposal(&accepted, &proposal, batch.exempt());
+        }
+        if seq <= self.views.chosen_up_to().expect("the view is active") {
+            // A chosen batch needs no checks (NC-7). The slot is missing if the window did not include
+            // the number when this replica entered the view.
+            if !self.views.is_chosen(&proposal.body) {
+                return Err(Reject::NotChosen);
+            }
+            self.accept_proposal(proposal, batch.exempt());
+            return Ok(());
+        }
+        if self.vote_guard.has_prepared_other(&proposal.body) {
+            return Err(Reject::Conflict);
+        }
+        match batch {
+            Proposed::Null => Err(Reject::NotChosen),
+            Proposed::Invalid(_, reject) => {
+                self.reject_proposal(proposal);
+                Err(reject)
+            }
+            Proposed::Unverified(batch) => self.on_unchecked_batch(from, proposal, batch),
+        }
+    }
+
+    /// Handles a pre-prepare for a number with an accepted proposal.
+    ///
+    /// The same proposal may bring a missing batch. Another one is evidence against the primary.
+    fn on_repeated_proposal(
+        &mut self,
+        accepted: &Verified<Signed<PrePrepare>>,
+        proposal: &Verified<Signed<PrePrepare>>,
+        batch: Option<Batch>,
+    ) -> Result<(), Reject> {
+        if accepted.body.digest != proposal.body.digest {
+            self.report_evidence(proposal.conflict(accepted));
+            return Err(Reject::Conflict);
+        }
+        match batch {
+            Some(batch) if !self.entries.has_batch(batch.digest()) => self.on_batch(batch),
+            _ => Err(Reject::Duplicate),
+        }
+    }
+
+    /// Accepts a proposal after the signature check of its batch.
+    pub(crate) fn accept_checked(
+        &mut self,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: VerifiedBatch,
+    ) {
+        self.accept_proposal(proposal, Some(batch.into_batch()));
+    }
+
+    /// Marks the requests of a batch as proposed, to avoid proposing them twice.
+    ///
+    /// Executed batches are left out: a request that was refused there may be proposed again.
+    pub(crate) fn mark_proposed(&mut self, seq: Seq, batch: &Batch) {
+        if seq > self.executed() {
+            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
+        }
+    }
+
+    /// Whether an accepted batch that is not executed yet contains this item.
+    pub(crate) fn is_awaiting_execution(&self, waiting: &Item) -> bool {
+        let accepted = self.views.accepted(self.executed().next());
+        let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
+        let key = waiting.key();
+        batches
+            .flat_map(|batch| batch.items())
+            .any(|item| item.key() == key && !waiting.acknowledges_more_than(item))
+    }
+
+    /// Accepts a proposal, and casts the votes that follow.
+    ///
+    /// The proposal must be this replica's own, chosen by the new-view, or have a checked batch.
+    fn accept_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>, batch: Option<Batch>) {
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
+        let seq = proposal.body.seq;
+        let (mut known_since, mut bytes) = (Vec::new(), 0);
+        if let Some(batch) = batch {
+            bytes = batch.size();
+            known_since = earliest_arrivals(&self.pool, &batch);
+            self.mark_proposed(seq, &batch);
+            self.store_batch(batch);
+        }
+        let now = self.now.instant;
+        self.fetches.remove(Missing::Proposal(seq));
+        let slot = self.views.accept(proposal, now);
+        slot.known_since = known_since;
+        slot.bytes = bytes;
+        self.measure_ordering();
+        self.advance_slot(seq);
+        // If the number was decided before its batch arrived, it can be executed now.
+        self.execute_decided();
+    }
+
+    /// Rejects a proposal with an invalid batch, and keeps it as possible evidence.
+    pub(crate) fn reject_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>) {
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
+        let slot = self.views.slot_mut(proposal.body.seq, self.now.instant);
+        let unaccepted = slot.unaccepted.as_ref();
+        let evidence = unaccepted.and_then(|unaccepted| proposal.conflict(&unaccepted.proposal));
+        slot.rejected.get_or_insert(proposal);
+        self.report_evidence(evidence);
+    }
+
+    // Voting.
+
+    /// Handles the prepare of a backup.
+    pub(crate) fn on_prepare(&mut self, vote: Verified<Signed<Prepare>>) -> Result<(), Reject> {
+        let Prepare { view, seq, digest, by } = vote.body;
+        if by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.prepare, &vote);
+        self.require_active_view(view, by)?;
+        self.require_window(seq)?;
+        if let Counted::Conflicting(earlier) =
+            self.views.slot_mut(seq, self.now.instant).prepares.count(vote.clone())?
+        {
+            self.report_evidence(vote.conflict(&earlier));
+        }
+        self.send_conflicting_proposal(seq, digest, by);
+        self.measure_checker(by, seq);
+        self.try_accept(seq);
+        self.note_missing_proposal(seq);
+        self.advance_slot(seq);
+        Ok(())
+    }
+
+    /// Handles the commit of a replica.
+    pub(crate) fn on_commit(&mut self, vote: Verified<Signed<Commit>>) -> Result<(), Reject> {
+        let Commit { view, seq, by, .. } = vote.body;
+        if by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.commit, &vote);
+        self.require_active_view(view, by)?;
+        self.require_window(seq)?;
+        if let Counted::Conflicting(earlier) =
+            self.views.slot_mut(seq, self.now.instant).commits.count(vote.clone())?
+        {
+            self.report_evidence(vote.conflict(&earlier));
+        }
+        self.note_missing_proposal(seq);
+        self.advance_slot(seq);
+        Ok(())
+    }
+
+    /// Sends the accepted proposal to a backup that prepared another digest, once for each slot.
+    ///
+    /// That backup then holds two conflicting pre-prepares: evidence against the primary.
+    fn send_conflicting_proposal(&mut self, seq: Seq, digest: Digest, to: ReplicaId) {
+        let Some(slot) = self.views.slot(seq) else { return };
+        if slot.conflict_shown || slot.digest() == Some(digest) {
+            return;
+        }
+        let Some(message) = self.entries.proposal_message(slot) else { return };
+        self.views.slot_mut(seq, self.now.instant).conflict_shown = true;
+        // This waits for the sync: the proposal may be this replica's own, and not on disk yet.
+        self.out.send(To::Peer(to), message);
+    }
+
+    /// Casts all votes and decisions that are possible for a number now.
+    pub(crate) fn advance_slot(&mut self, seq: Seq) {
+        self.try_prepare(seq);
+        self.try_commit(seq);
+        self.try_decide(seq);
+    }
+
+    /// Casts all votes and decisions that are possible now.
+    pub(crate) fn advance_all_slots(&mut self) {
+        let numbers: Vec<Seq> = self.views.slots(Seq::GENESIS).map(|(seq, _)| seq).collect();
+        numbers.into_iter().for_each(|seq| self.advance_slot(seq));
+    }
+
+    /// Sends a prepare for the accepted proposal, if this backup holds the batch (NC-8).
+    fn try_prepare(&mut self, seq: Seq) {
+        if !self.may_vote() || self.views.is_primary() {
+            return;
+        }
+        let Some(slot) = self.views.slot(seq) else { return };
+        let Some(digest) = slot.digest() else { return };
+        let body = Prepare { view: self.view(), seq, digest, by: self.id };
+        let has_voted = slot.prepares.vote_of(self.id).is_some();
+        if has_voted || !self.entries.has_batch(digest) || !self.vote_guard.allows(&body) {
+            return;
+        }
+        let vote = self.vote_guard.sign(body);
+        self.out.record(Record::Prepare(Signed::clone(&vote)));
+        self.send_vote(seq, PeerMessage::Prepare(Signed::clone(&vote)));
+        self.views.slot_mut(seq, self.now.instant).prepares.count_own(vote);
+    }
+
+    /// Sends a commit for a prepared batch, after recording its certificate and the batch (NC-8,
+    /// ST-1).
+    fn try_commit(&mut self, seq: Seq) {
+        if !self.may_vote() {
+            return;
+        }
+        let Some(slot) = self.views.slot(seq) else { return };
+        let Some(digest) = slot.digest() else { return };
+        let body = Commit { view: self.view(), seq, digest, by: self.id };
+        if slot.commits.vote_of(self.id).is_some()
+            || !slot.is_prepared(self.committee)
+            || !self.entries.has_batch(digest)
+            || !self.vote_guard.allows(&body)
+        {
+            return;
+        }
+        let certificate = slot.prepared(self.committee).expect("the slot is prepared");
+        // The primary has recorded the batch with its pre-prepare, unless the new-view chose it.
+        let has_batch =
+            self.views.is_primary() && self.views.chosen_up_to().is_some_and(|last| seq > last);
+        if let Some(record) = self.entries.prepared_record(&certificate, has_batch) {
+            self.out.record(record);
+        }
+        self.entries.add_prepared(certificate);
+        self.reads.raise_barrier(self.view(), seq);
+        let vote = self.vote_guard.sign(body);
+        self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
+        self.views.slot_mut(seq, self.now.instant).commits.count_own(vote);
+    }
+
+    /// Decides a number once `Q` commits match.
+    fn try_decide(&mut self, seq: Seq) {
+        if self.entries.is_decided(seq) {
+            return;
+        }
+        let certificate =
+            self.views.slot(seq).and_then(|slot| slot.committed(self.committee, self.view(), seq));
+        if let Some(certificate) = certificate {
+            self.decide(certificate);
+        }
+    }
+
+    /// Stores a commit certificate. Fetches its batch if it is missing, else executes it.
+    pub(crate) fn decide(&mut self, certificate: Verified<CommitCertificate>) {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        if seq <= self.stable() || self.entries.is_decided(seq) {
+            return;
+        }
+        self.out.notice(Notice::Decided(seq, digest, certificate.view()));
+        // The certificate makes the signature check of the batch unnecessary.
+        if let Some(batch) = self.views.slot(seq).and_then(|slot| slot.unaccepted_batch(digest)) {
+            self.store_batch(batch);
+        }
+        if !self.entries.has_batch(digest) {
+            let voters = certificate.voters().collect();
+            self.fetch_batch(digest, voters);
+        }
+        self.entries.add_decided(certificate);
+        self.measure_ordering();
+        self.execute_decided();
+    }
+
+    // Executing.
+
+    /// Executes all decided batches in order, up to the first gap (NC-9).
+    pub(crate) fn execute_decided(&mut self) {
+        let before = self.executed();
+        while self.execute_next() {}
+        if self.executed() > before {
+            self.fetch_next_batches();
+            self.propose();
+        }
+    }
+
+    /// Executes the next batch. Returns false if it is not decided or not here.
+    fn execute_next(&mut self) -> bool {
+        let seq = self.executed().next();
+        let is_in_epoch = self.epoch_end().is_none_or(|end| seq <= end);
+        if self.checkpoints.diverged || self.transfer.is_some() || !is_in_epoch {
+            return false;
+        }
+        let Some(certificate) = self.entries.executable(seq) else { return false };
+        let digest = certificate.digest();
+        let batch = self.entries.batch(digest).cloned();
+        let executed = self.executor.execute(digest, batch.as_ref());
+        self.out.notice(Notice::Executed(seq, digest));
+        let ordered_at = self.views.slot(seq).and_then(|slot| slot.ordered_at);
+        self.progress.measure_agreement(ordered_at, self.now.instant);
+        let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
+        let parameters = &self.epoch.parameters;
+        let items = executed.items.len() as u64;
+        let fill = (100 * bytes / parameters.batch_bytes).max(100 * items / parameters.batch_items);
+        self.progress.note_execution(executed.served, fill, self.now.instant);
+        self.fairness.record_fill(seq, fill);
+        self.on_batch_executed(seq, &executed);
+        let (waiting, is_waiting) =
+            (self.pool.requesters(), |client| self.pool.has_item_of(client));
+        self.batching_delay.count_expected_clients(&executed.items, waiting, is_waiting);
+        self.send_replies(executed.answers);
+        if let Some(tree) = executed.checkpoint {
+            self.on_own_checkpoint(seq, tree);
+        }
+        true
+    }
+
+    /// Sends clients the results of their operations.
+    ///
+    /// A replica that lost its disk sends none. After another crash, it could restart from an older
+    /// checkpoint, and then answer reads without the results that it had sent.
+    fn send_replies(&mut self, answers: Vec<crate::serve::executor::OperationReply>) {
+        if self.awaits_next_epoch() {
+            return;
+        }
+        for answer in answers {
+            let reply = Reply {
+                client: answer.client,
+                number: answer.number,
+                view: self.views.for_clients(),
+                seq: answer.seq,
+                operation: answer.operation,
+                outcome: answer.outcome,
+            };
+            self.out.reply(answer.client, ToClient::Reply(reply));
+        }
+    }
+
+    // Batches.
+
+    pub(crate) fn store_batch(&mut self, batch: Batch) {
+        self.fetches.remove(Missing::Batch(batch.digest()));
+        self.entries.add_batch(batch);
+    }
+
+    /// Handles a batch that this replica fetched by its digest.
+    pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
+        let digest = batch.digest();
+        let is_proposed = self.views.accepted(Seq::GENESIS).any(|(_, other)| other == digest);
+        if !is_proposed && !self.fetches.contains(Missing::Batch(digest)) {
+            return Err(Reject::Unrequested);
+        }
+        self.store_batch(batch);
+        self.advance_all_slots();
+        self.execute_decided();
+        self.try_send_new_view();
+        Ok(())
+    }
+
+    /// The highest number with an accepted proposal or a commit certificate.
+    ///
+    /// Votes do not count here: a faulty replica can vote on any number.
+    pub(crate) fn highest_proposed(&self) -> Seq {
+        let proposed = self.views.accepted(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.entries.last_decided();
+        proposed.max(decided).unwrap_or_default().max(self.executed())
+    }
+
+    /// The highest number with a proposal or a vote.
+    pub(crate) fn highest_seen(&self) -> Seq {
+        let slots = self.views.slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.entries.last_decided();
+        slots.max(decided).unwrap_or_default().max(self.executed())
+    }
+}

@@ -1,0 +1,303 @@
+//! Shared signature checks: who verifies the clients' signatures in a proposed batch (OP-1, OP-2).
+//!
+//! The primary has checked each request before it proposes it. For large batches, `f` backups check
+//! the signatures too, in turn. Together they are `W` replicas, and the other backups accept the
+//! batch when all of these voted for it. A backup that waits too long checks the batch itself, and
+//! does not wait for the silent replicas for some time. So progress never depends on others.
+//!
+//! Safety does not depend on this file: [`quorate_message::verified_batch`] explains why `W` votes suffice,
+//! and its types forbid a vote for an unchecked batch.
+//!
+//! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
+
+use super::slot::{BatchState, UnacceptedProposal};
+use crate::Replica;
+use crate::sync::fetches::Missing;
+use quorate_core::types::{
+    Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
+};
+use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch, Verified};
+use std::collections::BTreeMap;
+
+/// A silent checker is ignored for this many times the timeout that it missed.
+const DISTRUST_FACTOR: u64 = 64;
+
+/// Minimum average interval of the empty batches that a backup accepts before it knows that the
+/// epoch ends.
+const EMPTY_BATCH_INTERVAL: Span = Span::milliseconds(10);
+
+/// Maximum empty batches that a backup accepts at once after a pause.
+const MAX_EMPTY_BATCHES_AT_ONCE: u64 = 16;
+
+/// A checker is slow if it usually takes this many times as long as the fastest one.
+const SLOW_FACTOR: u64 = 4;
+
+/// Usual time of a checker that is never slow.
+const FAST: Span = Span::milliseconds(10);
+
+/// What this replica knows about those that check batches for it.
+#[derive(Default)]
+pub(crate) struct CheckerTrust {
+    /// Those that were silent or slow. This replica does not rely on them until the given time.
+    distrusted: BTreeMap<ReplicaId, Instant>,
+    /// The average time of each from the arrival of a batch to its vote. A faulty one could always vote just
+    /// before the timeout.
+    usual: BTreeMap<ReplicaId, Latency>,
+}
+
+impl CheckerTrust {
+    fn is_trusted(&self, checker: ReplicaId, now: Instant) -> bool {
+        self.distrusted.get(&checker).is_none_or(|until| *until <= now)
+    }
+
+    /// Ignores a silent or slow checker for a multiple of the timeout.
+    fn distrust(&mut self, checker: ReplicaId, now: Instant, timeout: Span) {
+        self.distrusted.insert(checker, now.plus(timeout.times(DISTRUST_FACTOR)));
+        self.usual.remove(&checker);
+    }
+
+    /// Records how long a checker took. Returns whether it is slow.
+    fn record(&mut self, checker: ReplicaId, taken: Span) -> bool {
+        let usual = self.usual.entry(checker).or_insert(Latency::new(taken));
+        usual.record(taken);
+        let usual = usual.average();
+        let others = self.usual.iter().filter(|(other, _)| **other != checker);
+        let fastest = others.map(|(_, usual)| usual.average()).min();
+        fastest.is_some_and(|fastest| usual > fastest.times(SLOW_FACTOR).max(FAST))
+    }
+}
+
+/// Returns the `f` backups that check the batch of this number at once.
+fn checkers(committee: Committee, view: View, seq: Seq) -> impl Iterator<Item = ReplicaId> {
+    committee.rotated_backups(view, seq.0).take(committee.faults())
+}
+
+impl Replica {
+    /// Handles a proposal of the current view for a number without an accepted proposal.
+    pub(crate) fn on_unchecked_batch(
+        &mut self,
+        from: ReplicaId,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: UnverifiedBatch,
+    ) -> Result<(), Reject> {
+        let (seq, time, now) = (proposal.body.seq, batch.time(), self.now.instant);
+        self.report_evidence(self.views.conflict_with_rejected(&proposal));
+        let refused = self.views.slot(seq).and_then(|slot| slot.rejected.as_ref());
+        if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
+            // This batch already failed verification.
+            return Err(Reject::Duplicate);
+        }
+        let earlier = self.views.slot(seq).and_then(|slot| slot.unaccepted.clone());
+        let is_known =
+            earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
+        if let Some(earlier) = earlier.filter(|_| !is_known) {
+            self.report_evidence(proposal.conflict(&earlier.proposal));
+            // At most one batch is checked at a time for each number.
+            if matches!(earlier.body, BatchState::Checking(_)) {
+                return Err(Reject::Conflict);
+            }
+        }
+        if !is_known {
+            if batch.is_empty() && !self.accepts_empty_batch() {
+                return Err(Reject::EmptyBatchTooSoon);
+            }
+            let is_from_primary = from == proposal.body.by;
+            if is_from_primary {
+                let lateness = self.fetches.missing_for(Missing::Proposal(seq), now);
+                self.progress.measure_lateness(lateness);
+            }
+            self.fetches.on_proposal_received(is_from_primary, batch.size());
+            let body = BatchState::Unverified(batch);
+            self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
+        }
+        self.try_accept(seq);
+        if self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some()) {
+            return Ok(());
+        }
+        if !self.is_time_near(time) {
+            return Err(Reject::BadTime);
+        }
+        if is_known { Err(Reject::Duplicate) } else { Ok(()) }
+    }
+
+    /// Accepts a pending proposal if its batch and time are known to be good. Otherwise starts the
+    /// signature check, if it is due.
+    pub(crate) fn try_accept(&mut self, seq: Seq) {
+        let Some(slot) = self.views.slot(seq).filter(|slot| slot.proposal.is_none()) else {
+            return;
+        };
+        let Some(UnacceptedProposal { proposal, body, since }) = slot.unaccepted.clone() else {
+            return;
+        };
+        if let Some(genuine) = slot.checked_by_others(self.committee, self.id) {
+            return self.accept_checked(proposal, genuine);
+        }
+        // A time that is far from the own clock needs the votes of others in any case.
+        if !self.is_time_near(body.time()) {
+            return;
+        }
+        match body {
+            BatchState::Verified(batch) => self.accept_checked(proposal, batch),
+            BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
+                self.out.check(batch.clone());
+                let body = BatchState::Checking(batch);
+                self.views.slot_mut(seq, self.now.instant).unaccepted =
+                    Some(UnacceptedProposal { proposal, body, since });
+            }
+            BatchState::Unverified(_) | BatchState::Checking(_) => {}
+        }
+    }
+
+    /// Whether a proposed time is close to this replica's clock (NC-6).
+    ///
+    /// The proposal has aged on its way. The timeout is the estimate of that delay, and grows if it is
+    /// too low.
+    fn is_time_near(&self, time: Timestamp) -> bool {
+        let delay = if time < self.now.wall { self.progress.timeout() } else { Span::ZERO };
+        time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
+    }
+
+    /// Whether to accept an empty batch. At the end of an epoch, only their number is limited.
+    fn accepts_empty_batch(&mut self) -> bool {
+        if self.needs_empty_batches() {
+            return true;
+        }
+        let burst = EMPTY_BATCH_INTERVAL.times(MAX_EMPTY_BATCHES_AT_ONCE);
+        self.empty_batch_limit.try_charge(self.now.instant, EMPTY_BATCH_INTERVAL, burst)
+    }
+
+    /// Whether this replica must check a batch itself now (OP-2).
+    fn must_check(&self, seq: Seq, batch: &UnverifiedBatch, since: Instant) -> bool {
+        let now = self.now.instant;
+        let must_replace =
+            |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
+        batch.signatures() < self.settings.shared_checks_min_requests
+            || now.since(since) >= self.progress.check_timeout()
+            || checkers(self.committee, self.view(), seq).any(|checker| must_replace(&checker))
+    }
+
+    /// Handles the result of a signature check.
+    ///
+    /// The result depends only on the bytes of the batch. So it applies to each pending proposal of
+    /// that batch, whichever proposal started the check.
+    pub(crate) fn on_checked(
+        &mut self,
+        checked: BatchVerdict,
+    ) -> (Option<ReplicaId>, Result<(), Reject>) {
+        let BatchVerdict { epoch, digest, verdict } = checked;
+        if epoch != self.epoch.number() {
+            return (None, Err(Reject::OtherEpoch));
+        }
+        let is_checking = |body: &BatchState| matches!(body, BatchState::Checking(batch) if batch.digest() == digest);
+        let waiting: Vec<Seq> = self
+            .views
+            .unaccepted()
+            .filter(|(_, unaccepted)| is_checking(&unaccepted.body))
+            .map(|(seq, _)| seq)
+            .collect();
+        let proposer = (!waiting.is_empty()).then(|| self.views.primary());
+        for seq in waiting {
+            let slot = self.views.slot_mut(seq, self.now.instant);
+            match (&verdict, &mut slot.unaccepted) {
+                (Ok(batch), Some(unaccepted)) => {
+                    unaccepted.body = BatchState::Verified(batch.clone());
+                    self.try_accept(seq);
+                }
+                (Err(_), unaccepted) => {
+                    if let Some(unaccepted) = unaccepted.take() {
+                        self.reject_proposal(unaccepted.proposal);
+                    }
+                }
+                (Ok(_), None) => {}
+            }
+        }
+        (proposer, proposer.map_or(Ok(()), |_| verdict.map(drop)))
+    }
+
+    /// Returns when this replica stops waiting for others to check a batch.
+    pub(crate) fn shared_check_deadline(&self) -> Option<Instant> {
+        let since = self.awaiting_others().map(|(_, unaccepted)| unaccepted.since).min();
+        since.map(|since| since.plus(self.progress.check_timeout()))
+    }
+
+    /// Returns the proposals that wait for others to check their signatures.
+    fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
+        self.views.unaccepted().filter(|(_, unaccepted)| {
+            matches!(unaccepted.body, BatchState::Unverified(_))
+                && self.is_time_near(unaccepted.body.time())
+        })
+    }
+
+    /// Checks the batches that others did not check in time.
+    pub(crate) fn tick_shared_checks(&mut self) {
+        if self.shared_check_deadline().is_none_or(|due| due > self.now.instant) {
+            return;
+        }
+        let (now, timeout) = (self.now.instant, self.progress.check_timeout());
+        let overdue: Vec<(Seq, Digest)> = self
+            .awaiting_others()
+            .filter(|(_, unaccepted)| now.since(unaccepted.since) >= timeout)
+            .map(|(seq, unaccepted)| (seq, unaccepted.body.digest()))
+            .collect();
+        for (seq, digest) in overdue {
+            let slot = self.views.slot(seq);
+            let votes = || slot.into_iter().flat_map(|slot| slot.prepares.matching(digest));
+            let is_silent =
+                |id: &ReplicaId| *id != self.id && !votes().any(|vote| vote.body.by == *id);
+            for checker in checkers(self.committee, self.view(), seq).filter(is_silent) {
+                self.checkers.distrust(checker, now, self.progress.check_timeout());
+            }
+            self.try_accept(seq);
+        }
+    }
+
+    /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is slow.
+    pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
+        let awaited = self.views.slot(seq).and_then(|slot| slot.unaccepted.as_ref());
+        let awaited = awaited.filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
+        let Some(since) = awaited.map(|batch| batch.since) else { return };
+        let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
+        if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
+            self.checkers.distrust(by, self.now.instant, self.progress.check_timeout());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checker_that_always_takes_much_longer_is_slow() {
+        let mut checkers = CheckerTrust::default();
+        let [fast, slow] = [1, 2].map(ReplicaId);
+        assert!(!checkers.record(slow, Span::milliseconds(45)), "there is nothing to compare with");
+        assert!((0..9).all(|_| !checkers.record(fast, Span::milliseconds(3))));
+        assert!(!checkers.record(fast, Span::milliseconds(30)), "only once");
+        assert!(checkers.record(slow, Span::milliseconds(45)));
+        checkers.distrust(slow, Instant(0), Span(1));
+        let (before, end) = (Instant(DISTRUST_FACTOR - 1), Instant(DISTRUST_FACTOR));
+        assert!(!checkers.is_trusted(slow, before) && checkers.is_trusted(slow, end));
+        assert!(checkers.is_trusted(fast, Instant(0)));
+    }
+
+    #[test]
+    fn primary_and_checkers_are_a_weak_quorum_and_backups_check_in_turn() {
+        for replicas in 4..=13 {
+            let committee = Committee::new(replicas).expect("enough");
+            let view = View(u64::from(replicas) + 2);
+            let mut checks: BTreeMap<ReplicaId, usize> = BTreeMap::new();
+            for seq in (1..=4 * (u64::from(replicas) - 1)).map(Seq) {
+                let mut chosen: Vec<ReplicaId> = checkers(committee, view, seq).collect();
+                chosen.iter().for_each(|checker| *checks.entry(*checker).or_default() += 1);
+                assert!(!chosen.contains(&committee.primary(view)));
+                chosen.push(committee.primary(view));
+                chosen.sort_unstable();
+                chosen.dedup();
+                assert_eq!(chosen.len(), committee.weak_quorum());
+            }
+            assert_eq!(checks.len(), committee.size() - 1);
+            assert!(checks.values().all(|count| *count == 4 * committee.faults()));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Counts the votes of replicas for one number, or for one checkpoint.
+
+use super::vote_guard::Vote;
+use quorate_core::types::{Digest, ReplicaId};
+use quorate_message::{Reject, Signed, Verified};
+use std::collections::BTreeMap;
+
+/// Maximum conflicting votes kept for each replica.
+///
+/// Two prove that the replica is faulty. Both count for their digests, so the order in which they
+/// arrive does not matter.
+const MAX_VOTES_PER_REPLICA: usize = 2;
+
+/// The votes for one number in one view, or for one checkpoint.
+#[derive(Clone, Debug)]
+pub struct Tally<T> {
+    votes: BTreeMap<ReplicaId, Vec<Verified<Signed<T>>>>,
+}
+
+impl<T> Default for Tally<T> {
+    fn default() -> Self {
+        Tally { votes: BTreeMap::new() }
+    }
+}
+
+/// The result of counting a vote.
+pub enum Counted<T> {
+    /// The first vote of this replica.
+    First,
+    /// The replica voted for another digest before: its earlier vote.
+    Conflicting(Box<Verified<Signed<T>>>),
+}
+
+impl<T: Vote> Tally<T> {
+    /// Counts a vote, once for each replica and digest.
+    pub fn count(&mut self, vote: Verified<Signed<T>>) -> Result<Counted<T>, Reject> {
+        let votes = self.votes.entry(vote.body.by()).or_default();
+        if votes.len() >= MAX_VOTES_PER_REPLICA
+            || votes.iter().any(|earlier| earlier.body.digest() == vote.body.digest())
+        {
+            return Err(Reject::Duplicate);
+        }
+        let counted = match votes.first() {
+            None => Counted::First,
+            Some(earlier) => Counted::Conflicting(Box::new(earlier.clone())),
+        };
+        votes.push(vote);
+        Ok(counted)
+    }
+
+    /// The votes for a digest, in the order of replicas; one for each.
+    pub fn matching(&self, digest: Digest) -> impl Iterator<Item = &Verified<Signed<T>>> {
+        self.votes.values().flatten().filter(move |vote| vote.body.digest() == digest)
+    }
+
+    /// The first vote of a replica.
+    pub fn vote_of(&self, replica: ReplicaId) -> Option<&Verified<Signed<T>>> {
+        self.votes.get(&replica).and_then(|votes| votes.first())
+    }
+
+    /// All digests with a vote, in ascending order.
+    pub fn digests(&self) -> impl Iterator<Item = Digest> {
+        let mut seen: Vec<Digest> =
+            self.votes.values().flatten().map(|vote| vote.body.digest()).collect();
+        seen.sort_unstable();
+        seen.dedup();
+        seen.into_iter()
+    }
+
+    /// The authors of all votes.
+    pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
+        self.votes.values().flatten().map(|vote| vote.body.by())
+    }
+
+    /// The authors of all votes for other digests than this one.
+    pub fn voters_except(&self, digest: Option<Digest>) -> impl Iterator<Item = ReplicaId> {
+        let votes = self.votes.values().flatten();
+        votes.filter(move |vote| Some(vote.body.digest()) != digest).map(|vote| vote.body.by())
+    }
+
+    /// The number of votes held; at most two for each replica.
+    pub fn held(&self) -> usize {
+        self.votes.values().map(Vec::len).sum()
+    }
+
+    /// Counts a vote of this replica.
+    pub(crate) fn count_own(&mut self, vote: Verified<Signed<T>>) {
+        let counted = self.count(vote);
+        assert!(counted.is_ok(), "this replica votes once in each tally");
+    }
+}

@@ -1,0 +1,349 @@
+//! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-13).
+
+use super::views::EnteredView;
+use crate::serve::deferred::DeferredAnswer;
+use crate::{Notice, Record, Replica, To, ViewChangeReason};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::batch::NULL;
+use quorate_message::{
+    NewView, PeerMessage, PrePrepare, Reject, Signed, Verified, ViewChange, new_view,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl Replica {
+    // Asking for a view.
+
+    /// Asks for the next view (VC-4).
+    pub(crate) fn suspect_primary(&mut self, why: ViewChangeReason) {
+        self.start_view_change(self.view().next(), why);
+    }
+
+    /// Leaves the current view and sends a view-change for another.
+    ///
+    /// It skips views with a proven-faulty primary (EV-2). From then on, this replica signs no
+    /// pre-prepare, prepare or commit of a lower view.
+    fn start_view_change(&mut self, mut view: View, why: ViewChangeReason) {
+        if !self.may_vote() {
+            return;
+        }
+        while self.accusations.skips(view) {
+            view = view.next();
+        }
+        self.out.notice(Notice::AsksForView { left: self.view(), asked: view, why });
+        self.requeue_undecided_requests();
+        if self.accusations.skips(self.view()) {
+            self.progress.keep_timeout();
+        }
+        self.progress.on_view_change();
+        self.fairness.clear();
+        self.views.leave_for(view);
+        self.peers.note_view_change(self.now.instant);
+        self.fetches.remove_proposals();
+        self.send_view_change();
+        self.process_view_changes();
+    }
+
+    /// Signs, records and sends a view-change for the current view (VC-5).
+    fn send_view_change(&mut self) {
+        let view = self.view();
+        let prepared = self.entries.all_prepared();
+        let body = ViewChange {
+            view,
+            by: self.id,
+            stable: self.checkpoints.certificate.clone().map(Verified::into_inner),
+            prepared: prepared.map(|certificate| certificate.clone().into_inner()).collect(),
+        };
+        let view_change = self.vote_guard.sign(body);
+        self.vote_guard.forget_left_views();
+        self.out.record(Record::ViewChange(Signed::clone(&view_change)));
+        self.out.send(To::Everyone, PeerMessage::ViewChange(Signed::clone(&view_change)));
+        self.views.add_view_change(view_change);
+    }
+
+    /// Puts the requests of undecided batches back into the pool, so that timers cover them.
+    pub(crate) fn requeue_undecided_requests(&mut self) {
+        let (now, fence) = (self.now.instant, self.highest_seen());
+        let accepted = self.views.accepted(self.executed().next());
+        let undecided = accepted.filter(|(seq, _)| !self.entries.is_decided(*seq));
+        let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
+        for item in batches.flat_map(|batch| batch.items()) {
+            if self.executor.is_open(item, self.epoch.parameters.client_window, self.now.wall) {
+                self.pool.insert(item.clone(), now, fence);
+            }
+        }
+    }
+
+    /// Handles the view-change of a peer. Keeps the one for the highest view of each.
+    pub(crate) fn on_view_change(
+        &mut self,
+        view_change: Verified<Signed<ViewChange>>,
+    ) -> Result<(), Reject> {
+        let ViewChange { view, by, .. } = view_change.body;
+        if by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.view_change, &view_change);
+        if let Some(certificate) = view_change.stable() {
+            self.learn_certificate(certificate);
+        }
+        if let Some(earlier) = self.views.view_change_of(by)
+            && view <= earlier.body.view
+        {
+            if let Some(evidence) = view_change.conflict(earlier) {
+                self.report_evidence(Some(evidence));
+                return Err(Reject::Conflict);
+            }
+            return Err(if view < earlier.body.view { Reject::OldView } else { Reject::Duplicate });
+        }
+        if self.views.has_reached(view) {
+            return Err(Reject::OldView);
+        }
+        self.views.add_view_change(view_change);
+        self.process_view_changes();
+        Ok(())
+    }
+
+    /// Acts on the view-changes received so far.
+    ///
+    /// This replica joins the view change of others, follows its primary out of the view, starts
+    /// the timer for the new-view, or sends the new-view.
+    pub(crate) fn process_view_changes(&mut self) {
+        let has_primary_left = self.may_vote() && self.views.has_primary_left();
+        if let Some(view) = self.views.view_to_join().filter(|_| self.may_vote()) {
+            let may_others_follow = self.progress.may_others_follow(self.now.instant);
+            if has_primary_left || self.is_active() && may_others_follow {
+                self.progress.keep_timeout();
+            }
+            self.start_view_change(view, ViewChangeReason::Joined);
+            return;
+        }
+        if has_primary_left {
+            self.leave_with_primary();
+            return;
+        }
+        if self.may_vote() {
+            let deadline = self.now.instant.plus(self.progress.timeout());
+            self.views.start_new_view_timer(deadline);
+        }
+        self.try_send_new_view();
+    }
+
+    /// Leaves the view with its primary, and forwards the primary's view-change to all peers.
+    ///
+    /// A faulty primary may have sent it to only some replicas.
+    fn leave_with_primary(&mut self) {
+        if let Some(view_change) = self.views.view_change_of(self.views.primary()) {
+            let message = PeerMessage::ViewChange(Signed::clone(view_change));
+            self.out.send_now(To::Everyone, message);
+        }
+        self.progress.keep_timeout();
+        self.start_view_change(self.view().next(), ViewChangeReason::PrimaryLeft);
+    }
+
+    /// Retries to send the new-view, and asks for the next view after the deadline.
+    pub(crate) fn tick_view_change(&mut self) {
+        self.try_send_new_view();
+        if self.views.new_view_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
+            self.suspect_primary(ViewChangeReason::NewViewTimeout);
+        }
+    }
+
+    // Sending a new-view, as the new primary.
+
+    /// Sends the new-view if this replica is the new primary and can build it (VC-9, VC-10).
+    ///
+    /// It needs `Q` view-changes, and all batches that these select.
+    pub(crate) fn try_send_new_view(&mut self) {
+        let may_send = self.views.is_primary() && self.may_vote() && self.views.has_asked();
+        if self.is_active() || !may_send {
+            return;
+        }
+        let candidates: BTreeMap<ReplicaId, Verified<Signed<ViewChange>>> = self
+            .views
+            .view_changes()
+            .filter(|view_change| view_change.body.view == self.view())
+            .map(|view_change| (view_change.body.by, view_change.clone()))
+            .collect();
+        if let Some(chosen) = self.choose_view_changes(candidates) {
+            self.send_new_view(chosen);
+        }
+    }
+
+    /// Chooses the `Q` view-changes of the new-view, this replica's own included.
+    ///
+    /// This replica must hold the batches that they select, and fetches missing ones. If one does
+    /// not arrive in time, it replaces the view-changes that certify it: any `Q` are safe.
+    fn choose_view_changes(
+        &mut self,
+        mut candidates: BTreeMap<ReplicaId, Verified<Signed<ViewChange>>>,
+    ) -> Option<Vec<Verified<Signed<ViewChange>>>> {
+        let quorum = self.committee.quorum();
+        loop {
+            if candidates.len() < quorum {
+                return None;
+            }
+            let own = candidates.get(&self.id)?.clone();
+            let others = candidates.values().filter(|other| other.body.by != self.id);
+            let mut chosen: Vec<_> = others.take(quorum - 1).cloned().collect();
+            chosen.push(own);
+            chosen.sort_by_key(|view_change| view_change.body.by);
+            let missing = missing_batches(self.epoch.start(), &chosen, |seq, digest| {
+                seq > self.executed() && !self.entries.has_batch(digest)
+            });
+            if missing.is_empty() {
+                return Some(chosen);
+            }
+            for (digest, voters) in &missing {
+                self.fetch_batch(*digest, voters.clone());
+            }
+            // The other half of the timeout remains for the new-view to reach the backups.
+            let (now, timeout) = (self.now.instant, self.progress.timeout().halved());
+            if now.since(self.views.note_missing_batches(now)) < timeout {
+                return None;
+            }
+            let author = candidates.iter().find(|(sender, view_change)| {
+                let mut prepared = view_change.body.prepared.iter();
+                **sender != self.id
+                    && prepared.any(|certificate| missing.contains_key(&certificate.digest()))
+            });
+            let author = author.map(|(sender, _)| *sender)?;
+            candidates.remove(&author);
+        }
+    }
+
+    /// Sends the new-view that follows from these view-changes, and enters the view.
+    fn send_new_view(&mut self, chosen: Vec<Verified<Signed<ViewChange>>>) {
+        let (view, by) = (self.view(), self.id);
+        let outcome =
+            new_view::decide(self.epoch.start(), chosen.iter().map(|signed| &signed.body));
+        let proposals =
+            outcome.chosen.into_iter().map(|(seq, digest)| PrePrepare { view, seq, digest, by });
+        let pre_prepares = proposals.map(|body| self.vote_guard.sign(body).into_inner()).collect();
+        let view_changes = chosen.into_iter().map(Verified::into_inner).collect();
+        let new_view = self.vote_guard.sign(NewView { view, by, view_changes, pre_prepares });
+        self.out.record(Record::NewView(Signed::clone(&new_view)));
+        self.record_own_proposals(&new_view.body);
+        self.out.send(To::Everyone, PeerMessage::NewView(Signed::clone(&new_view)));
+        self.enter_view(new_view);
+    }
+
+    /// Records the pre-prepares of this replica's own new-view one by one.
+    ///
+    /// A later new-view replaces this one in the log. The pre-prepares must stay until their
+    /// numbers are below the stable checkpoint.
+    pub(crate) fn record_own_proposals(&mut self, new_view: &NewView) {
+        if new_view.by == self.id {
+            let stable = self.stable();
+            let proposals = new_view.pre_prepares.iter();
+            for proposal in proposals.filter(|proposal| proposal.body.seq > stable) {
+                self.out.record(Record::PrePrepare(proposal.clone(), None));
+            }
+        }
+    }
+
+    // Entering a view.
+
+    /// Handles a new-view. Its verification has shown that it follows from its view-changes
+    /// (VC-11).
+    pub(crate) fn on_new_view(
+        &mut self,
+        new_view: Verified<Signed<NewView>>,
+    ) -> Result<(), Reject> {
+        let body = &new_view.body;
+        if body.by == self.id {
+            return Err(Reject::FromSelf);
+        }
+        self.peers.store_latest(|latest| &mut latest.new_view, &new_view);
+        if body.view == self.view()
+            && self.is_active()
+            && let Some(entered) = self.views.entered().cloned()
+        {
+            self.report_evidence(new_view.conflict(&entered));
+        }
+        if self.views.has_reached(body.view) {
+            return Err(Reject::OldView);
+        }
+        self.out.record(Record::NewView(Signed::clone(&new_view)));
+        self.enter_view(new_view);
+        Ok(())
+    }
+
+    /// Sends the new-view of the current view to a peer.
+    pub(crate) fn answer_with_new_view(&mut self, to: ReplicaId) {
+        let Some(entered) = self.views.entered().cloned() else { return };
+        let view_changes = entered.body.view_changes.iter();
+        if !self.try_repeat_view(to, view_changes.map(|signed| signed.body.prepared.len()).sum()) {
+            return;
+        }
+        self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
+            vec![PeerMessage::NewView(Signed::clone(&entered))]
+        }));
+    }
+
+    /// Enters a view, and votes on its chosen batches again (VC-12).
+    fn enter_view(&mut self, entered: EnteredView) {
+        let entered = Arc::new(entered);
+        let body = &entered.body;
+        self.requeue_undecided_requests();
+        self.views.enter(Arc::clone(&entered), self.stable());
+        self.peers.note_view_change(self.now.instant);
+        self.out.notice(Notice::Entered(body.view));
+        self.fetches.remove_proposals();
+        self.vote_guard.enter_view(body.view);
+        if self.may_vote() {
+            self.vote_guard.forget_left_views();
+        }
+        let chosen_up_to = self.views.chosen_by(&entered);
+        self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
+        let is_ruled_out = |view, seq| self.views.is_ruled_out(view, seq);
+        self.reads.lower_barrier(body.view, chosen_up_to, self.executor.executed(), is_ruled_out);
+        self.restart_progress_monitor(chosen_up_to);
+        if let Some(certificate) = entered.stable() {
+            self.learn_certificate(certificate);
+        }
+        self.fetch_chosen_batches(body);
+        self.delete_unused_batches();
+        self.advance_all_slots();
+        self.forward_to_new_primary();
+        self.propose();
+        // Replicas, the new primary among them, may have asked for a later view already.
+        self.process_view_changes();
+    }
+
+    /// Marks the requests of chosen batches as proposed, and fetches the batches that are missing.
+    fn fetch_chosen_batches(&mut self, body: &NewView) {
+        for PrePrepare { seq, digest, .. } in body.pre_prepares.iter().map(|signed| &signed.body) {
+            if let Some(batch) = self.entries.batch(*digest).cloned() {
+                self.mark_proposed(*seq, &batch);
+            } else if *digest != NULL && *seq > self.stable() {
+                let holders = body
+                    .view_changes
+                    .iter()
+                    .flat_map(|signed| &signed.body.prepared)
+                    .filter(|certificate| certificate.digest() == *digest)
+                    .flat_map(|certificate| certificate.voters());
+                self.fetch_batch(*digest, holders.collect());
+            }
+        }
+    }
+}
+
+/// Returns the missing batches that view-changes select, each with the replicas that prepared it.
+fn missing_batches(
+    start: Seq,
+    view_changes: &[Verified<Signed<ViewChange>>],
+    is_missing: impl Fn(Seq, Digest) -> bool,
+) -> BTreeMap<Digest, Vec<ReplicaId>> {
+    let outcome = new_view::decide(start, view_changes.iter().map(|signed| &signed.body));
+    let chosen = outcome.chosen.into_iter().filter(|(seq, digest)| is_missing(*seq, *digest));
+    let chosen: BTreeSet<Digest> = chosen.map(|(_, digest)| digest).collect();
+    let mut missing: BTreeMap<Digest, Vec<ReplicaId>> = BTreeMap::new();
+    for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
+        if chosen.contains(&certificate.digest()) {
+            let voters = certificate.voters();
+            missing.entry(certificate.digest()).or_default().extend(voters);
+        }
+    }
+    missing
+}

@@ -1,0 +1,223 @@
+//! Double-sign protection: signs all votes, and never two conflicting ones (ST-3).
+//!
+//! Callers ask `VoteGuard::allows` first. A failed assertion in here is a bug of this replica;
+//! no received message can cause it.
+
+use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire;
+use quorate_message::{
+    Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The kind of a signed vote.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum VoteKind {
+    /// A pre-prepare of the primary.
+    PrePrepare,
+    /// A prepare of a backup.
+    Prepare,
+    /// A commit.
+    Commit,
+    /// A checkpoint. Its view is always 0.
+    Checkpoint,
+    /// A view-change. Its number is always 0.
+    ViewChange,
+    /// A new-view. Its number is always 0.
+    NewView,
+}
+
+/// Identifies a vote. A correct replica signs at most one body for each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct VoteId {
+    /// The kind of the vote.
+    pub kind: VoteKind,
+    /// The view of the vote.
+    pub view: View,
+    /// The number voted on.
+    pub seq: Seq,
+}
+
+/// The body of a vote.
+pub trait Vote: Body {
+    /// Identifies the vote among those of its author.
+    fn id(&self) -> VoteId;
+    /// The digest voted for. That of a view-change or new-view covers the whole body.
+    fn digest(&self) -> Digest;
+    /// The replica that voted.
+    fn by(&self) -> ReplicaId;
+}
+
+macro_rules! votes {
+    ($($kind:ident: |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {$(
+        impl Vote for $kind {
+            fn id(&self) -> VoteId {
+                let $body = self;
+                VoteId { kind: VoteKind::$kind, view: $view, seq: $seq }
+            }
+            fn digest(&self) -> Digest {
+                let $body = self;
+                $digest
+            }
+            fn by(&self) -> ReplicaId {
+                self.by
+            }
+        }
+    )*};
+}
+
+votes! {
+    PrePrepare: |body| body.view, body.seq, body.digest;
+    Prepare: |body| body.view, body.seq, body.digest;
+    Commit: |body| body.view, body.seq, body.digest;
+    Checkpoint: |body| View::FIRST, body.seq, body.digest;
+    ViewChange: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+    NewView: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+}
+
+/// Signs receipts only. May be used on any thread.
+pub(crate) struct ReceiptSigner {
+    epoch: ClusterId,
+    signer: Arc<dyn Signer>,
+}
+
+impl ReceiptSigner {
+    pub(crate) fn sign<T: Body>(&self, body: T) -> Signed<T> {
+        Signed::sign(body, &self.epoch, self.signer.as_ref())
+    }
+}
+
+/// Signs all votes of this replica; panics rather than sign two conflicting ones.
+pub struct VoteGuard {
+    /// The id of the epoch, for which all votes are signed.
+    epoch: ClusterId,
+    signer: Option<Arc<dyn Signer>>,
+    /// The digest of each signed vote that may still matter.
+    signed: BTreeMap<VoteId, Digest>,
+    /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
+    /// signed (VC-4).
+    min_view: View,
+    /// The pre-prepares and prepares that a crash may have removed from the log (OP-4).
+    ///
+    /// Those of this view, above the first number and up to the second.
+    lost: (View, Seq, Seq),
+}
+
+impl VoteGuard {
+    /// Creates the guard of an epoch. Without a signer, nothing can be signed.
+    pub(crate) fn new(epoch: ClusterId, signer: Option<Arc<dyn Signer>>) -> VoteGuard {
+        let lost = (View::FIRST, Seq::GENESIS, Seq::GENESIS);
+        let signed = BTreeMap::new();
+        VoteGuard { epoch, signer, signed, min_view: View::FIRST, lost }
+    }
+
+    /// Whether this replica may sign a vote.
+    pub(crate) fn allows(&self, body: &impl Vote) -> bool {
+        let vote = body.id();
+        let is_in_view =
+            matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit);
+        let is_in_left_view = is_in_view && vote.view < self.min_view;
+        let may_be_lost = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare)
+            && self.is_lost(vote.view, vote.seq);
+        let signed = self.signed.get(&vote);
+        !is_in_left_view && signed.map_or(!may_be_lost, |signed| *signed == body.digest())
+    }
+
+    /// Whether the log may have lost a pre-prepare or prepare for this number.
+    pub(crate) fn is_lost(&self, in_view: View, seq: Seq) -> bool {
+        let (view, above, up_to) = self.lost;
+        in_view == view && above < seq && seq <= up_to
+    }
+
+    /// Forbids new pre-prepares and prepares where the log may have lost some (OP-4).
+    ///
+    /// The range begins after `above` and ends with `up_to`.
+    pub(crate) fn forbid_lost_votes(&mut self, view: View, above: Seq, up_to: Seq) {
+        self.lost = (view, above, up_to);
+    }
+
+    /// The digest that this replica signed for a vote, if any.
+    pub(crate) fn signed_digest(&self, vote: VoteId) -> Option<Digest> {
+        self.signed.get(&vote).copied()
+    }
+
+    /// Whether this replica prepared another digest for the number of a proposal before a restart.
+    ///
+    /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
+    /// such a number again (OP-4).
+    pub(crate) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
+        let prepare = VoteId { kind: VoteKind::Prepare, ..proposal.id() };
+        self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
+    }
+
+    /// Signs the body of a vote.
+    pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
+        assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
+        self.remember(&body);
+        Verified::sign(body, &self.epoch, self.signer().as_ref())
+    }
+
+    /// Returns the signer of votes, for byzantine replicas in tests.
+    pub(crate) fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
+        self.signer.clone()
+    }
+
+    fn signer(&self) -> &Arc<dyn Signer> {
+        self.signer.as_ref().expect("only a replica with a listed key signs votes")
+    }
+
+    /// Returns a signer for receipts. These cannot conflict.
+    pub(crate) fn receipt_signer(&self) -> ReceiptSigner {
+        ReceiptSigner { epoch: self.epoch, signer: Arc::clone(self.signer()) }
+    }
+
+    /// Remembers a signed vote, also one from the log.
+    pub(crate) fn remember(&mut self, body: &impl Vote) {
+        let vote = body.id();
+        self.signed.insert(vote, body.digest());
+        if vote.kind == VoteKind::ViewChange {
+            self.min_view = self.min_view.max(vote.view);
+        }
+    }
+
+    /// Forgets the votes that no longer matter.
+    ///
+    /// These are votes on numbers up to the stable checkpoint, and view-changes and new-views below
+    /// the current view. The vote for that checkpoint itself still matters at the start of an epoch.
+    pub(crate) fn forget_settled(&mut self, stable: Seq, view: View) {
+        self.signed.retain(|vote, _| match vote.kind {
+            VoteKind::ViewChange | VoteKind::NewView => vote.view >= view,
+            VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > stable,
+            VoteKind::Checkpoint => vote.seq >= stable,
+        });
+    }
+
+    /// Enters a view: from now on, nothing is signed in lower ones.
+    pub(crate) fn enter_view(&mut self, view: View) {
+        self.min_view = self.min_view.max(view);
+    }
+
+    /// Forgets the votes of all views that this replica has left.
+    ///
+    /// It signs nothing more there. This limits the remembered votes to a few for each number of
+    /// the window, even if many views pass without a stable checkpoint. Do not call this before the
+    /// start has compared the votes with those that peers hold (ST-5).
+    pub(crate) fn forget_left_views(&mut self) {
+        let min_view = self.min_view;
+        self.signed.retain(|vote, _| match vote.kind {
+            VoteKind::Checkpoint => true,
+            VoteKind::PrePrepare
+            | VoteKind::Prepare
+            | VoteKind::Commit
+            | VoteKind::ViewChange
+            | VoteKind::NewView => vote.view >= min_view,
+        });
+    }
+
+    /// The number of remembered votes.
+    pub(crate) fn held(&self) -> usize {
+        self.signed.len()
+    }
+}

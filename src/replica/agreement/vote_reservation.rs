@@ -1,0 +1,130 @@
+//! Vote reservations: pre-prepares and prepares that are sent before they are on disk (OP-3 to
+//! OP-5).
+//!
+//! Without a reservation, each of these votes waits for a sync. So the replica reserves a range of
+//! numbers in advance. Once that record is on disk, its votes in the range are sent at once, and
+//! their own records are synced later with others.
+//!
+//! After a crash, the log may lack some votes of the range. The replica then casts no new
+//! pre-prepares or prepares there, and takes part fully again in the next view.
+//!
+//! Commits, view-changes and new-views always wait for their sync (ST-1).
+
+use crate::To;
+use crate::effects::{Record, ViewChangeReason};
+use crate::{Outgoing, Replica};
+use quorate_core::types::{Seq, View};
+use quorate_message::PeerMessage;
+
+/// The numbers for which this replica has reserved its votes in a view.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct VoteReservation {
+    view: View,
+    /// The last number on which this replica has voted, or may have before it started.
+    used: Seq,
+    /// The last reserved number, as far as the disk has the record.
+    durable: Seq,
+    /// The last reserved number. Its record may not be on disk yet.
+    recorded: Seq,
+    /// The view at the start of this replica, and the last number reserved in it.
+    at_start: (View, Seq),
+}
+
+impl VoteReservation {
+    /// Notes a vote, and reserves `ahead` numbers once half of the reservation is used.
+    ///
+    /// Returns the new end of the reservation, which is never beyond the window.
+    fn extend(&mut self, view: View, seq: Seq, ahead: u64, window_end: Seq) -> Option<Seq> {
+        if self.view != view {
+            *self = VoteReservation { view, at_start: self.at_start, ..VoteReservation::default() };
+        }
+        self.used = self.used.max(seq);
+        let up_to = seq.plus(ahead).min(window_end);
+        let is_half_used = seq.plus(ahead / 2) > self.recorded;
+        if ahead == 0 || !is_half_used || up_to <= self.recorded {
+            return None;
+        }
+        self.recorded = up_to;
+        Some(up_to)
+    }
+
+    /// Handles the report that a reservation is on disk.
+    pub(crate) fn on_durable(&mut self, view: View, up_to: Seq) {
+        if self.view == view {
+            self.durable = up_to.max(self.durable);
+        }
+    }
+
+    /// The record that a compacted log must repeat, if the reservation still matters.
+    pub(crate) fn repeated(&self, view: View, stable: Seq) -> Option<Record> {
+        let is_needed = self.view == view && self.recorded > stable;
+        is_needed.then_some(Record::Reserved(view, self.recorded))
+    }
+
+    /// Releases the unused part of the reservation before a clean shutdown. Returns its record.
+    ///
+    /// All votes are in the log then, so the next start may vote on all other numbers.
+    pub(crate) fn release(&mut self, view: View) -> Option<Record> {
+        if self.view != view || self.used >= self.recorded {
+            return None;
+        }
+        (self.recorded, self.durable) = (self.used, self.used);
+        Some(Record::Reserved(view, self.used))
+    }
+
+    /// Restores a reservation from the log.
+    pub(crate) fn restore(&mut self, view: View, up_to: Seq) {
+        (self.view, self.used, self.durable, self.recorded) = (view, up_to, up_to, up_to);
+    }
+
+    /// Notes the view in which this replica starts. Returns the last number reserved in it.
+    fn start_in(&mut self, view: View) -> Seq {
+        let up_to = if self.view == view { self.recorded } else { Seq::GENESIS };
+        self.at_start = (view, up_to);
+        up_to
+    }
+
+    /// Whether a crash may have removed a pre-prepare or prepare from the log.
+    ///
+    /// Always true for views that this replica had left: the log no longer has their reservations.
+    pub(crate) fn may_be_lost(&self, in_view: View, seq: Seq) -> bool {
+        let (view, up_to) = self.at_start;
+        in_view < view || in_view == view && seq <= up_to
+    }
+}
+
+impl Replica {
+    /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
+    pub(crate) fn send_vote(&mut self, seq: Seq, message: PeerMessage) {
+        let (view, ahead) = (self.view(), self.settings.vote_reservation);
+        if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
+            self.out.record(Record::Reserved(view, up_to));
+            self.out.send_to_self(Outgoing::Reserved(view, up_to));
+        }
+        if seq <= self.vote_reservation.durable {
+            self.out.send_now(To::Everyone, message);
+        } else {
+            self.out.send(To::Everyone, message);
+        }
+    }
+
+    /// Forbids new votes where the log may have lost some (OP-4). Call after restoring the log.
+    ///
+    /// Numbers that the new-view decided are exempt: there, this replica voted for no other batch.
+    pub(crate) fn forbid_lost_votes(&mut self) {
+        let up_to = self.vote_reservation.start_in(self.view());
+        let chosen = self.views.chosen_up_to().unwrap_or(up_to);
+        self.vote_guard.forbid_lost_votes(self.view(), chosen, up_to);
+    }
+
+    /// Asks for the next view if this primary may not propose the next number (OP-5).
+    pub(crate) fn abdicate_if_votes_lost(&mut self) {
+        let next = self.views.next_seq(self.executed());
+        if self.views.is_primary()
+            && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
+        {
+            self.progress.keep_timeout();
+            self.suspect_primary(ViewChangeReason::CannotPropose);
+        }
+    }
+}

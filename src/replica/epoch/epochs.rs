@@ -1,0 +1,377 @@
+//! Epochs: announcing voting keys, beginning the next epoch, and helping replicas that are still in
+//! an earlier one (EP).
+//!
+//! A new epoch is like a restart with an empty log, from the state at the last checkpoint. This
+//! replica keeps its state, the waiting requests and its view-change timeout. Everything else belongs
+//! to the epoch that ended.
+
+use super::next_epoch::NextEpoch;
+use crate::agreement::entries::Entries;
+use crate::agreement::views::Views;
+use crate::agreement::vote_guard::VoteGuard;
+use crate::agreement::vote_reservation::VoteReservation;
+use crate::serve::deferred::DeferredAnswer;
+use crate::sync::fetches::Fetches;
+use crate::sync::peers::Peers;
+use crate::{Compaction, Notice, Participation, Record, Replica, To};
+use quorate_core::crypto::{ClusterId, PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
+};
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::verify::MAX_LINKS;
+use quorate_message::{
+    Body, CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
+    PeerMessage, Reject, Signed, ToClient, Verified, VerifiedEpochProof,
+};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Returns new random bytes with each call.
+pub type RandomBytes = Box<dyn FnMut() -> [u8; 32] + Send>;
+
+/// The voting keys of this replica.
+pub(crate) struct VotingKeys {
+    /// The secret of the key that the epoch lists. None if this replica lost it.
+    current: Option<VotingSecret>,
+    /// The key for the next epoch. Its secret is in the log from the beginning of this epoch on.
+    next: (PublicKey, VotingSecret),
+    random: RandomBytes,
+    /// Creates the signer of a key.
+    create: SignerFactory,
+    /// The permanent key, and its signer. It signs announcements of keys.
+    identity: (PublicKey, Arc<dyn Signer>),
+    /// When this replica may repeat its announcement.
+    announce_due: Instant,
+}
+
+impl VotingKeys {
+    /// The keys of a replica whose log has these secrets, the oldest first.
+    pub(crate) fn new(
+        mut secrets: Vec<VotingSecret>,
+        random: RandomBytes,
+        create: SignerFactory,
+        identity: (PublicKey, Arc<dyn Signer>),
+    ) -> VotingKeys {
+        let last = secrets.pop().expect("a log has a voting secret");
+        let next = (last.signer(create).0, last);
+        let (current, announce_due) = (secrets.pop(), Instant(0));
+        VotingKeys { current, next, random, create, identity, announce_due }
+    }
+
+    /// Begins an epoch with new random keys for the next one. See [`VotingKeys::start`].
+    fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+        // An unused key must not stay: an old copy of the disk may have it, too.
+        if Some(self.next.0) != listed {
+            self.next = self.draw_next();
+        }
+        self.start(listed)
+    }
+
+    fn draw_next(&mut self) -> (PublicKey, VotingSecret) {
+        let secret = self.next.1.next(&(self.random)());
+        (secret.signer(self.create).0, secret)
+    }
+
+    /// Starts in an epoch. Erases the secrets of earlier keys, and returns the signer of the listed
+    /// one.
+    ///
+    /// None if this replica has lost the secret of the listed key.
+    pub(crate) fn start(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+        if Some(self.next.0) == listed {
+            let next = self.draw_next();
+            self.current = Some(std::mem::replace(&mut self.next, next).1);
+        }
+        let signer = self.current.as_ref().map(|secret| secret.signer(self.create));
+        let signer = signer.filter(|(key, _)| Some(*key) == listed).map(|(_, signer)| signer);
+        if signer.is_none() {
+            self.current = None;
+        }
+        signer
+    }
+
+    pub(crate) fn next_secret(&self) -> &VotingSecret {
+        &self.next.1
+    }
+
+    /// The permanent key.
+    pub(crate) fn identity(&self) -> PublicKey {
+        self.identity.0
+    }
+
+    /// Signs an announcement or a report with the permanent key.
+    pub(crate) fn sign<T: Body>(&self, body: T, epoch: &ClusterId) -> Verified<Signed<T>> {
+        Verified::sign(body, epoch, self.identity.1.as_ref())
+    }
+
+    /// The records with which each log of an epoch begins. The oldest secret comes first.
+    pub(crate) fn records(&self, epoch: Epoch) -> Vec<Record> {
+        let secrets = self.current.iter().chain([&self.next.1]).cloned().map(Record::VotingSecret);
+        std::iter::once(Record::Epoch(epoch)).chain(secrets).collect()
+    }
+}
+
+impl Replica {
+    /// The last number of this epoch, once it is known (EP-16).
+    pub(crate) fn epoch_end(&self) -> Option<Seq> {
+        let configuration = self.executor.configuration();
+        if configuration.epoch > self.epoch.number() {
+            return Some(configuration.start);
+        }
+        self.executor.plan_of(self.epoch.number())?.end()
+    }
+
+    /// Whether the state is later than the end of the log's epoch (ST-6).
+    ///
+    /// A state of the next epoch is saved only after the log of that epoch was synced.
+    pub(crate) fn is_state_ahead_of_log(&self) -> bool {
+        let configuration = self.executor.configuration();
+        let next = self.epoch.number().next();
+        configuration.epoch > next
+            || configuration.epoch == next && self.executed() > configuration.start
+    }
+
+    /// Whether this replica has lost its voting key, and waits for the next epoch.
+    pub(crate) fn awaits_next_epoch(&self) -> bool {
+        self.participation == Participation::AwaitingNextEpoch
+    }
+
+    // Announcing the key of the next epoch.
+
+    /// Returns the key that this replica must replace by an announcement now, if any (EP-3, EP-20).
+    ///
+    /// It announces its next key after the first checkpoint of an epoch, so that an idle cluster stays
+    /// idle. If the epoch ends earlier, it does so then.
+    fn key_to_replace(&self) -> Option<PublicKey> {
+        let next_epoch = self.executor.plan_of(self.epoch.number())?;
+        let listed = next_epoch.key_of(self.id)?;
+        let interval = self.epoch.parameters.checkpoint_interval;
+        let is_begun = self.executed() >= self.epoch.start().plus(interval);
+        let is_owed = if self.awaits_next_epoch() {
+            // A new replica first writes a state, which takes long: the next epoch may need its vote at once.
+            self.committee.has(self.id) || self.checkpoints.has_any_state_saved()
+        } else {
+            !next_epoch.has_announced(self.id) && (is_begun || next_epoch.is_ending())
+        };
+        (is_owed && self.transfer.is_none() && self.voting_keys.next.0 != listed).then_some(listed)
+    }
+
+    /// Returns when this replica announces its next key.
+    pub(crate) fn announcement_deadline(&self) -> Option<Instant> {
+        self.key_to_replace().map(|_| self.voting_keys.announce_due)
+    }
+
+    /// Announces the next key to all replicas, until the announcement was executed.
+    pub(crate) fn tick_announcement(&mut self) {
+        let now = self.now.instant;
+        let is_due = self.voting_keys.announce_due <= now;
+        let Some(replaces) = self.key_to_replace().filter(|_| is_due) else { return };
+        self.voting_keys.announce_due = now.plus(self.settings.status_interval);
+        let (key, disk_was_lost) = (self.voting_keys.next.0, self.awaits_next_epoch());
+        let identity = self.voting_keys.identity();
+        let body = NextKey { replica: self.id, identity, replaces, key, disk_was_lost };
+        let signed = self.voting_keys.sign(body, &self.epoch.id());
+        self.out.send(To::Everyone, PeerMessage::NextKey(Signed::clone(&signed)));
+        // The other replicas judge whether it may be ordered now.
+        let _ = self.on_next_key(signed);
+    }
+
+    /// Handles the announcement of a key. It is ordered like a client's request.
+    pub(crate) fn on_next_key(&mut self, next: Verified<Signed<NextKey>>) -> Result<(), Reject> {
+        // The minimum time between two lost disks is judged by the proposed time. A backup must not
+        // wait for an announcement that its primary cannot order yet.
+        let tolerance =
+            if self.views.is_primary() { Span::ZERO } else { self.epoch.parameters.time_tolerance };
+        let now = Timestamp(self.now.wall.0.saturating_sub(tolerance.0));
+        if !self.executor.accepts_next_key(&next.body, now) {
+            return Err(Reject::WrongNextKey);
+        }
+        self.enqueue_item(Item::NextKey(next.into_inner()))
+    }
+
+    // Beginning an epoch.
+
+    /// Begins the next epoch if the last checkpoint of this one became stable (EP-7).
+    ///
+    /// This runs after everything else, because the input still belongs to the epoch that ends.
+    pub(crate) fn begin_due_epoch(&mut self) {
+        let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
+        let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
+        let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
+        let link =
+            EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
+        let epoch = self.epoch.followed_by(self.executor.configuration().clone());
+        let epoch = epoch.expect("the state has a valid configuration");
+        let previous = self.epoch.number();
+        self.begin_epoch(
+            vec![VerifiedEpochProof { link: Arc::new(link.clone()), epoch }],
+            certificate,
+        );
+        self.out.send_links(To::Everyone, previous, vec![link]);
+    }
+
+    /// Handles the links to later epochs. The verifier has checked that they follow this epoch.
+    pub(crate) fn on_links(&mut self, links: Vec<VerifiedEpochProof>) -> Result<(), Reject> {
+        let (Some(first), Some(last)) = (links.first(), links.last()) else {
+            return Err(Reject::BadLink);
+        };
+        let end = first.certificate();
+        if end.seq() == self.executed() && !self.checkpoints.diverged {
+            // The state will be on disk soon. Then this replica begins the next epoch with it.
+            self.learn_certificate(end);
+            return Ok(());
+        }
+        let start = last.certificate();
+        self.begin_epoch(links, start);
+        Ok(())
+    }
+
+    /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
+    fn begin_epoch(
+        &mut self,
+        links: Vec<VerifiedEpochProof>,
+        start: Verified<CheckpointCertificate>,
+    ) {
+        let Some(epoch) = links.last().map(|last| Arc::clone(&last.epoch)) else { return };
+        self.requeue_undecided_requests();
+        for VerifiedEpochProof { link, epoch } in links {
+            self.out.add_link(epoch.number(), Arc::clone(&link));
+            self.links.push(link);
+        }
+        let (number, seq) = (epoch.number(), epoch.start());
+        self.out.notice(Notice::BeganEpoch(number, seq));
+        self.committee = epoch.committee();
+        self.epoch = epoch;
+        let signer = self.voting_keys.begin_epoch(self.epoch.voting_key(self.id));
+        let nonce = Digest::of_parts(&[&self.start_nonce.0.to_le_bytes(), &number.0.to_le_bytes()]);
+        self.start_nonce =
+            Nonce(nonce.0[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
+        self.participation = self.first_participation(signer.is_some());
+        self.vote_guard = VoteGuard::new(self.epoch.id(), signer);
+        self.views = Views::new(self.id, self.committee, seq);
+        self.entries = Entries::new(seq);
+        self.checkpoints.begin_epoch(seq);
+        self.peers = Peers::new(self.now.instant);
+        self.fetches = Fetches::default();
+        self.vote_reservation = VoteReservation::default();
+        self.accusations.begin_epoch(Arc::clone(&self.epoch));
+        self.checkers = Default::default();
+        self.reads.reset_barrier(seq);
+        self.compact_below = None;
+        let (below, head) = (seq.min(self.checkpoints.last_saved()), self.compacted_head());
+        self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
+        // Announcements and reports are signed for one epoch.
+        self.pool.remove_void_of_replicas(|_| true);
+        self.agreed_timers.begin_epoch(self.executor.state());
+        self.restart_progress_monitor(seq);
+        if self.executed() < seq || self.checkpoints.diverged {
+            self.begin_transfer(start);
+        }
+        self.tick_start();
+    }
+
+    /// The participation at the beginning of an epoch, or of this process.
+    pub(crate) fn first_participation(&mut self, has_key: bool) -> Participation {
+        if !has_key {
+            self.out.notice(Notice::AwaitsNextEpoch);
+            return Participation::AwaitingNextEpoch;
+        }
+        Participation::Starting {
+            nonce: self.start_nonce,
+            answered: BTreeSet::from([self.id]),
+            retry_at: self.now.instant,
+            asked_again: BTreeSet::new(),
+        }
+    }
+
+    /// Whether this replica has left, and a quorum of the present members has the state.
+    pub fn is_removed(&self) -> bool {
+        let identity = self.voting_keys.identity();
+        let mut former = self.epoch.former_members().iter();
+        let checkpoints = &self.checkpoints;
+        let others_have_state = checkpoints.certificate.is_some() || checkpoints.best().is_some();
+        others_have_state && former.any(|member| member.identity == identity)
+    }
+
+    /// Whether a replica may have the data: it is a member, or may join (EP-13).
+    pub(crate) fn may_have_data(&self, replica: ReplicaId) -> bool {
+        let is_joining = |next_epoch: &NextEpoch| next_epoch.key_of(replica).is_some();
+        self.committee.has(replica)
+            || self.executor.present_plan(self.epoch.number()).is_some_and(is_joining)
+    }
+
+    /// The replicas that have left. They get links and certificates, but no data.
+    pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
+        let former = self.epoch.former_members().iter().map(|member| member.id);
+        former.filter(|replica| !self.may_have_data(*replica))
+    }
+
+    /// The replicas that may connect: those that have just left, the members, and those that may join.
+    pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
+        let (former, members) = (self.epoch.former_members(), &*self.epoch.members);
+        let next_epoch = self.executor.present_plan(self.epoch.number());
+        let joining = next_epoch.into_iter().flat_map(|next_epoch| {
+            let learners = next_epoch.learners().iter().map(Learner::contact);
+            next_epoch.joined().map(Member::contact).chain(learners)
+        });
+        former.iter().chain(members).map(Member::contact).chain(joining)
+    }
+
+    /// The signer of this replica's votes, if it has the listed key.
+    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
+        self.vote_guard.vote_signer()
+    }
+
+    // Helping others.
+
+    /// Handles a message of another epoch. A replica in an earlier one gets the links (EP-8).
+    pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
+        let pause = self.settings.status_interval.halved();
+        if epoch < self.epoch.number() && self.peers.try_send_links(from, self.now.instant, pause) {
+            self.out.send_links(To::Peer(from), epoch, links_after(&self.links, epoch));
+        }
+        Err(Reject::OtherEpoch)
+    }
+
+    /// Confirms to a client that this replica is a member of the present epoch (EP-14).
+    pub(crate) fn on_confirm(&mut self, from: ClientId, nonce: Nonce) -> Result<(), Reject> {
+        if !self.may_vote() || self.has_executed_epoch() {
+            return Err(Reject::NotReady);
+        }
+        let (by, epoch) = (self.id, self.epoch.number());
+        let signer = self.vote_guard.receipt_signer();
+        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
+            vec![ToClient::Confirmed(epoch, signer.sign(Confirmation { client: from, nonce, by }))]
+        }));
+        Ok(())
+    }
+
+    /// Whether this replica has executed the last number of the epoch. Then it must not answer for the
+    /// epoch any more: the next one may have begun.
+    pub(crate) fn has_executed_epoch(&self) -> bool {
+        self.executor.configuration().epoch > self.epoch.number()
+    }
+
+    /// Sends a client the links that follow an epoch.
+    pub(crate) fn on_client_links(&mut self, from: ClientId, epoch: Epoch) -> Result<(), Reject> {
+        let links = links_after(&self.links, epoch);
+        if links.is_empty() {
+            return Err(Reject::NotHere);
+        }
+        self.out.reply(from, ToClient::EpochProofs(links.into()));
+        Ok(())
+    }
+
+    /// Returns the links from epoch 0 to the present one.
+    pub fn links(&self) -> &[Arc<EpochProof>] {
+        &self.links
+    }
+}
+
+/// Returns the links that follow an epoch, as many as fit into a message.
+fn links_after(links: &[Arc<EpochProof>], epoch: Epoch) -> Vec<EpochProof> {
+    let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
+    links.iter().skip(index).take(MAX_LINKS).map(|link| EpochProof::clone(link)).collect()
+}

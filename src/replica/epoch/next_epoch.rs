@@ -1,0 +1,499 @@
+//! The agreed plan for the next epoch (EP-3 to EP-7, EP-10 to EP-12, EP-16 to EP-18).
+//! It is part of the replicated state.
+//!
+//! Each member announces its next voting key in advance. An epoch ends when a replica has lost its
+//! disk, when a new one joins, or when administrators change anything else. The end is the first
+//! checkpoint that is at least a window above the batch after which all members have announced their
+//! keys.
+
+use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{
+    ClientId, Committee, Digest, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp,
+};
+use quorate_core::wire::{Blob, List};
+use quorate_message::command::MAX_ADDRESS_BYTES;
+use quorate_message::{
+    Admins, Change, CommandRefusal, CommandResult, Configuration, Learner, Member, NextKey,
+    NextMember, Overview, Parameters, SignedCommand,
+};
+use quorate_state::{ClientChange, ClientRefusal, Clients};
+
+/// A member of the next epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+struct Planned {
+    /// The member, with the key that it will have as agreed so far.
+    member: Member,
+    has_announced: bool,
+    /// Whether the member is new, or lost its disk in this epoch.
+    has_new_disk: bool,
+    /// When the replica last ended an epoch by losing its disk.
+    last_loss: Option<Loss>,
+}
+
+/// A lost disk that ended an epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+struct Loss {
+    /// The agreed time.
+    at: Timestamp,
+    /// How long no other loss of the replica is accepted.
+    pause: Span,
+}
+
+/// Maximum pause between two lost disks of a replica.
+const MAX_PAUSE: Span = Span::seconds(7 * 24 * 3600);
+
+/// For so long, an epoch waits for the keys of all members before it ends with those of a quorum. A faulty
+/// primary may withhold keys until the others suspect it.
+const KEY_WAIT: Span = Span::seconds(120);
+
+/// After this time without a lost disk, the shortest pause applies again.
+const FORGIVEN_AFTER: Span = Span::seconds(30 * 24 * 3600);
+
+impl Planned {
+    /// A member that keeps its key.
+    fn unchanged(member: Member, last_loss: Option<Loss>) -> Planned {
+        Planned { member, has_announced: false, has_new_disk: false, last_loss }
+    }
+
+    fn summary(&self) -> NextMember {
+        NextMember { member: self.member.clone(), has_announced: self.has_announced }
+    }
+
+    /// Whether the member may lack the state, or be on the way to another host, when the next epoch
+    /// begins.
+    fn may_be_absent(&self, current: &Configuration) -> bool {
+        let present = current.member(self.member.id);
+        self.has_new_disk || present.is_some_and(|present| present.address != self.member.address)
+    }
+
+    /// Whether another lost disk of this replica is accepted at this time.
+    fn may_lose_disk(&self, time: Timestamp) -> bool {
+        self.last_loss.is_none_or(|loss| time.0 >= loss.at.0.saturating_add(loss.pause.0))
+    }
+
+    /// The pause after a lost disk at this time. It doubles with each loss, because a faulty replica
+    /// may claim lost disks to end epochs.
+    fn next_pause(&self, time: Timestamp, parameters: &Parameters) -> Span {
+        let shortest = parameters.recovery_spacing;
+        let recent = self.last_loss.filter(|loss| time.distance(loss.at) < FORGIVEN_AFTER);
+        recent.map_or(shortest, |loss| loss.pause.times(2).min(MAX_PAUSE).max(shortest))
+    }
+}
+
+/// The next epoch, as agreed so far.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct NextEpoch {
+    members: List<Planned>,
+    /// New replicas that copy the state. They become members when they announce a key.
+    learners: List<Learner>,
+    /// The number of first members. Cluster files list them for ever, so their numbers stay in use.
+    first_members: u16,
+    /// The members that left with the epoch before. Their numbers are still in use.
+    left: List<ReplicaId>,
+    /// The permanent keys of all members that ever left. They cannot return with the same key: old
+    /// messages would tell them that they have left.
+    former_identities: List<PublicKey>,
+    parameters: Parameters,
+    admins: Admins,
+    /// The digest of the last executed command.
+    last_command: Digest,
+    /// The time of the first change that ends the present epoch.
+    ends_since: Option<Timestamp>,
+    /// The last number of the present epoch, once it is known.
+    end: Option<Seq>,
+}
+
+impl NextEpoch {
+    /// The plan at the beginning of epoch 0: nothing changes.
+    pub fn new(first: &Configuration) -> NextEpoch {
+        let members = first.members.iter().cloned();
+        NextEpoch {
+            members: members.map(|member| Planned::unchanged(member, None)).collect(),
+            learners: List::default(),
+            first_members: u16::try_from(first.members.len()).unwrap_or(u16::MAX),
+            left: List::default(),
+            former_identities: List::default(),
+            parameters: first.parameters,
+            admins: first.admins.clone(),
+            last_command: Digest::default(),
+            ends_since: None,
+            end: None,
+        }
+    }
+
+    /// Returns the last number of the present epoch, once it is known.
+    pub fn end(&self) -> Option<Seq> {
+        self.end
+    }
+
+    /// Whether a change ends the present epoch.
+    pub fn is_ending(&self) -> bool {
+        self.ends_since.is_some()
+    }
+
+    /// The members of the next epoch that have not announced a key for it.
+    pub fn missing_keys(&self) -> impl Iterator<Item = ReplicaId> {
+        let missing = self.members.iter().filter(|planned| !planned.has_announced);
+        missing.map(|planned| planned.member.id)
+    }
+
+    /// The digest of the last executed command of administrators.
+    pub fn last_command(&self) -> Digest {
+        self.last_command
+    }
+
+    /// The new members, and others with a new disk.
+    pub(crate) fn joined(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|planned| planned.has_new_disk).map(|planned| &planned.member)
+    }
+
+    /// The replicas that may join.
+    pub fn learners(&self) -> &[Learner] {
+        &self.learners
+    }
+
+    fn planned(&self, replica: ReplicaId) -> Option<&Planned> {
+        self.members.iter().find(|planned| planned.member.id == replica)
+    }
+
+    fn learner(&self, replica: ReplicaId) -> Option<&Learner> {
+        self.learners.iter().find(|learner| learner.id == replica)
+    }
+
+    /// Returns the key that a replica will have in the next epoch, as agreed so far. A replica that
+    /// may join has its permanent key in this place.
+    pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {
+        let planned = self.planned(replica).map(|planned| planned.member.key);
+        planned.or_else(|| self.learner(replica).map(|learner| learner.identity))
+    }
+
+    /// Whether a member has announced its next key.
+    pub fn has_announced(&self, replica: ReplicaId) -> bool {
+        self.planned(replica).is_some_and(|planned| planned.has_announced)
+    }
+
+    // Announcements.
+
+    /// Whether an announcement has an effect if it is executed now.
+    pub fn accepts(&self, next: &NextKey, current: &Configuration, time: Timestamp) -> bool {
+        if self.key_of(next.replica) != Some(next.replaces) {
+            return false;
+        }
+        let Some(planned) = self.planned(next.replica) else {
+            let draft = self.with_joined(next);
+            return next.disk_was_lost
+                && self
+                    .learner(next.replica)
+                    .is_some_and(|learner| learner.identity == next.identity)
+                && draft.is_some_and(|draft| draft.check(current).is_ok());
+        };
+        let is_member = planned.member.identity == next.identity;
+        if !next.disk_was_lost || planned.has_new_disk {
+            return is_member && (next.disk_was_lost || !planned.has_announced);
+        }
+        let absent = self.members.iter().filter(|planned| planned.may_be_absent(current)).count();
+        let has_room = planned.may_be_absent(current)
+            || self.committee().is_some_and(|committee| absent < committee.faults());
+        is_member && planned.may_lose_disk(time) && has_room
+    }
+
+    /// Executes an announcement that [`NextEpoch::accepts`].
+    pub(crate) fn announce(&mut self, next: &NextKey, time: Timestamp) {
+        if let Some(joined) = self.with_joined(next) {
+            *self = joined;
+        }
+        let parameters = self.parameters;
+        let members = &mut self.members.0;
+        let planned = members.iter_mut().find(|planned| planned.member.id == next.replica);
+        let Some(planned) = planned else { return };
+        planned.member.key = next.key;
+        planned.has_announced = true;
+        if next.disk_was_lost {
+            if !planned.has_new_disk {
+                let pause = planned.next_pause(time, &parameters);
+                planned.last_loss = Some(Loss { at: time, pause });
+            }
+            planned.has_new_disk = true;
+            self.ends_since.get_or_insert(time);
+        }
+    }
+
+    /// The plan after an admitted replica has joined. None if the announcement is not from one.
+    fn with_joined(&self, next: &NextKey) -> Option<NextEpoch> {
+        let learner = self.learner(next.replica)?;
+        let mut draft = self.clone();
+        draft.learners.0.retain(|other| other.id != learner.id);
+        draft.members.0.retain(|planned| Some(planned.member.id) != learner.replaces);
+        let (id, identity, address) = (learner.id, learner.identity, learner.address.clone());
+        let member = Member { id, identity, key: next.key, address };
+        let joined = Planned { has_new_disk: true, ..Planned::unchanged(member, None) };
+        let index = draft.members.partition_point(|planned| planned.member.id < id);
+        draft.members.0.insert(index, joined);
+        Some(draft)
+    }
+
+    // Commands.
+
+    /// Executes a command of a client. One that is refused changes nothing.
+    ///
+    /// Managers may change clients without the signatures of administrators. A command with signatures
+    /// always needs enough of them: else it would not be used up, and others could repeat it.
+    pub(crate) fn execute(
+        &mut self,
+        signed: &SignedCommand,
+        current: &Configuration,
+        clients: &mut Clients<'_>,
+        from: ClientId,
+        time: Timestamp,
+    ) -> CommandResult {
+        let command = &signed.command;
+        let is_manager = clients.get(from).is_some_and(|client| client.rights.is_manager);
+        let is_about_clients = |change: &Change| matches!(change, Change::Client(_));
+        if !command.changes.is_empty() {
+            // It could not learn the result. This does not use the command up: the client may have copied
+            // it from that of another one.
+            if command.changes.contains(&Change::Client(ClientChange::Revoke(from))) {
+                return Err(ClientRefusal::Own.into());
+            }
+            let by_admins = !is_manager || !signed.signatures.is_empty();
+            if by_admins || !command.changes.iter().all(is_about_clients) {
+                self.require_admins(signed, current)?;
+                if command.after != self.last_command {
+                    return Err(CommandRefusal::Outdated);
+                }
+                // A refused command is used up, too. Otherwise, any client could repeat it later.
+                self.last_command = command.digest();
+            }
+            let (mut draft, mut changed) = (self.clone(), clients.clone());
+            for change in &*command.changes {
+                match change {
+                    Change::Client(change) => changed.apply(change, by_admins)?,
+                    change => draft.apply(change, current)?,
+                }
+            }
+            draft.check(current)?;
+            if !draft.has_same_rules(self) {
+                draft.ends_since.get_or_insert(time);
+            }
+            (*self, *clients) = (draft, changed);
+        }
+        Ok(self.overview(current, clients))
+    }
+
+    /// The verifier has checked the signatures. This counts the administrators among the signers.
+    fn require_admins(
+        &self,
+        signed: &SignedCommand,
+        current: &Configuration,
+    ) -> Result<(), CommandRefusal> {
+        let is_admin =
+            |key: &PublicKey| current.admins.keys.contains(key) && self.admins.keys.contains(key);
+        let needed = current.admins.needed.max(self.admins.needed);
+        let count = |is_counted: &dyn Fn(&PublicKey) -> bool| {
+            let found = signed.signatures.iter().filter(|(key, _)| is_counted(key)).count();
+            u16::try_from(found).unwrap_or(u16::MAX)
+        };
+        let found = count(&is_admin);
+        if needed == 0 || found < needed {
+            return Err(CommandRefusal::Signatures { needed, found });
+        }
+        // Otherwise, a wrong key in the new list could lock out all administrators.
+        for change in &*signed.command.changes {
+            let Change::SetAdmins(Admins { keys, needed }) = change else { continue };
+            let (needed, found) = (*needed, count(&|key| keys.contains(key)));
+            if found < needed {
+                return Err(CommandRefusal::NewAdmins { needed, found });
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, change: &Change, current: &Configuration) -> Result<(), CommandRefusal> {
+        match change {
+            Change::Admit(learner) => self.admit(learner, current),
+            Change::Remove(replica) => {
+                // Its admission may have replaced another member. The cluster would become smaller unnoticed.
+                if self.planned(*replica).is_some() && current.member(*replica).is_none() {
+                    return Err(CommandRefusal::Joining(*replica));
+                }
+                let before = self.members.len() + self.learners.len();
+                self.members.0.retain(|planned| planned.member.id != *replica);
+                self.learners.0.retain(|learner| learner.id != *replica);
+                // Later, another replica may have this number.
+                let mut replacing = self.learners.0.iter_mut();
+                if let Some(new) = replacing.find(|new| new.replaces == Some(*replica)) {
+                    new.replaces = None;
+                }
+                let is_known = self.members.len() + self.learners.len() < before;
+                if is_known { Ok(()) } else { Err(CommandRefusal::NotAMember(*replica)) }
+            }
+            Change::Move(replica, address) => {
+                require_address(address)?;
+                let members = &mut self.members.0;
+                let planned = members.iter_mut().find(|planned| planned.member.id == *replica);
+                let planned = planned.ok_or(CommandRefusal::NotAMember(*replica))?;
+                planned.member.address = address.clone();
+                Ok(())
+            }
+            Change::SetParameters(parameters) => {
+                self.parameters = *parameters;
+                Ok(())
+            }
+            Change::SetAdmins(admins) if admins.are_valid() => {
+                self.admins = admins.clone();
+                Ok(())
+            }
+            Change::SetAdmins(_) => Err(CommandRefusal::Admins),
+            Change::Client(_) => unreachable!("the caller changes the clients"),
+        }
+    }
+
+    fn admit(&mut self, learner: &Learner, current: &Configuration) -> Result<(), CommandRefusal> {
+        require_address(&learner.address)?;
+        let members = self.members.iter().map(|planned| &planned.member);
+        let members = members.chain(&*current.members);
+        let contacts = members.map(Member::contact);
+        let contacts = contacts.chain(self.learners.iter().map(Learner::contact));
+        if !(self.first_members..MAX_REPLICA_IDS).contains(&learner.id.0)
+            || self.left.contains(&learner.id)
+            || contacts.clone().any(|other| other.id == learner.id)
+        {
+            return Err(CommandRefusal::InUse(learner.id));
+        }
+        let identities = contacts.map(|other| other.identity);
+        let mut used = identities.chain(self.former_identities.iter().copied());
+        if learner.identity.listed().is_err() || used.any(|key| key == learner.identity) {
+            return Err(CommandRefusal::BadKey(learner.id));
+        }
+        if let Some(replaced) = learner.replaces {
+            if self.planned(replaced).is_none() {
+                return Err(CommandRefusal::NotAMember(replaced));
+            }
+            if self.learners.iter().any(|other| other.replaces == learner.replaces) {
+                return Err(CommandRefusal::Replaced(replaced));
+            }
+        }
+        if self.learners.len() >= self.members.len() {
+            return Err(CommandRefusal::TooManyChanges(0));
+        }
+        self.learners.0.push(learner.clone());
+        let committee = self.largest_committee().ok_or(CommandRefusal::Size)?;
+        self.parameters.check_for(committee).map_err(|_| CommandRefusal::Parameters)
+    }
+
+    /// The members if all replicas join that may.
+    fn largest_committee(&self) -> Option<Committee> {
+        let additional = self.learners.iter().filter(|learner| learner.replaces.is_none());
+        let members = self.members.iter().map(|planned| planned.member.id);
+        Committee::of(members.chain(additional.map(|learner| learner.id)))
+    }
+
+    /// Whether the plans differ at most in the replicas that may join.
+    fn has_same_rules(&self, other: &NextEpoch) -> bool {
+        self.members == other.members
+            && self.parameters == other.parameters
+            && self.admins == other.admins
+    }
+
+    /// The members of the next epoch, if their number is allowed.
+    fn committee(&self) -> Option<Committee> {
+        Committee::of(self.members.iter().map(|planned| planned.member.id))
+    }
+
+    /// Checks whether the next epoch may follow the present one.
+    ///
+    /// A quorum of the present members certifies the last state. At most `f` of them may leave: so one
+    /// that is correct stays and has the state. And the next epoch still has a quorum without the
+    /// members that are new, lost their disk or moved to another address.
+    fn check(&self, current: &Configuration) -> Result<(), CommandRefusal> {
+        let committee = self.committee().ok_or(CommandRefusal::Size)?;
+        let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
+        let absent = self.members.iter().filter(|planned| planned.may_be_absent(current));
+        let max_left = current.committee().map_or(0, Committee::faults);
+        for (changes, max) in [(left.count(), max_left), (absent.count(), committee.faults())] {
+            if changes > max {
+                let max = u16::try_from(max).unwrap_or(u16::MAX);
+                return Err(CommandRefusal::TooManyChanges(max));
+            }
+        }
+        let largest = self.largest_committee().unwrap_or(committee);
+        let is_allowed = self.parameters.check_for(largest).is_ok()
+            && self.parameters.may_follow(&current.parameters);
+        if is_allowed { Ok(()) } else { Err(CommandRefusal::Parameters) }
+    }
+
+    fn overview(&self, current: &Configuration, clients: &Clients<'_>) -> Overview {
+        Overview {
+            configuration: current.clone(),
+            next: self.members.iter().map(Planned::summary).collect(),
+            learners: self.learners.clone(),
+            last_command: self.last_command,
+            is_ending: self.is_ending(),
+            end: self.end,
+            clients: clients.changed().collect(),
+        }
+    }
+
+    // The end of the epoch.
+
+    /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
+    ///
+    /// It waits a while for the keys of all members. A member without a new key keeps its present one
+    /// in the next epoch, so it could still sign in this one. Without a quorum of new keys, too few members
+    /// may be running to begin the next epoch.
+    pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
+        let Some(since) = self.ends_since.filter(|_| self.end.is_none()) else { return };
+        let announced = self.members.iter().filter(|planned| planned.has_announced).count();
+        // A faulty primary may move the time by the tolerance, back at first and then ahead.
+        let wait = KEY_WAIT.plus(current.parameters.time_tolerance.times(2));
+        let is_overdue = time.0 >= since.0.saturating_add(wait.0)
+            && self.committee().is_some_and(|next| announced >= next.quorum());
+        if is_overdue || announced == self.members.len() {
+            self.end = Some(current.checkpoint_from(at.plus(current.parameters.window)));
+        }
+    }
+
+    /// Begins the next epoch if the present one ends at this number. Returns its configuration.
+    pub(crate) fn begin(&mut self, at: Seq, current: &Configuration) -> Option<Configuration> {
+        self.end.take_if(|end| *end == at)?;
+        self.ends_since = None;
+        let epoch = current.epoch.next();
+        // A command without enough signatures for this epoch must not become valid in the next one.
+        self.last_command = Digest::of_parts(&[&self.last_command.0, &epoch.0.to_be_bytes()]);
+        let primary = self.first_primary(epoch, current);
+        let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
+        let (ids, identities): (Vec<_>, Vec<_>) =
+            left.map(|member| (member.id, member.identity)).unzip();
+        self.left = ids.into();
+        self.former_identities.0.extend(identities);
+        for planned in &mut self.members.0 {
+            *planned = Planned::unchanged(planned.member.clone(), planned.last_loss);
+        }
+        Some(Configuration {
+            epoch,
+            previous: current.id(),
+            start: at,
+            primary,
+            members: self.members.iter().map(|planned| planned.member.clone()).collect(),
+            parameters: self.parameters,
+            admins: self.admins.clone(),
+        })
+    }
+
+    /// The first primary of the next epoch: another one than before, which can propose at once.
+    fn first_primary(&self, epoch: Epoch, current: &Configuration) -> ReplicaId {
+        let size = self.members.len();
+        let turn = usize::try_from(epoch.0 % size as u64).expect("less than 128");
+        let mut in_turn = self.members.iter().cycle().skip(turn).take(size);
+        let first = in_turn.find(|planned| !planned.may_be_absent(current));
+        first.expect("most members stay").member.id
+    }
+}
+
+fn require_address(address: &Blob) -> Result<(), CommandRefusal> {
+    let port = std::str::from_utf8(address).ok().and_then(|address| address.rsplit_once(':'));
+    let is_valid = address.len() <= MAX_ADDRESS_BYTES
+        && port.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    if is_valid { Ok(()) } else { Err(CommandRefusal::Address) }
+}

@@ -1,0 +1,499 @@
+//! Starting a replica from its log, and the start query (ST-3 to ST-5).
+
+use super::epochs::{RandomBytes, VotingKeys};
+use crate::agreement::checkpoints::Checkpoints;
+use crate::agreement::entries::Entries;
+use crate::agreement::views::{EnteredView, Views};
+use crate::agreement::vote_guard::{Vote, VoteGuard, VoteId, VoteKind};
+use crate::agreement::vote_reservation::VoteReservation;
+use crate::mempool::pool::Pool;
+use crate::serve::agreed_timers::AgreedTimers;
+use crate::serve::deferred::DeferredAnswer;
+use crate::serve::executor::{Executor, NotAState};
+use crate::serve::reads::Reads;
+use crate::sync::fetches::Fetches;
+use crate::sync::peers::Peers;
+use crate::watchdog::evidence::Accusations;
+use crate::watchdog::fairness::Fairness;
+use crate::watchdog::progress::ProgressMonitor;
+use crate::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
+use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_message::{
+    ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
+    PrePrepare, Prepare, PreparedCertificate, Reject, SignedVote, StartAnswer, Verified,
+    VerifiedStartAnswer,
+};
+use quorate_state::{RawService, Tree};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The inputs of a start, besides the contents of the disk.
+pub struct StartOptions {
+    /// The number of this replica.
+    pub id: ReplicaId,
+    /// The epoch of the log; epoch 0 for a new log.
+    pub epoch: Arc<ActiveEpoch>,
+    /// The settings of this replica.
+    pub settings: Settings,
+    /// The permanent key of this replica, and its signer.
+    pub identity: (PublicKey, Arc<dyn Signer>),
+    /// Creates the signers of voting keys.
+    pub create_signer: SignerFactory,
+    /// The secret of the first voting key, for a new log. None if the replica lost its disk.
+    pub first_secret: Option<VotingSecret>,
+    /// A secure source of random bytes.
+    pub random: RandomBytes,
+    /// The replicated service.
+    pub service: Arc<dyn RawService>,
+    /// A random number, new for each start.
+    pub nonce: Nonce,
+}
+
+/// The contents of the disk at a start.
+#[derive(Default)]
+pub struct DiskContents {
+    /// The records of the log in their order, verified again.
+    pub records: Vec<VerifiedRecord>,
+    /// The links from epoch 0 to the epoch of the log.
+    pub links: Vec<Arc<EpochProof>>,
+    /// The saved states, from the stable checkpoint on, or an older one if the later ones were lost.
+    /// The replica continues from the latest, and sends all of them to peers that fetch a state.
+    pub states: BTreeMap<Seq, Tree>,
+}
+
+/// Why a replica cannot start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StartError {
+    /// The saved state cannot be read.
+    #[error(
+        "the saved state cannot be read ({0}): start the node once with 'quorate node --recover'"
+    )]
+    State(#[from] NotAState),
+    /// The saved state belongs to another number.
+    #[error(
+        "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
+         start the node once with 'quorate node --recover'"
+    )]
+    WrongState {
+        /// The number under which the state was saved.
+        expected: Seq,
+        /// The number that the state names.
+        found: Seq,
+    },
+}
+
+/// Maximum size of the waiting requests of one client, in full batches.
+const MAX_WAITING_BATCHES: u64 = 4;
+
+fn max_waiting_bytes(epoch: &ActiveEpoch) -> usize {
+    let bytes = epoch.parameters.batch_bytes.saturating_mul(MAX_WAITING_BATCHES);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+impl Participation {
+    /// Returns when the start query is repeated.
+    pub(crate) fn query_deadline(&self) -> Option<Instant> {
+        let Participation::Starting { retry_at, .. } = self else { return None };
+        Some(*retry_at)
+    }
+}
+
+impl Replica {
+    /// Starts a replica from the contents of its disk. The effects hold its first messages.
+    pub fn start(
+        now: Now,
+        options: StartOptions,
+        disk: DiskContents,
+    ) -> Result<(Replica, Effects), StartError> {
+        let committee = options.epoch.committee();
+        let executor = match disk.states.last_key_value() {
+            None => Executor::genesis(options.epoch.genesis(), options.service),
+            Some((seq, tree)) => {
+                let executor = Executor::restore(options.service, tree.clone())?;
+                let found = executor.executed();
+                if found != *seq {
+                    return Err(StartError::WrongState { expected: *seq, found });
+                }
+                executor
+            }
+        };
+        let secrets = disk.records.iter().filter_map(|record| match record {
+            VerifiedRecord::VotingSecret(secret) => Some(secret.clone()),
+            _ => None,
+        });
+        let mut random = options.random;
+        let mut secrets: Vec<VotingSecret> = secrets.collect();
+        let is_new = secrets.is_empty();
+        if is_new {
+            let secret = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
+            secrets.push(secret);
+        }
+        let (create, identity) = (options.create_signer, options.identity);
+        let mut voting_keys = VotingKeys::new(secrets, random, create, identity);
+        let logged = voting_keys.next_secret().clone();
+        let signer = voting_keys.start(options.epoch.voting_key(options.id));
+        let has_key = signer.is_some();
+        let start = options.epoch.start();
+        let mut replica = Replica {
+            id: options.id,
+            committee,
+            settings: options.settings,
+            participation: Participation::AwaitingNextEpoch,
+            start_nonce: options.nonce,
+            voting_keys,
+            links: disk.links,
+            vote_guard: VoteGuard::new(options.epoch.id(), signer),
+            agreed_timers: AgreedTimers::new(executor.state(), now.instant),
+            executor,
+            views: Views::new(options.id, committee, start),
+            entries: Entries::new(start),
+            checkpoints: Checkpoints::default(),
+            pool: Pool::new(max_waiting_bytes(&options.epoch)),
+            fairness: Fairness::default(),
+            progress: ProgressMonitor::new(&options.settings, now.instant),
+            peers: Peers::new(now.instant),
+            fetches: Fetches::default(),
+            transfer: None,
+            accusations: Accusations::new(options.id, Arc::clone(&options.epoch)),
+            batching_delay: Default::default(),
+            empty_batch_limit: RateLimit::default(),
+            checkers: Default::default(),
+            vote_reservation: VoteReservation::default(),
+            reads: Reads::default(),
+            now,
+            compact_below: None,
+            out: Effects::in_epoch(options.epoch.number()),
+            epoch: options.epoch,
+        };
+        // A crash at the first start may have cut the next secret off the log (EP-2).
+        if is_new || *replica.voting_keys.next_secret() != logged {
+            let records = replica.voting_keys.records(replica.epoch.number());
+            records.into_iter().for_each(|record| replica.out.record(record));
+        }
+        replica.participation = replica.first_participation(has_key);
+        replica.checkpoints.begin_epoch(start);
+        replica.reads.reset_barrier(start);
+        replica.restore(disk.records, disk.states);
+        if replica.is_state_ahead_of_log() {
+            replica.halt();
+        } else {
+            replica.on_tick();
+            replica.begin_due_epoch();
+            replica.permit_compaction();
+        }
+        let effects = std::mem::take(&mut replica.out);
+        Ok((replica, effects))
+    }
+
+    /// Stops this replica for good, because its log has lost data (ST-5, ST-6).
+    fn halt(&mut self) {
+        self.participation = Participation::Halted;
+        self.out.notice(Notice::RolledBack);
+    }
+
+    // Restoring the log.
+
+    /// Restores the view, the signed votes and the certificates from the log (ST-3).
+    fn restore(&mut self, records: Vec<VerifiedRecord>, states: BTreeMap<Seq, Tree>) {
+        for record in records {
+            self.restore_record(record);
+        }
+        for (seq, tree) in states {
+            self.checkpoints.add_state(seq, tree, true);
+        }
+        self.drop_settled_slots();
+        self.forbid_lost_votes();
+        let prepared = self.highest_open_prepared().map(|open| open.seq());
+        let chosen = self.views.entered().map(|entered| self.views.chosen_by(entered));
+        let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
+        self.reads.raise_barrier(self.views.last_entered(), barrier);
+        self.update_empty_batch_timer();
+        self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
+        // The log keeps the batches of earlier views until their numbers are stable.
+        self.delete_unused_batches();
+        self.check_restored_state();
+        // A crash may have separated the new-view in the log from its pre-prepares.
+        if let Some(entered) = self.views.entered().cloned() {
+            self.record_own_proposals(&entered.body);
+        }
+        self.fetch_missing_state();
+    }
+
+    /// Fetches the stable state if the saved one is older: it was damaged, or a crash interrupted
+    /// the fetch with which the epoch began.
+    fn fetch_missing_state(&mut self) {
+        if self.executed() < self.stable()
+            && let Some(certificate) = self.restored_certificate()
+        {
+            self.begin_transfer(certificate);
+        }
+    }
+
+    /// The certificate of the stable checkpoint. Until the members have signed the start of an epoch again, the
+    /// link to the epoch has it.
+    fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
+        let link = self.links.last().filter(|_| self.stable() == self.epoch.start());
+        let known = self.checkpoints.certificate.clone();
+        known.or_else(|| link.map(|link| Verified::of_link(link)))
+    }
+
+    /// Reports a divergence if the state on disk is damaged and differs from its certificate.
+    fn check_restored_state(&mut self) {
+        let Some(certificate) = self.restored_certificate() else { return };
+        let own = self.checkpoints.state(certificate.seq()).map(Tree::digest);
+        if let Some(own) = own.filter(|own| *own != certificate.digest()) {
+            self.on_divergence(&certificate, own);
+        }
+    }
+
+    /// Restores one record.
+    ///
+    /// A compacted log may repeat a vote, so this ignores rejected duplicates.
+    fn restore_record(&mut self, record: VerifiedRecord) {
+        let now = self.now.instant;
+        match record {
+            VerifiedRecord::PrePrepare(proposal, batch) => {
+                let PrePrepare { view, seq, .. } = proposal.body;
+                self.vote_guard.remember(&proposal.body);
+                batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+                if let Some(slot) = self.views.restored_slot(view, seq, now) {
+                    slot.proposal = Some(proposal);
+                    self.views.note_proposed(seq);
+                }
+            }
+            VerifiedRecord::Prepare(vote) => {
+                let Prepare { view, seq, .. } = vote.body;
+                self.vote_guard.remember(&vote.body);
+                if let Some(slot) = self.views.restored_slot(view, seq, now) {
+                    let _ = slot.prepares.count(vote);
+                }
+            }
+            VerifiedRecord::Prepared(certificate, batch) => {
+                self.restore_prepared(certificate, batch);
+            }
+            // The vote counts again once the state is known to be on disk (CP-1).
+            VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember(&vote.body),
+            VerifiedRecord::Stable(certificate) => self.checkpoints.restore(certificate),
+            VerifiedRecord::ViewChange(view_change) => {
+                let view = view_change.body.view;
+                self.vote_guard.remember(&view_change.body);
+                if view > self.view() {
+                    self.views.leave_for(view);
+                    self.views.add_view_change(view_change);
+                }
+            }
+            VerifiedRecord::NewView(new_view) => self.restore_new_view(new_view),
+            VerifiedRecord::Evidence(evidence) => self.accusations.restore(evidence),
+            VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
+            VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
+        }
+    }
+
+    /// Restores a prepared certificate. This replica may have sent a commit for it.
+    fn restore_prepared(
+        &mut self,
+        certificate: Verified<PreparedCertificate>,
+        batch: Option<Batch>,
+    ) {
+        let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+        self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
+        batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+        if let Some(slot) = self.views.restored_slot(view, seq, self.now.instant) {
+            slot.proposal = Some(certificate.verified_proposal());
+            for vote in certificate.verified_prepares() {
+                let _ = slot.prepares.count(vote);
+            }
+        }
+        self.entries.add_prepared(certificate);
+    }
+
+    fn restore_new_view(&mut self, entered: EnteredView) {
+        let body = &entered.body;
+        let view = body.view;
+        if body.by == self.id {
+            self.vote_guard.remember(body);
+            body.pre_prepares.iter().for_each(|proposal| self.vote_guard.remember(&proposal.body));
+        }
+        if self.views.has_reached(view) {
+            return;
+        }
+        self.vote_guard.enter_view(view);
+        self.views.enter(Arc::new(entered), self.stable());
+    }
+
+    /// Drops all data up to the stable checkpoint, and the slots above the window.
+    fn drop_settled_slots(&mut self) {
+        let stable = self.stable();
+        self.entries.remove_through(stable);
+        self.views.remove_through(stable);
+        self.views.remove_above(self.window_end());
+        self.vote_guard.forget_settled(stable, self.view());
+    }
+
+    /// The prepared certificate of the highest number that may still be decided (RD-4).
+    ///
+    /// The latest new-view may have left out others.
+    fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
+        let mut prepared = self.entries.all_prepared().rev();
+        prepared.find(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()))
+    }
+
+    // Asking the peers for this replica's latest signatures (ST-4).
+
+    /// Repeats the start query until enough peers have answered.
+    pub(crate) fn tick_start(&mut self) {
+        if let Participation::Starting { nonce, retry_at, .. } = &mut self.participation
+            && *retry_at <= self.now.instant
+        {
+            *retry_at = self.now.instant.plus(self.settings.status_interval);
+            self.out.send_now(To::Everyone, PeerMessage::StartQuery(*nonce));
+        }
+    }
+
+    /// Answers a start query. All replicas do so, also those that may not vote.
+    pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
+        // At the beginning of an epoch, the peer may have missed this replica's own query.
+        if let Participation::Starting { nonce, answered, asked_again, .. } =
+            &mut self.participation
+            && !answered.contains(&from)
+            && asked_again.insert(from)
+        {
+            self.out.send_now(To::Peer(from), PeerMessage::StartQuery(*nonce));
+        }
+        let latest = self.peers.latest_of(from);
+        let highest = self.highest_open_prepared().cloned();
+        let stable = self.checkpoints.certificate.clone();
+        let view = self.views.last_entered();
+        self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {
+            vec![PeerMessage::StartAnswer(Box::new(StartAnswer {
+                nonce,
+                view,
+                highest: highest.map(Verified::into_inner),
+                stable: stable.map(Verified::into_inner),
+                held: latest.all().into(),
+            }))]
+        }));
+        Ok(())
+    }
+
+    /// Handles a peer's answer to the start query. After `Q` answers, this replica votes.
+    pub(crate) fn on_start_answer(
+        &mut self,
+        from: ReplicaId,
+        answer: VerifiedStartAnswer,
+    ) -> Result<(), Reject> {
+        match &self.participation {
+            Participation::Starting { nonce, .. } if *nonce == answer.nonce => {}
+            _ => return Err(Reject::WrongNonce),
+        }
+        let shown = shown_votes(&answer, self.committee);
+        if shown.into_iter().any(|(by, vote, digest)| self.has_lost(by, vote, digest)) {
+            self.halt();
+            return Ok(());
+        }
+        let needed = self.committee.quorum();
+        let Participation::Starting { answered, .. } = &mut self.participation else {
+            return Ok(());
+        };
+        // Only the first answer of a peer may raise the read barrier: a faulty peer could otherwise
+        // raise it again and again.
+        let is_first = answered.insert(from);
+        let count = answered.len();
+        self.out.notice(Notice::StartAnswers(count, needed));
+        // Reads must not wait for a number that the latest new-view left out: it may never be
+        // executed.
+        let highest = answer
+            .highest
+            .filter(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()));
+        if let Some(certificate) = highest.filter(|_| is_first) {
+            self.reads.raise_barrier(certificate.view(), certificate.seq());
+        }
+        if let Some(certificate) = answer.stable {
+            if is_first {
+                self.reads.raise_barrier(answer.view, certificate.seq());
+            }
+            self.learn_certificate(certificate);
+        }
+        self.try_begin_voting();
+        Ok(())
+    }
+
+    /// Begins to vote after `Q` answers, once the state at the start of the epoch is on disk.
+    pub(crate) fn try_begin_voting(&mut self) {
+        let Participation::Starting { answered, .. } = &self.participation else { return };
+        if answered.len() < self.committee.quorum() || !self.checkpoints.is_stable_state_saved() {
+            return;
+        }
+        self.participation = Participation::Voting;
+        self.vote_guard.forget_left_views();
+        self.out.notice(Notice::MayVote);
+        self.progress.restart_timers(self.now.instant);
+        self.checkpoints.states().into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
+        // The end of the epoch is known only with the state.
+        self.views.remove_above(self.window_end());
+        self.advance_all_slots();
+        self.execute_decided();
+        // The log may hold proposals without their batches.
+        let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
+        accepted.into_iter().for_each(|(_, digest)| self.fetch_batch(digest, Vec::new()));
+        self.abdicate_if_votes_lost();
+        self.process_view_changes();
+        self.propose();
+    }
+
+    // Detecting a disk that has lost synced data (ST-5).
+
+    /// Whether the log must hold this vote and does not.
+    ///
+    /// It must if this replica signed the vote, and the vote still matters.
+    fn has_lost(&self, by: ReplicaId, vote: VoteId, digest: Digest) -> bool {
+        let may_be_lost = self.vote_reservation.may_be_lost(vote.view, vote.seq);
+        let matters = match vote.kind {
+            VoteKind::ViewChange => vote.view > self.view(),
+            // For the current view, the log may hold this replica's view-change only.
+            VoteKind::NewView => vote.view >= self.view(),
+            // A crash may lose votes in a reserved range.
+            VoteKind::PrePrepare | VoteKind::Prepare if may_be_lost => false,
+            VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
+            // In a new epoch, this may be the only vote so far.
+            VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),
+        };
+        by == self.id && matters && self.vote_guard.signed_digest(vote) != Some(digest)
+    }
+}
+
+/// Returns all votes that a start answer shows, with their authors.
+fn shown_votes(
+    answer: &VerifiedStartAnswer,
+    committee: Committee,
+) -> Vec<(ReplicaId, VoteId, Digest)> {
+    fn shown(vote: &impl Vote) -> (ReplicaId, VoteId, Digest) {
+        (vote.by(), vote.id(), vote.digest())
+    }
+    let mut votes = Vec::new();
+    if let Some(certificate) = &answer.stable {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let voters = certificate.checkpoints().iter().map(|member| member.by);
+        votes.extend(voters.map(|by| shown(&Checkpoint { seq, digest, by })));
+    }
+    if let Some(certificate) = &answer.highest {
+        let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+        votes.extend(certificate.voters().map(|by| {
+            if by == committee.primary(view) {
+                shown(&PrePrepare { view, seq, digest, by })
+            } else {
+                shown(&Prepare { view, seq, digest, by })
+            }
+        }));
+    }
+    votes.extend(answer.held.iter().map(|held| match &**held {
+        SignedVote::PrePrepare(signed) => shown(&signed.body),
+        SignedVote::Prepare(signed) => shown(&signed.body),
+        SignedVote::Commit(signed) => shown(&signed.body),
+        SignedVote::Checkpoint(signed) => shown(&signed.body),
+        SignedVote::ViewChange(signed) => shown(&signed.body),
+        SignedVote::NewView(signed) => shown(&signed.body),
+    }));
+    votes
+}

@@ -1,0 +1,190 @@
+//! Measures the agreed timers, and reports their ends (TM-2).
+//!
+//! Each replica measures with its own monotonic clock, from the moment at which it executed the batch that
+//! started the timer. After a restart, it measures the whole time again. A state transfer does not restart
+//! the measurement, because a faulty primary can cause transfers at will.
+
+use crate::sync::catch_up::IDLE_FACTOR;
+use crate::{Replica, To};
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::{
+    Item, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
+};
+use quorate_state::State;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The time without a status of a peer, in the intervals of an idle cluster, after which it is not
+/// connected. After such a time without a tick, this process was suspended.
+const MAX_SILENCE: u64 = 2;
+
+/// Timers that are measured without a check whether they still run.
+const MIN_CLEANED: usize = 1_000;
+
+/// The timers that this replica measures.
+#[derive(Default)]
+pub(crate) struct AgreedTimers {
+    /// The time measured so far. It stands still during an outage.
+    measured: Span,
+    /// When the measured time was last updated.
+    updated: Instant,
+    /// The start of each timer, and the measured time at which it ends.
+    running: BTreeMap<u64, (Seq, Span)>,
+    ends: BTreeSet<(Span, u64)>,
+    /// The number of timers above which those that were stopped are forgotten.
+    cleaned_at: usize,
+    /// The state's last change of a timer that this replica knows.
+    followed: Option<Seq>,
+    /// The report that was sent last. It is repeated until it has no effect any more.
+    report: Option<Verified<Signed<TimerReport>>>,
+    report_due: Instant,
+}
+
+impl AgreedTimers {
+    /// Measures all timers of a state from the beginning.
+    pub(crate) fn new(state: &State, now: Instant) -> AgreedTimers {
+        let mut timers = AgreedTimers { updated: now, ..AgreedTimers::default() };
+        timers.track_started(state, now);
+        timers
+    }
+
+    /// Returns when this replica must report a timer or repeat a report.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let end = self.ends.first().map(|(end, _)| self.updated.plus(end.minus(self.measured)));
+        let next = if self.report.is_some() { Some(self.updated) } else { end };
+        next.map(|next| next.max(self.report_due))
+    }
+
+    /// Forgets the sent report once it was executed, so that the next one may follow at once.
+    pub(crate) fn settle_report(&mut self, is_open: impl Fn(&TimerReport) -> bool, now: Instant) {
+        if self.report.take_if(|sent| !is_open(&sent.body)).is_some() {
+            self.report_due = now;
+        }
+    }
+
+    /// Learns the timers that were started since.
+    pub(crate) fn track_started(&mut self, state: &State, now: Instant) {
+        let latest = state.last_timer_change();
+        if self.followed == Some(latest) {
+            return;
+        }
+        let measured = self.measured.plus(now.since(self.updated));
+        let is_new = |started| self.followed.is_none_or(|followed| started > followed);
+        let started = state.timers_since(self.followed).filter(|(_, timer)| is_new(timer.started));
+        for (id, timer) in started {
+            if self.running.get(&id).is_some_and(|(started, _)| *started == timer.started) {
+                continue;
+            }
+            // Clocks may run 1 % fast.
+            let end = measured.plus(timer.span).plus(Span(timer.span.0 / 100));
+            if let Some((_, former)) = self.running.insert(id, (timer.started, end)) {
+                self.ends.remove(&(former, id));
+            }
+            self.ends.insert((end, id));
+        }
+        self.followed = Some(latest);
+        if self.running.len() > self.cleaned_at {
+            self.forget_stopped(state);
+        }
+    }
+
+    /// Learns the timers of a fetched state. Measurements in progress continue.
+    pub(crate) fn resume(&mut self, state: &State, now: Instant) {
+        // This includes timers that ended earlier: their reports may have been dropped during the transfer.
+        self.followed = None;
+        self.track_started(state, now);
+    }
+
+    /// Forgets the timers that were stopped.
+    fn forget_stopped(&mut self, state: &State) {
+        let running: BTreeSet<u64> = state.timers_since(None).map(|(id, _)| id).collect();
+        self.running.retain(|id, _| running.contains(id));
+        self.ends.retain(|(_, id)| running.contains(id));
+        self.cleaned_at = 2 * running.len() + MIN_CLEANED;
+    }
+
+    /// Reports all ended timers again: reports count only in their epoch.
+    pub(crate) fn begin_epoch(&mut self, state: &State) {
+        self.report = None;
+        for (id, timer) in state.timers_since(None) {
+            // This replica has measured all others to their ends.
+            if let Entry::Vacant(place) = self.running.entry(id) {
+                place.insert((timer.started, self.measured));
+                self.ends.insert((self.measured, id));
+            }
+        }
+    }
+
+    /// Measures the time since the last tick, unless there was an outage.
+    fn advance(&mut self, now: Instant, is_connected: bool, max_pause: Span) {
+        let passed = now.since(self.updated);
+        if is_connected && passed <= max_pause {
+            self.measured = self.measured.plus(passed);
+        }
+        self.updated = now;
+    }
+
+    /// Returns timers that have ended by this replica's clock, and forgets those that `is_open` denies.
+    fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
+        let mut ended = Vec::new();
+        while let Some((end, id)) =
+            self.ends.first().copied().filter(|(end, _)| *end <= self.measured)
+        {
+            self.ends.remove(&(end, id));
+            let started = self.running.remove(&id).map(|(started, _)| started);
+            ended.extend(
+                started.filter(|started| is_open(id, *started)).map(|started| (id, started)),
+            );
+            if ended.len() == MAX_REPORTED_TIMERS {
+                break;
+            }
+        }
+        ended
+    }
+}
+
+impl Replica {
+    /// Reports the timers that have ended.
+    pub(crate) fn tick_agreed_timers(&mut self) {
+        let now = self.now.instant;
+        let max_pause = self.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
+        let is_connected = self.may_vote()
+            && self.is_active()
+            && self.transfer.is_none()
+            && self.peers.count_heard(self.committee, now, max_pause) + 1
+                >= self.committee.quorum();
+        self.agreed_timers.advance(now, is_connected, max_pause);
+        if self.agreed_timers.report_due > now || self.epoch.member(self.id).is_none() {
+            return;
+        }
+        let executor = &self.executor;
+        let sent = self.agreed_timers.report.take();
+        let report = sent.filter(|sent| executor.accepts_report(&sent.body)).or_else(|| {
+            let (id, epoch) = (self.id, self.epoch.number());
+            let state = executor.state();
+            let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
+            let ended = self.agreed_timers.take_ended(is_open);
+            let identity = self.voting_keys.identity();
+            let body = TimerReport { replica: id, identity, ended: ended.into() };
+            let is_needed = !body.ended.is_empty();
+            is_needed.then(|| self.voting_keys.sign(body, &self.epoch.id()))
+        });
+        let Some(report) = report else { return };
+        self.agreed_timers.report_due = now.plus(self.settings.status_interval);
+        self.out.send(To::Everyone, PeerMessage::TimerReport(Signed::clone(&report)));
+        self.agreed_timers.report = Some(report.clone());
+        // The other replicas judge whether it may be ordered now.
+        let _ = self.on_timer_report(report);
+    }
+
+    /// Handles a report of ended timers. It is ordered like a client's request.
+    pub(crate) fn on_timer_report(
+        &mut self,
+        report: Verified<Signed<TimerReport>>,
+    ) -> Result<(), Reject> {
+        if !self.executor.accepts_report(&report.body) {
+            return Err(Reject::WrongTimer);
+        }
+        self.enqueue_item(Item::TimerReport(report.into_inner()))
+    }
+}

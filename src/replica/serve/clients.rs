@@ -1,0 +1,226 @@
+//! Messages of clients: requests, reads, proofs and receipts.
+
+use super::deferred::DeferredAnswer;
+use super::executor::RequestHead;
+use super::reads::Query;
+use crate::Replica;
+use crate::effects::Notice;
+use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber};
+use quorate_core::wire::Blob;
+use quorate_message::epoch::PROTOCOL;
+use quorate_message::{
+    CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
+    Verified, VerifiedClientMessage,
+};
+use quorate_state::tree::KeyRange;
+use quorate_state::{Kept, NumberStatus, Refusal, Touched};
+
+impl Replica {
+    pub(crate) fn on_client(
+        &mut self,
+        from: ClientId,
+        message: VerifiedClientMessage,
+    ) -> Result<(), Reject> {
+        match message {
+            VerifiedClientMessage::Request(request) => self.on_request(from, request),
+            VerifiedClientMessage::Read(number, operation) => {
+                self.on_query(from, Query::Read(number, operation))
+            }
+            VerifiedClientMessage::Prove(number, operation) => {
+                self.on_prove(from, number, operation)
+            }
+            VerifiedClientMessage::Session(nonce) => self.on_query(from, Query::Session(nonce)),
+            VerifiedClientMessage::Receipt(number) => self.on_receipt(from, number),
+            VerifiedClientMessage::EpochProofs(epoch) => self.on_client_links(from, epoch),
+            VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
+        }
+    }
+
+    /// Handles a request that the client sent itself.
+    ///
+    /// Sends stored results of executed numbers (CL-1). If a number is open, the request enters the
+    /// pool, and a backup forwards it to the primary (NC-2).
+    fn on_request(
+        &mut self,
+        from: ClientId,
+        request: Verified<Signed<Request>>,
+    ) -> Result<(), Reject> {
+        let body = &request.body;
+        if body.client != from {
+            return Err(Reject::NotFromAuthor);
+        }
+        let head = RequestHead::of(body)?;
+        let window = self.epoch.parameters.client_window;
+        let open = self.executor.require_open(&head, window);
+        if let Err(Reject::UnknownClient | Reject::BeyondWindow) = open {
+            // Without a refusal, the client repeats its request.
+            let _ = self.on_query(from, Query::Refusal(head));
+        }
+        self.report_acknowledged(body);
+        self.resend_results(body);
+        open?;
+        let operations = body.operations.len() as u64;
+        let item = Item::Request(request.into_inner());
+        let (key, now) = (item.key(), self.now.instant);
+        let result = self.enqueue_item(item.clone());
+        let interval = self.settings.status_interval;
+        let must_forward = match result {
+            Ok(()) => !self.pool.is_proposed(key),
+            // The request is in the pool already. It may have been lost on the way to the primary.
+            Err(_) => self.pool.try_forward_again(key, now, interval),
+        };
+        if result.is_ok() && self.pool.operations_of(from) > window.saturating_mul(2) {
+            self.out.notice(Notice::ExceededWindow(from, operations));
+        }
+        if !self.views.is_primary() && must_forward {
+            self.forward_item(item);
+        }
+        result
+    }
+
+    /// Handles a request that a backup forwards (NC-2).
+    pub(crate) fn on_relay(&mut self, request: Verified<Signed<Request>>) -> Result<(), Reject> {
+        // A faulty replica could otherwise start timers for requests that the primary never gets.
+        if !self.views.is_primary() {
+            return Err(Reject::Unrequested);
+        }
+        let window = self.epoch.parameters.client_window;
+        self.executor.require_open(&RequestHead::of(&request.body)?, window)?;
+        self.enqueue_item(Item::Request(request.into_inner()))
+    }
+
+    /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
+    pub(crate) fn enqueue_item(&mut self, item: Item) -> Result<(), Reject> {
+        let (highest, executed) = (self.highest_proposed(), self.executed());
+        let pipeline = self.pipeline();
+        // Other replicas may withhold an announcement from the primary, so it does not measure it.
+        let had_room = matches!(item, Item::Request(_)) && self.primary_has_room();
+        // A correct primary proposes at most a pipeline ahead. So a proposal far ahead does not
+        // excuse it for longer.
+        let max_highest = executed.plus(pipeline.saturating_mul(2));
+        let excused_through = highest.min(max_highest).plus(pipeline);
+        if !self.pool.insert_with_room(item.clone(), self.now.instant, excused_through, had_room) {
+            return Err(Reject::Duplicate);
+        }
+        if self.is_awaiting_execution(&item) {
+            self.pool.mark_proposed(&item);
+        }
+        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        self.propose();
+        Ok(())
+    }
+
+    /// Tells a client which numbers of its request are acknowledged already.
+    ///
+    /// If the client still waits for one of them, another session with its key acknowledged it
+    /// (CL-10).
+    fn report_acknowledged(&mut self, body: &Request) {
+        let floor = self.executor.state().floor(body.client);
+        if let Some(last) = body.last().filter(|_| body.first <= floor) {
+            let highest = last.min(floor);
+            self.out.reply(
+                body.client,
+                ToClient::Refused(self.epoch.number(), highest, Refusal::Acknowledged),
+            );
+        }
+    }
+
+    /// Sends the stored results of the request's executed numbers again.
+    fn resend_results(&mut self, body: &Request) {
+        let Some(last) = body.last().filter(|_| !self.awaits_next_epoch()) else { return };
+        let (client, first, view) = (body.client, body.first, self.views.for_clients());
+        let state = self.executor.state();
+        let is_executed = |number| matches!(state.status(client, number), NumberStatus::Executed);
+        if !(first.0..=last.0).map(RequestNumber).any(is_executed) {
+            return;
+        }
+        let results = state.replies(client);
+        self.out.defer_answer(DeferredAnswer::to_client(client, move || {
+            let numbers = (first.0..=last.0).map(RequestNumber);
+            let stored = numbers.filter_map(|number| Some((number, results.get(number)?)));
+            let reply = |(number, kept): (RequestNumber, Kept)| {
+                let (seq, operation) = (kept.seq, kept.operation);
+                let outcome = ReplyOutcome::Executed(kept.result);
+                ToClient::Reply(Reply { client, number, view, seq, operation, outcome })
+            };
+            stored.map(reply).collect()
+        }));
+    }
+
+    /// The certificate of the stable checkpoint, and the epoch in which it was signed.
+    ///
+    /// Until the members have signed the start of an epoch again, it is that of the epoch before.
+    fn stable_proof(&self) -> (Option<Verified<CheckpointCertificate>>, Epoch) {
+        let epoch = self.epoch.number();
+        match (&self.checkpoints.certificate, self.links.last()) {
+            (None, Some(link)) => (Some(Verified::of_link(link)), Epoch(epoch.0 - 1)),
+            (certificate, _) => (certificate.clone(), epoch),
+        }
+    }
+
+    /// Answers a proved read at the stable checkpoint (RD-6).
+    fn on_prove(
+        &mut self,
+        from: ClientId,
+        number: RequestNumber,
+        operation: Blob,
+    ) -> Result<(), Reject> {
+        let state = self.executor.state();
+        let (certificate, epoch) = self.stable_proof();
+        // A proof shows parts of other keys, too. The present rights count, not those at the checkpoint.
+        let all = Touched::read(KeyRange::all());
+        let may_read = state.client(from).is_some_and(|client| client.rights.allow(&all));
+        let certificate =
+            certificate.filter(|_| may_read && state.proof_range(&operation).is_some());
+        let tree =
+            certificate.as_ref().and_then(|stable| self.checkpoints.state(stable.seq())).cloned();
+        let Some((certificate, tree)) = certificate.zip(tree) else {
+            self.out.reply(from, ToClient::NotReady(number));
+            return Err(Reject::NotReady);
+        };
+        let reader = state.reader_of(tree);
+        // The answer holds keys, values and the proof. A client reads a larger range in parts, or
+        // by a quorum read.
+        let max_result = usize::try_from(self.epoch.parameters.result_bytes);
+        let max_bytes = max_result.unwrap_or(usize::MAX).saturating_mul(2);
+        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
+            let range = reader.proved_range(&operation);
+            let proof = range.and_then(|range| reader.tree().prove_with_limit(&range, max_bytes));
+            let Some(proof) = proof else { return vec![ToClient::NotReady(number)] };
+            let protocol = KeyRange::single(&quorate_state::state::system_key(PROTOCOL));
+            let time = reader.tree().prove(&protocol);
+            let certificate = certificate.into_inner();
+            vec![ToClient::Proved { number, epoch, certificate, proof, time }]
+        }));
+        Ok(())
+    }
+
+    /// Signs a receipt for a stored result (CL-11).
+    ///
+    /// A decided operation stays executed, so no later event can contradict a receipt. A replica
+    /// that may not vote, or whose state has diverged, signs none.
+    fn on_receipt(&mut self, from: ClientId, number: RequestNumber) -> Result<(), Reject> {
+        let state = self.executor.state();
+        let is_stored = matches!(state.status(from, number), NumberStatus::Executed);
+        if !is_stored || !self.may_vote() || self.checkpoints.diverged {
+            self.out.reply(from, ToClient::NotReady(number));
+            return Err(Reject::NotReady);
+        }
+        let results = state.replies(from);
+        let (by, epoch) = (self.id, self.epoch.number());
+        let signer = self.vote_guard.receipt_signer();
+        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
+            let Some(stored) = results.get(number) else { return Vec::new() };
+            let receipt = Receipt {
+                client: from,
+                number,
+                seq: stored.seq,
+                operation: stored.operation,
+                result: Digest::of(&stored.result),
+                by,
+            };
+            vec![ToClient::Receipt(epoch, signer.sign(receipt))]
+        }));
+        Ok(())
+    }
+}

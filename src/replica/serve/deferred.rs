@@ -1,0 +1,59 @@
+//! Answers that take long to compute: proofs, receipts, stored results, large reads and data for
+//! peers.
+//!
+//! The replica does not compute them itself. A [`DeferredAnswer`] holds snapshots of all the data
+//! that it needs, so any thread can compute it later.
+
+use crate::outgoing::{Outgoing, To};
+use quorate_core::types::{ClientId, Epoch, ReplicaId};
+use quorate_message::{Author, PeerMessage, ToClient};
+use std::fmt;
+
+/// An answer that is not computed yet.
+pub struct DeferredAnswer {
+    to: Author,
+    make: Box<dyn FnOnce() -> Vec<Outgoing> + Send>,
+}
+
+impl DeferredAnswer {
+    /// Creates an answer to a client.
+    pub(crate) fn to_client(
+        client: ClientId,
+        make: impl FnOnce() -> Vec<ToClient> + Send + 'static,
+    ) -> DeferredAnswer {
+        let make = move || {
+            let outgoing = |message| Outgoing::Client(client, message);
+            make().into_iter().map(outgoing).collect()
+        };
+        DeferredAnswer { to: Author::Client(client), make: Box::new(make) }
+    }
+
+    /// Creates an answer to a replica in this epoch.
+    pub(crate) fn to_replica(
+        replica: ReplicaId,
+        epoch: Epoch,
+        make: impl FnOnce() -> Vec<PeerMessage> + Send + 'static,
+    ) -> DeferredAnswer {
+        let make = move || {
+            let outgoing = |message| Outgoing::Peer(To::Peer(replica), epoch, Box::new(message));
+            make().into_iter().map(outgoing).collect()
+        };
+        DeferredAnswer { to: Author::Replica(replica), make: Box::new(make) }
+    }
+
+    /// Returns the recipient.
+    pub fn to(&self) -> Author {
+        self.to
+    }
+
+    /// Computes the messages to send.
+    pub fn make(self) -> Vec<Outgoing> {
+        (self.make)()
+    }
+}
+
+impl fmt::Debug for DeferredAnswer {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "DeferredAnswer({:?})", self.to)
+    }
+}

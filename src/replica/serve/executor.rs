@@ -1,0 +1,425 @@
+//! Executes decided batches on the replicated state (NC-9, NC-10).
+//!
+//! The protocol keeps data of its own in the state: the agreed time, the hash chain of executed
+//! batches, the configuration of the epoch, and the plan for the next one. Each checkpoint writes them
+//! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
+
+use crate::epoch::next_epoch::NextEpoch;
+use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
+use quorate_core::wire::{self, Blob};
+use quorate_message::batch::{ItemKey, NULL};
+use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
+use quorate_message::{
+    Batch, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request, SignedCommand,
+    TimerReport, VerifiedGenesis,
+};
+use quorate_state::{
+    ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
+    Refusal, RequestRef, State, Tree,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Entries of the state that timer reports may read or change in one batch. Each member has an equal share,
+/// so a faulty one cannot crowd out the reports of the others (TM-6).
+const MAX_TIMER_WORK: u64 = 20_000;
+
+/// The protocol's own data in the replicated state. Clients read the first two fields with
+/// [`agreed_time`](quorate_message::epoch::agreed_time).
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Agreed {
+    /// The last executed sequence number.
+    pub seq: Seq,
+    /// The agreed time after it. It never decreases.
+    pub time: Timestamp,
+    /// The hash chain of all executed batches.
+    pub chain: Digest,
+    /// The plan for the next epoch.
+    pub next_epoch: NextEpoch,
+}
+
+/// The outcome of an operation, for its client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OperationReply {
+    /// The client that sent the operation.
+    pub client: ClientId,
+    /// The number of the operation.
+    pub number: RequestNumber,
+    /// The batch that executed the operation, this one or an earlier one.
+    pub seq: Seq,
+    /// The digest of the executed operation and its session (CL-2).
+    pub operation: Digest,
+    /// The result, or the reason for the refusal.
+    pub outcome: ReplyOutcome,
+}
+
+/// An item of an executed batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExecutedItem {
+    /// The key of the item.
+    pub key: ItemKey,
+    /// The last number of the request.
+    pub last: u64,
+    /// Whether the item was executed or refused for the first time. Repeated items do not count as
+    /// service to the client.
+    pub is_first_time: bool,
+    /// The request, if one of its operations was refused.
+    pub refused: Option<Box<Request>>,
+}
+
+/// The outcome of executing a batch.
+#[derive(Default)]
+pub struct Executed {
+    /// Outcomes to report to clients.
+    pub answers: Vec<OperationReply>,
+    /// The items of the batch.
+    pub items: Vec<ExecutedItem>,
+    /// Requests without effect, because their keys are not those of the client.
+    pub void: Vec<ItemKey>,
+    /// Whether any operation was executed for the first time.
+    pub served: bool,
+    /// Whether the batch may have changed the plan for the next epoch.
+    pub planned: bool,
+    /// Whether the batch changed clients.
+    pub changed_clients: bool,
+    /// Whether the batch started, stopped or reported timers.
+    pub changed_timers: bool,
+    /// The state, if this batch completes a checkpoint interval.
+    pub checkpoint: Option<Tree>,
+}
+
+/// The tree does not hold a state of this protocol version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the state has no protocol data: it is damaged, or another version wrote it")]
+pub struct NotAState;
+
+/// A request without its operations.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestHead {
+    client: ClientId,
+    key: PublicKey,
+    pub(crate) first: RequestNumber,
+    last: RequestNumber,
+    acknowledged: RequestNumber,
+}
+
+impl RequestHead {
+    /// Returns the head of a request, unless it has no operations or its numbers overflow.
+    pub(crate) fn of(request: &Request) -> Result<RequestHead, Reject> {
+        let Request { client, key, first, acknowledged, .. } = *request;
+        let last = request.last().ok_or(Reject::OutOfRange)?;
+        Ok(RequestHead { client, key, first, last, acknowledged })
+    }
+}
+
+/// The replicated state, and the service that executes operations on it.
+pub struct Executor {
+    service: Arc<dyn RawService>,
+    state: State,
+    agreed: Agreed,
+    /// The configuration of the epoch to which the next batch belongs. The state has it under
+    /// [`CONFIGURATION`].
+    configuration: Configuration,
+}
+
+impl Executor {
+    /// Creates the state of a new cluster.
+    pub(crate) fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
+        let configuration = Configuration::first(genesis);
+        let parameters = genesis.parameters;
+        let mut state = State::genesis(Arc::clone(&service), limits(&parameters), []);
+        for (client, record) in first_clients(genesis) {
+            state.set_client(client, record, Seq::GENESIS);
+        }
+        let agreed = Agreed {
+            seq: Seq::GENESIS,
+            time: Timestamp::default(),
+            chain: genesis.cluster().0,
+            next_epoch: NextEpoch::new(&configuration),
+        };
+        let mut executor = Executor { service, state, agreed, configuration };
+        executor.store_configuration();
+        executor
+    }
+
+    /// Restores the state from the tree of a checkpoint.
+    pub(crate) fn restore(service: Arc<dyn RawService>, tree: Tree) -> Result<Executor, NotAState> {
+        let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| NotAState)?;
+        let agreed = state.system(PROTOCOL).ok_or(NotAState)?;
+        let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| NotAState)?;
+        let configuration = state.system(CONFIGURATION).ok_or(NotAState)?;
+        let configuration = wire::decode(configuration, wire::MAX_BYTES).map_err(|_| NotAState)?;
+        Ok(Executor { service, state, agreed, configuration })
+    }
+
+    /// Creates an executor for another state, after a state transfer.
+    pub(crate) fn replace(&self, tree: Tree) -> Result<Executor, NotAState> {
+        Executor::restore(Arc::clone(&self.service), tree)
+    }
+
+    /// Returns the last executed sequence number.
+    pub(crate) fn executed(&self) -> Seq {
+        self.agreed.seq
+    }
+
+    /// Returns the protocol's own data.
+    pub(crate) fn agreed(&self) -> &Agreed {
+        &self.agreed
+    }
+
+    /// Returns the configuration of the epoch to which the next batch belongs.
+    pub(crate) fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    /// Whether an announcement of a key would have an effect now.
+    pub(crate) fn accepts_next_key(&self, next: &NextKey, now: Timestamp) -> bool {
+        self.agreed.next_epoch.accepts(next, &self.configuration, now)
+    }
+
+    /// Returns the plan for the end of an epoch, if the state is in that epoch.
+    pub(crate) fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
+        (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
+    }
+
+    /// Returns the plan for the next epoch, unless the state is outdated. An outdated
+    /// state may list a member's number for a replica that never joined.
+    pub(crate) fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
+        (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
+    }
+
+    /// Returns the state.
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Executes the next decided batch. The null batch has no body.
+    pub(crate) fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> Executed {
+        assert_eq!(
+            batch.map_or(NULL, Batch::digest),
+            digest,
+            "the batch must have the decided digest"
+        );
+        let agreed = &mut self.agreed;
+        agreed.seq = agreed.seq.next();
+        agreed.chain = Digest::of_parts(&[&agreed.chain.0, &digest.0]);
+        if let Some(batch) = batch {
+            agreed.time = agreed.time.max(batch.time());
+        }
+        let mut executed = Executed::default();
+        let last_command = self.agreed.next_epoch.last_command();
+        let last_client_change = self.state.last_client_change();
+        let last_timer_change = self.state.last_timer_change();
+        for item in batch.into_iter().flat_map(Batch::items) {
+            let mut refused = None;
+            let is_first_time = match item {
+                // Anybody may sign a request in the name of a client. It has no effect, and does not
+                // count as work of the primary.
+                Item::Request(request) if !self.is_signed(&request.body) => {
+                    executed.void.push(item.key());
+                    continue;
+                }
+                Item::Request(request) => {
+                    let (is_first_time, is_refused) = self.apply(&request.body, &mut executed);
+                    refused = is_refused.then(|| Box::new(request.body.clone()));
+                    is_first_time
+                }
+                Item::NextKey(next) => {
+                    let has_effect = self.accepts_next_key(&next.body, self.agreed.time);
+                    if has_effect {
+                        executed.planned = true;
+                        self.agreed.next_epoch.announce(&next.body, self.agreed.time);
+                    }
+                    has_effect
+                }
+                // A renewal in the same batch counts.
+                Item::TimerReport(_) => continue,
+            };
+            let (key, last) = (item.key(), item.last());
+            executed.items.push(ExecutedItem { key, last, is_first_time, refused });
+        }
+        let mut work = BTreeMap::new();
+        for item in batch.into_iter().flat_map(Batch::items) {
+            let Item::TimerReport(report) = item else { continue };
+            let is_first_time =
+                self.report_timers(&report.body, work.entry(report.body.replica).or_default());
+            let (key, last) = (item.key(), item.last());
+            executed.items.push(ExecutedItem { key, last, is_first_time, refused: None });
+        }
+        executed.changed_timers = self.state.last_timer_change() != last_timer_change;
+        executed.changed_clients = self.state.last_client_change() != last_client_change;
+        let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
+        executed.planned |= next_epoch.last_command() != last_command;
+        next_epoch.update_end(*seq, *time, &self.configuration);
+        if self.configuration.is_checkpoint(self.agreed.seq) {
+            self.seal(&mut executed);
+        }
+        executed
+    }
+
+    /// Whether a report of timers would have an effect now.
+    pub(crate) fn accepts_report(&self, report: &TimerReport) -> bool {
+        let (replica, epoch) = (report.replica, self.configuration.epoch);
+        let is_open =
+            |(id, started): &(u64, Seq)| self.state.lacks_report(*id, replica, epoch, *started);
+        let member = self.configuration.member(replica);
+        member.is_some_and(|member| member.identity == report.identity)
+            && report.ended.iter().any(is_open)
+    }
+
+    /// Executes a report of timers. Returns whether it had an effect.
+    fn report_timers(&mut self, report: &TimerReport, work: &mut u64) -> bool {
+        let committee = self.configuration.committee();
+        let Some(committee) = committee.filter(|_| self.accepts_report(report)) else {
+            return false;
+        };
+        let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
+        let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
+        for (id, started) in &report.ended {
+            // The replica reports the others again.
+            if *work >= MAX_TIMER_WORK / committee.size() as u64 {
+                break;
+            }
+            let report = (report.replica, epoch, *started);
+            *work += self.state.report_timer(&moment, *id, report, needed);
+        }
+        true
+    }
+
+    /// Whether the client of a request has the key that signed it.
+    pub(crate) fn is_signed(&self, request: &Request) -> bool {
+        let client = self.state.client(request.client);
+        client.is_some_and(|client| client.signs_with(&request.key, self.agreed.time))
+    }
+
+    /// Returns why this replica does not queue a request (CL-12).
+    ///
+    /// This replica may be behind. So it accepts numbers up to two windows above the acknowledged
+    /// number, instead of one. The acknowledgement in the request itself counts too.
+    pub(crate) fn refusal(&self, head: &RequestHead, window: u64) -> Option<Refusal> {
+        let (state, client) = (&self.state, head.client);
+        if !state
+            .client(client)
+            .is_some_and(|record| record.signs_with(&head.key, self.agreed.time))
+        {
+            return Some(Refusal::Unlisted);
+        }
+        // Execution accepts an acknowledgement only up to this number.
+        let max_acknowledged = RequestNumber(state.highest(client).0.saturating_add(window));
+        let floor = state.floor(client).max(head.acknowledged.min(max_acknowledged));
+        let end = RequestNumber(floor.0.saturating_add(window));
+        (head.last.0 > end.0.saturating_add(window)).then_some(Refusal::BeyondWindow { last: end })
+    }
+
+    /// Requires that some number of a request may still be executed (CL-4).
+    pub(crate) fn require_open(&self, head: &RequestHead, window: u64) -> Result<(), Reject> {
+        let mut numbers = (head.first.0..=head.last.0).map(RequestNumber);
+        match self.refusal(head, window) {
+            Some(Refusal::Unlisted) => Err(Reject::UnknownClient),
+            Some(_) => Err(Reject::BeyondWindow),
+            None if numbers.any(|number| self.may_execute(head.client, number)) => Ok(()),
+            None => Err(Reject::Acknowledged),
+        }
+    }
+
+    /// Whether a number of a client is neither executed nor acknowledged.
+    pub(crate) fn may_execute(&self, client: ClientId, number: RequestNumber) -> bool {
+        match self.state.status(client, number) {
+            NumberStatus::Open | NumberStatus::BeyondWindow => true,
+            NumberStatus::Acknowledged | NumberStatus::Executed => false,
+        }
+    }
+
+    /// Whether a request, announcement or report may still have an effect.
+    pub(crate) fn is_open(&self, item: &Item, window: u64, now: Timestamp) -> bool {
+        match item {
+            Item::Request(request) => RequestHead::of(&request.body)
+                .is_ok_and(|head| self.require_open(&head, window).is_ok()),
+            Item::NextKey(next) => self.accepts_next_key(&next.body, now),
+            Item::TimerReport(report) => self.accepts_report(&report.body),
+        }
+    }
+
+    /// Executes a request. Returns whether any operation was executed or refused for the first
+    /// time, and whether any was refused.
+    fn apply(&mut self, request: &Request, executed: &mut Executed) -> (bool, bool) {
+        let (mut is_first_time, mut is_refused) = (false, false);
+        let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
+        let reference = RequestRef {
+            client: request.client,
+            session: request.session,
+            first: request.first,
+            acknowledged: request.acknowledged,
+            operations: &request.operations,
+        };
+        let Agreed { next_epoch, time, .. } = &mut self.agreed;
+        let execute_command = |operation: &[u8], clients: &mut Clients<'_>| {
+            let command = SignedCommand::from_operation(operation)?;
+            let command = command.expect("the signatures were verified, so it can be decoded");
+            let (configuration, client) = (&self.configuration, request.client);
+            let result = next_epoch.execute(&command, configuration, clients, client, *time);
+            Some(wire::encode(&result))
+        };
+        for result in self.state.execute_with(&moment, reference, execute_command) {
+            let (seq, operation, outcome) = match result.outcome {
+                ExecutionOutcome::Executed(kept) => {
+                    executed.served = true;
+                    is_first_time = true;
+                    (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
+                }
+                ExecutionOutcome::Refused(refusal) => {
+                    (is_first_time, is_refused) = (true, true);
+                    (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
+                }
+                // A stored result is sent again only to a client that asks for it, and pays (LI-2).
+                ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
+            };
+            let (client, number) = (request.client, result.number);
+            executed.answers.push(OperationReply { client, number, seq, operation, outcome });
+        }
+        (is_first_time, is_refused)
+    }
+
+    /// Writes the protocol's data and the sessions into the tree, and takes a snapshot of it.
+    fn seal(&mut self, executed: &mut Executed) {
+        let seq = self.agreed.seq;
+        if let Some(next) = self.agreed.next_epoch.begin(seq, &self.configuration) {
+            self.state.set_limits(limits(&next.parameters), seq);
+            self.configuration = next;
+            self.store_configuration();
+        }
+        let bytes = wire::encode(&self.agreed);
+        self.state.set_system(PROTOCOL, bytes.into(), self.agreed.seq);
+        executed.checkpoint = Some(self.state.seal(self.agreed.seq).clone());
+    }
+
+    fn store_configuration(&mut self) {
+        let bytes = wire::encode(&self.configuration);
+        self.state.set_system(CONFIGURATION, bytes.into(), self.agreed.seq);
+    }
+}
+
+/// The clients of the genesis. They have the names `client-0`, `client-1` and so on.
+fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, ClientRecord)> {
+    let keys = genesis.clients.iter().zip(&genesis.client_identities);
+    (0..).map(ClientId).zip(keys).map(|(id, (signing, tls))| {
+        let keys = ClientKeys { signing: *signing, tls: *tls, until: None };
+        let name = Blob::from(format!("client-{id}").as_str());
+        (id, ClientRecord { name, keys: vec![keys].into(), ..ClientRecord::default() })
+    })
+}
+
+fn limits(parameters: &Parameters) -> Limits {
+    Limits {
+        window: parameters.client_window,
+        kept_bytes: parameters.client_kept_bytes,
+        result_bytes: parameters.result_bytes,
+        operation_bytes: parameters.bundle_bytes,
+        bundle_operations: parameters.bundle_operations,
+        bundle_bytes: parameters.bundle_bytes,
+        data_bytes: parameters.data_bytes,
+        history_bytes: parameters.history_bytes,
+    }
+}

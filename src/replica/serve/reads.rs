@@ -1,0 +1,425 @@
+//! Quorum reads, and the read barrier that makes them linearizable (RD-2 to RD-5).
+//!
+//! A client accepts a write with `W` replies and a quorum read with `Q` answers. Take any write
+//! that was accepted before the read began. It was decided, so `Q` replicas had sent a commit for
+//! it. One correct replica among them also answers the read. That replica must have executed the
+//! write first.
+//!
+//! So each replica has a **read barrier**: the highest number for which it may have sent a commit.
+//! It answers a read after executing all numbers up to the barrier at the read's arrival. After a
+//! restart, the barrier comes from the log and from the start answers of other replicas.
+
+use super::deferred::DeferredAnswer;
+use super::executor::RequestHead;
+use crate::{Notice, Replica};
+use quorate_core::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::wire::Blob;
+use quorate_message::{Reject, ToClient};
+use quorate_state::KeyRange;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Maximum waiting queries of one client.
+const MAX_QUERIES_EACH: usize = 1_024;
+
+/// Maximum waiting queries of all clients.
+const MAX_QUERIES: usize = 1 << 16;
+
+/// Maximum queries of all clients that wait for a change. All of them are checked in one step.
+const MAX_WATCHES: usize = 1 << 14;
+
+/// Maximum bytes of the waiting queries of all clients.
+const MAX_QUERY_BYTES: usize = 16 << 20;
+
+/// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
+const QUERY_TIMEOUT: Span = Span::seconds(10);
+
+/// Maximum queries answered in one step, so that they do not delay other inputs.
+const MAX_ANSWERS_PER_STEP: usize = 64;
+
+/// Maximum bytes of a value that the replica reads at once. Larger reads are deferred answers.
+const MAX_IMMEDIATE_BYTES: usize = 4 << 10;
+
+/// A client's question about the latest state.
+pub(crate) enum Query {
+    /// A quorum read.
+    Read(RequestNumber, Blob),
+    /// Asks which numbers the client has used (CL-9).
+    Session(Nonce),
+    /// A request that this replica has not queued. Its client is told why, if the reason still holds (CL-12).
+    Refusal(RequestHead),
+}
+
+impl Query {
+    fn bytes(&self) -> usize {
+        match self {
+            Query::Read(_, operation) => operation.len(),
+            Query::Session(_) | Query::Refusal(_) => 0,
+        }
+    }
+}
+
+/// A query that waits for its read barrier.
+struct PendingQuery {
+    client: ClientId,
+    query: Query,
+    /// The number that must be executed first.
+    barrier: Seq,
+    since: Instant,
+}
+
+/// A query that waits for a change of the data.
+struct PendingWatch {
+    pending: PendingQuery,
+    ranges: Vec<KeyRange>,
+    /// The last executed number for which it was checked.
+    checked: Seq,
+}
+
+/// Maximum entries that the service may read to find out that a query need not wait. More count as a search.
+const MAX_FREE_ENTRIES: u64 = 50;
+
+/// The time between two checks of all watches, for each watch. So they take a small part of the time.
+const TIME_PER_WATCH: Span = Span(4);
+
+/// The same for each ten tree nodes that a check visits. Clients decide how deep their keys lie.
+const TIME_PER_TEN_NODES: Span = Span(2);
+
+/// The same for each watch that still waits although its keys seemed to have changed. The service has
+/// searched its history.
+const TIME_PER_SEARCH: Span = Span(200);
+
+/// The read barrier, and the queries that wait for it.
+#[derive(Default)]
+pub(crate) struct Reads {
+    /// The highest number that may have been decided in each view. The read barrier is the highest
+    /// of them.
+    barriers: BTreeMap<View, Seq>,
+    /// Waiting queries in order of arrival, and so of their barriers.
+    pending: VecDeque<PendingQuery>,
+    /// Queries that wait for a change of the data, with the ranges that they wait for.
+    watches: Vec<PendingWatch>,
+    /// When the watches are checked next, and the last executed number when they were checked.
+    watches_due: Instant,
+    watches_checked: Seq,
+    /// Number and bytes of the waiting queries of each client that has any.
+    usage: BTreeMap<ClientId, (usize, usize)>,
+    bytes: usize,
+}
+
+impl Reads {
+    /// Returns the number of waiting queries.
+    pub(crate) fn held(&self) -> usize {
+        self.pending.len() + self.watches.len()
+    }
+
+    /// Returns when waiting queries or watches must be examined next.
+    fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
+        let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
+        let has_news = !self.watches.is_empty() && self.watches_checked < executed;
+        first.map(|_| now).into_iter().chain(has_news.then_some(self.watches_due)).min()
+    }
+
+    /// Returns since when a query waits for a number above this one.
+    pub(crate) fn blocked_since(&self, seq: Seq) -> Option<Instant> {
+        let first = self.pending.partition_point(|pending| pending.barrier <= seq);
+        self.pending.get(first).map(|pending| pending.since)
+    }
+
+    /// Returns the number that must be executed before a new query is answered.
+    fn barrier(&self) -> Seq {
+        self.barriers.values().max().copied().unwrap_or_default()
+    }
+
+    /// Raises the read barrier to a number that may have been decided in this view.
+    ///
+    /// The log does not say which numbers were decided, only which were prepared. So after a start,
+    /// the barrier covers the prepared certificates of this replica and of the start answers
+    /// (RD-4).
+    pub(crate) fn raise_barrier(&mut self, view: View, seq: Seq) {
+        let barrier = self.barriers.entry(view).or_default();
+        *barrier = seq.max(*barrier);
+    }
+
+    /// Lowers the read barrier after entering a view whose new-view chose numbers up to
+    /// `last_chosen`.
+    ///
+    /// A prepared batch need not be decided. If the new-view left it out, its number may never be
+    /// executed, and reads would wait forever.
+    pub(crate) fn lower_barrier(
+        &mut self,
+        view: View,
+        last_chosen: Seq,
+        executed: Seq,
+        is_ruled_out: impl Fn(View, Seq) -> bool,
+    ) {
+        if self.barrier() <= executed {
+            self.barriers.clear();
+        }
+        self.barriers.retain(|prepared_in, seq| !is_ruled_out(*prepared_in, *seq));
+        self.raise_barrier(view, last_chosen);
+        let barrier = self.barrier();
+        for pending in &mut self.pending {
+            pending.barrier = pending.barrier.min(barrier);
+        }
+    }
+
+    /// Begins an epoch. The state at its start includes all earlier decisions.
+    pub(crate) fn reset_barrier(&mut self, start: Seq) {
+        self.barriers = BTreeMap::from([(View::FIRST, start)]);
+        self.pending.iter_mut().for_each(|pending| pending.barrier = start);
+    }
+
+    /// Adds a waiting query, or returns it if there is no room.
+    fn push(&mut self, pending: PendingQuery, max_bytes_each: u64) -> Result<(), PendingQuery> {
+        if !self.has_room(&pending, max_bytes_each) {
+            return Err(pending);
+        }
+        self.note_held(&pending);
+        self.pending.push_back(pending);
+        Ok(())
+    }
+
+    fn has_room(&self, pending: &PendingQuery, max_bytes_each: u64) -> bool {
+        let bytes = pending.query.bytes();
+        let (count, client_bytes) = self.usage.get(&pending.client).copied().unwrap_or_default();
+        count < MAX_QUERIES_EACH
+            && (client_bytes + bytes) as u64 <= max_bytes_each
+            && self.held() < MAX_QUERIES
+            && self.bytes + bytes <= MAX_QUERY_BYTES
+    }
+
+    /// Counts a query that waits.
+    fn note_held(&mut self, pending: &PendingQuery) {
+        let bytes = pending.query.bytes();
+        let (count, client_bytes) = self.usage.entry(pending.client).or_default();
+        (*count, *client_bytes) = (*count + 1, *client_bytes + bytes);
+        self.bytes += bytes;
+    }
+
+    /// Counts a query that does not wait any more.
+    fn note_released(&mut self, pending: &PendingQuery) {
+        let bytes = pending.query.bytes();
+        self.bytes -= bytes;
+        if let Some((count, client_bytes)) = self.usage.get_mut(&pending.client) {
+            (*count, *client_bytes) = (*count - 1, *client_bytes - bytes);
+            if *count == 0 {
+                self.usage.remove(&pending.client);
+            }
+        }
+    }
+
+    /// Takes the first waiting query if its barrier was executed.
+    fn pop(&mut self, executed: Seq) -> Option<PendingQuery> {
+        self.pending.front().filter(|pending| pending.barrier <= executed)?;
+        let pending = self.pending.pop_front()?;
+        self.note_released(&pending);
+        Some(pending)
+    }
+}
+
+impl Replica {
+    /// Returns the number of queries that wait for a change of the data.
+    pub fn waiting_watches(&self) -> usize {
+        self.reads.watches.len()
+    }
+
+    /// Returns the number that must be executed before a read is answered; none if reads are refused.
+    pub fn read_barrier(&self) -> Option<Seq> {
+        self.may_answer_reads().then(|| self.reads.barrier())
+    }
+
+    /// Answers a query about the latest state, or keeps it until its barrier is executed.
+    pub(crate) fn on_query(&mut self, from: ClientId, query: Query) -> Result<(), Reject> {
+        let (barrier, executed) = (self.reads.barrier(), self.executed());
+        if !self.may_answer_reads() {
+            self.reject_query(from, &query);
+            return Err(Reject::NotReady);
+        }
+        let since = self.now.instant;
+        if barrier <= executed {
+            if self.answer_query(from, query, since) {
+                self.out.notice(Notice::Searched(from));
+            }
+            return Ok(());
+        }
+        let max_bytes = self.epoch.parameters.bundle_bytes;
+        self.peers.hasten_status(since, self.settings.status_interval);
+        let pending = PendingQuery { client: from, query, barrier, since };
+        self.reads.push(pending, max_bytes).map_err(|pending| {
+            self.reject_query(from, &pending.query);
+            Reject::NotReady
+        })
+    }
+
+    /// Answers the watches whose keys have changed.
+    fn answer_watches(&mut self) {
+        let now = self.now.instant;
+        if self.reads.watches.is_empty() || now < self.reads.watches_due {
+            return;
+        }
+        let mut watches = std::mem::take(&mut self.reads.watches).into_iter();
+        let (may_answer, executed) = (self.may_answer_reads(), self.executed());
+        let before = std::mem::replace(&mut self.reads.watches_checked, executed);
+        let (mut examined, mut visited, mut answered, mut searched) = (0, 0, 0, 0);
+        while answered < MAX_ANSWERS_PER_STEP
+            && let Some(mut watch) = watches.next()
+        {
+            examined += 1;
+            let tree = self.executor.state().tree();
+            let has_changed = |range: &KeyRange| {
+                let (has_changed, nodes) = tree.has_changed_since(range, watch.checked);
+                visited += nodes;
+                has_changed
+            };
+            let is_late = now.since(watch.pending.since) >= QUERY_TIMEOUT;
+            if may_answer && !is_late && !watch.ranges.iter().any(has_changed) {
+                watch.checked = executed;
+                self.reads.watches.push(watch);
+                continue;
+            }
+            answered += 1;
+            self.reads.note_released(&watch.pending);
+            let PendingQuery { client, query, since, .. } = watch.pending;
+            if may_answer && !is_late {
+                searched += u64::from(self.answer_query(client, query, since));
+            } else if !may_answer {
+                self.reject_query(client, &query);
+            }
+        }
+        let pause = TIME_PER_WATCH
+            .times(examined)
+            .plus(TIME_PER_TEN_NODES.times(visited / 10))
+            .plus(TIME_PER_SEARCH.times(searched));
+        self.reads.watches_due = now.plus(pause);
+        if watches.len() > 0 {
+            // The next step begins with the others.
+            self.reads.watches_checked = before;
+            self.reads.watches = watches.chain(std::mem::take(&mut self.reads.watches)).collect();
+        }
+    }
+
+    /// Answers the waiting queries whose barrier was executed, up to a limit for one step.
+    pub(crate) fn answer_pending_reads(&mut self) {
+        self.answer_watches();
+        for _ in 0..MAX_ANSWERS_PER_STEP {
+            let may_answer = self.may_answer_reads();
+            let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
+            let Some(pending) = self.reads.pop(executed) else { return };
+            let PendingQuery { client, query, since, .. } = pending;
+            // A client without request numbers cannot order its query instead.
+            let can_expire = !matches!(query, Query::Session(_));
+            if can_expire && self.now.instant.since(since) >= QUERY_TIMEOUT {
+                continue;
+            }
+            if !may_answer {
+                self.reject_query(client, &query);
+            } else if self.answer_query(client, query, since) {
+                self.out.notice(Notice::Searched(client));
+            }
+        }
+    }
+
+    /// Returns when this replica must look at the waiting queries.
+    pub(crate) fn read_deadline(&self) -> Option<Instant> {
+        self.reads.deadline(self.executed(), self.may_answer_reads(), self.now.instant)
+    }
+
+    /// Tells a client that this replica cannot answer its read now.
+    fn reject_query(&mut self, from: ClientId, query: &Query) {
+        if let Query::Read(number, _) = query {
+            self.out.reply(from, ToClient::NotReady(*number));
+        }
+    }
+
+    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns whether the
+    /// service has searched its history: the query must wait, or the service read much to find that out.
+    fn answer_query(&mut self, from: ClientId, query: Query, since: Instant) -> bool {
+        let epoch = self.epoch.number();
+        let state = self.executor.state();
+        match query {
+            Query::Read(number, operation) => {
+                let reader = state.reader();
+                let (awaited, entries) = reader.awaits(from, &operation);
+                if let Some(ranges) = awaited {
+                    let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
+                    let pending = PendingQuery { client: from, query, barrier, since };
+                    let max_bytes = self.epoch.parameters.bundle_bytes;
+                    let is_full = self.reads.watches.len() >= MAX_WATCHES;
+                    if is_full || !self.reads.has_room(&pending, max_bytes) {
+                        self.reject_query(from, &pending.query);
+                        return true;
+                    }
+                    self.reads.note_held(&pending);
+                    let checked = self.executor.executed();
+                    self.reads.watches.push(PendingWatch { pending, ranges, checked });
+                    return true;
+                }
+                let is_small = reader.reads_little(&operation, MAX_IMMEDIATE_BYTES);
+                let read = move || {
+                    let answer = reader.query(from, &operation);
+                    let (result, operation) = (answer.result.into(), Digest::of(&operation));
+                    let changed = answer.changed;
+                    ToClient::ReadAnswer { number, epoch, operation, result, changed }
+                };
+                if is_small {
+                    self.out.reply(from, read());
+                } else {
+                    self.out.defer_answer(DeferredAnswer::to_client(from, move || vec![read()]));
+                }
+                return entries > MAX_FREE_ENTRIES;
+            }
+            Query::Session(nonce) => {
+                let (acknowledged, highest) = (state.floor(from), state.highest(from));
+                let view = self.views.for_clients();
+                self.out
+                    .reply(from, ToClient::Session { nonce, epoch, acknowledged, highest, view });
+            }
+            Query::Refusal(head) => {
+                let window = self.epoch.parameters.client_window;
+                if let Some(refusal) = self.executor.refusal(&head, window) {
+                    self.out.reply(from, ToClient::Refused(epoch, head.first, refusal));
+                }
+            }
+        }
+        false
+    }
+
+    /// Whether this replica answers reads at all (RD-5).
+    fn may_answer_reads(&self) -> bool {
+        self.may_vote()
+            && self.transfer.is_none()
+            && !self.checkpoints.diverged
+            && !self.has_executed_epoch()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Covers K6.
+    #[test]
+    fn waiting_queries_of_all_clients_are_bounded_and_freed_when_answered() {
+        for (bytes, max) in [(0, MAX_QUERIES), (1 << 20, MAX_QUERY_BYTES >> 20)] {
+            let mut reads = Reads::default();
+            for _ in 0..2 {
+                assert_eq!(fill(&mut reads, bytes), max);
+                assert_eq!(reads.held(), max);
+                assert!(reads.pop(Seq(0)).is_none(), "the barrier is not executed");
+                while reads.pop(Seq(1)).is_some() {}
+                assert!(reads.usage.is_empty() && reads.bytes == 0);
+            }
+        }
+    }
+
+    /// Adds one query for each client until one finds no room. Returns how many did.
+    fn fill(reads: &mut Reads, bytes: usize) -> usize {
+        let clients = 0..2 * MAX_QUERIES as u32;
+        clients.take_while(|client| reads.push(query(*client, bytes), 1 << 20).is_ok()).count()
+    }
+
+    fn query(client: u32, bytes: usize) -> PendingQuery {
+        let query = Query::Read(RequestNumber(1), vec![0; bytes].into());
+        PendingQuery { client: ClientId(client), query, barrier: Seq(1), since: Instant(0) }
+    }
+}

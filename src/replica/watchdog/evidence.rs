@@ -1,0 +1,140 @@
+//! Evidence against faulty replicas, and leaving the views of faulty primaries (EV-1 to EV-3).
+//!
+//! Safety does not need evidence. But a primary that equivocates can delay all requests without
+//! ever exceeding a timeout. Evidence ends its view at once. It counts in its epoch only.
+
+use crate::effects::Record;
+use crate::{Notice, Replica, To, ViewChangeReason};
+use quorate_core::types::{Instant, ReplicaId, View};
+use quorate_core::wire;
+use quorate_message::{ActiveEpoch, Evidence, PeerMessage, Reject, Verified};
+use std::mem::discriminant;
+use std::sync::Arc;
+
+/// Maximum records of evidence kept.
+pub const MAX_EVIDENCE: usize = 64;
+
+/// Maximum size of a record of evidence, in bytes. Two conflicting new-views can be very large.
+const MAX_EVIDENCE_BYTES: u64 = 4 << 20;
+
+/// Maximum size of a record that a compacted log repeats, in bytes. A restart may forget larger
+/// ones.
+const MAX_REPEATED_BYTES: usize = 64 << 10;
+
+/// Whether two records accuse the same replica of the same kind of conflict.
+fn is_same_accusation(first: &Evidence, second: &Evidence) -> bool {
+    first.accused() == second.accused() && discriminant(first) == discriminant(second)
+}
+
+/// The evidence of this epoch, and the primaries that this replica skips because of it.
+pub(crate) struct Accusations {
+    id: ReplicaId,
+    epoch: Arc<ActiveEpoch>,
+    records: Vec<Verified<Evidence>>,
+    tolerates_faulty_primaries: bool,
+}
+
+impl Accusations {
+    pub(crate) fn new(id: ReplicaId, epoch: Arc<ActiveEpoch>) -> Accusations {
+        Accusations { id, epoch, records: Vec::new(), tolerates_faulty_primaries: false }
+    }
+
+    /// Drops the evidence of the epoch that ended.
+    pub(crate) fn begin_epoch(&mut self, epoch: Arc<ActiveEpoch>) {
+        self.epoch = epoch;
+        self.records.clear();
+    }
+
+    pub(crate) fn all(&self) -> &[Verified<Evidence>] {
+        &self.records
+    }
+
+    /// Keeps evidence, unless it adds nothing or exceeds a limit. Returns whether it was added.
+    ///
+    /// One record for each replica and kind is enough.
+    fn add(&mut self, evidence: &Verified<Evidence>) -> bool {
+        let is_known = self.records.iter().any(|known| is_same_accusation(known, evidence));
+        let is_full = self.records.len() >= MAX_EVIDENCE;
+        let max_bytes = self.epoch.parameters.max_evidence_bytes(self.epoch.committee());
+        let is_large =
+            || wire::size::<Evidence>(evidence) as u64 > max_bytes.min(MAX_EVIDENCE_BYTES);
+        if is_known || is_full || is_large() {
+            return false;
+        }
+        self.records.push(evidence.clone());
+        true
+    }
+
+    /// Restores evidence from the log, which may repeat it.
+    pub(crate) fn restore(&mut self, evidence: Verified<Evidence>) {
+        if !self.records.contains(&evidence) {
+            self.records.push(evidence);
+        }
+    }
+
+    /// The records that a compacted log repeats.
+    pub(crate) fn repeated(&self) -> impl Iterator<Item = Record> {
+        let records = self.records.iter().map(|evidence| &**evidence);
+        let small = records.filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_BYTES);
+        small.cloned().map(Record::Evidence)
+    }
+
+    /// The smallest evidence against a replica.
+    pub(crate) fn against(&self, replica: ReplicaId) -> Option<&Verified<Evidence>> {
+        let evidence = self.records.iter().filter(|evidence| evidence.accused() == replica);
+        evidence.min_by_key(|evidence| wire::size::<Evidence>(evidence))
+    }
+
+    /// Whether this replica skips a view, because its primary is proven faulty (EV-2).
+    ///
+    /// It never skips itself, and skips no view if more than `f` replicas are proven faulty (EV-3).
+    pub(crate) fn skips(&self, view: View) -> bool {
+        let committee = self.epoch.committee();
+        let primary = committee.primary(view);
+        let is_faulty = |id: &ReplicaId| self.records.iter().any(|known| known.accused() == *id);
+        primary != self.id
+            && is_faulty(&primary)
+            && !self.tolerates_faulty_primaries
+            && committee.replicas().filter(is_faulty).count() <= committee.faults()
+    }
+}
+
+impl Replica {
+    /// Keeps evidence, and sends it to all peers if it is new (EV-1).
+    pub(crate) fn report_evidence(&mut self, evidence: Option<Verified<Evidence>>) {
+        let Some(evidence) = evidence else { return };
+        if self.on_evidence(&evidence).is_ok() {
+            self.out.send(To::Everyone, PeerMessage::Evidence(evidence.into_inner()));
+        }
+    }
+
+    /// Records evidence if it is new.
+    pub(crate) fn on_evidence(&mut self, evidence: &Verified<Evidence>) -> Result<(), Reject> {
+        if !self.accusations.add(evidence) {
+            return Err(Reject::Duplicate);
+        }
+        self.out.record(Record::Evidence(Evidence::clone(evidence)));
+        self.out.notice(Notice::Evidence(Evidence::clone(evidence)));
+        Ok(())
+    }
+
+    /// Disables EV-2: this replica follows primaries that are proven faulty.
+    ///
+    /// The simulator uses this to test faulty primaries for longer.
+    pub fn tolerate_faulty_primaries(&mut self) {
+        self.accusations.tolerates_faulty_primaries = true;
+    }
+
+    /// Now, if this replica must leave the view of a faulty primary.
+    pub(crate) fn faulty_primary_deadline(&self) -> Option<Instant> {
+        let must_leave = self.may_vote() && self.accusations.skips(self.view());
+        must_leave.then_some(self.now.instant)
+    }
+
+    /// Asks for the next view if the primary is proven faulty.
+    pub(crate) fn leave_faulty_primary(&mut self) {
+        if self.faulty_primary_deadline().is_some() {
+            self.suspect_primary(ViewChangeReason::ProvenFaulty);
+        }
+    }
+}
