@@ -26,14 +26,15 @@ SOURCE = WORK / "source"
 
 VISIBILITY = re.compile(r"\bpub(\(\w+\))? ")
 FUNCTION = re.compile(r"^( *)(pub(\(\w+\))? )?(const )?(async )?fn ")
-TESTS = [["--test", "protocol"], ["--test", "scenarios"], ["--test", "messages"], ["--lib"]]
-TESTS += [["--test", "cluster"]]
 # Lines outside of functions that a patch may add without an effect on other bugs.
 HARMLESS = re.compile(r"^\s*(//.*|use .*|#\[.*\])?$")
 
+# Appended to quorate-core, on which all other crates depend.
 SWITCH = """
+extern crate self as quorate_core;
+
 /// The number of the active seeded bug.
-pub(crate) fn seeded_bug() -> u32 {
+pub fn seeded_bug() -> u32 {
     static BUG: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let number = std::env::var("SEEDED_BUG").expect("SEEDED_BUG selects a bug");
         number.parse().expect("SEEDED_BUG is a number")
@@ -44,7 +45,7 @@ pub(crate) fn seeded_bug() -> u32 {
 
 
 class Unsupported(Exception):
-    """A patch that this program cannot apply."""
+    """A patch that this script cannot apply."""
 
 
 def split(text):
@@ -126,15 +127,25 @@ class File:
             if key in self.bodies:
                 arms = [f"{bug} => {{\n" + "\n".join(lines) + "\n}" for bug, lines in self.bodies[key]]
                 arms.append("_ => {\n" + "\n".join(body) + "\n}")
-                self.parts[place] = (header, ["match crate::seeded_bug() {", *arms, "}"])
+                self.parts[place] = (header, ["match quorate_core::seeded_bug() {", *arms, "}"])
         self.path.write_text(self.text())
+
+
+def read_patch(name):
+    return (PATCHES / f"{name}.patch").read_text()
+
+
+def simulator_options(name):
+    """The options in the patch's line "Simulate with: ...", if it has one."""
+    line = re.search(r"^Simulate with: (.*)", read_patch(name), re.MULTILINE)
+    return line[1].split() if line else []
 
 
 def apply_patches(names):
     """Writes sources that contain all bugs. Returns the number of each, and the errors."""
     files, numbers, errors = {}, {}, {}
     for number, name in enumerate(names, start=1):
-        patch = (PATCHES / f"{name}.patch").read_text()
+        patch = read_patch(name)
         paths = re.findall(r"^\+\+\+ b/(\S+)", patch, re.MULTILINE)
         for path in paths:
             files.setdefault(path, File(SOURCE / path))
@@ -152,14 +163,14 @@ def apply_patches(names):
             files[path].path.write_text(files[path].text())
     for file in files.values():
         file.write()
-    with open(SOURCE / "src/lib.rs", "a") as library:
+    with open(SOURCE / "src/core/lib.rs", "a") as library:
         library.write(SWITCH)
     return numbers, errors
 
 
-def cargo(subcommand, *arguments, **environment):
-    """Runs cargo for the simulator and the protocol, without the gateway."""
-    command = ["cargo", subcommand, "--no-default-features", "--features", "testing", *arguments]
+def cargo(*arguments, **environment):
+    """Runs cargo on the sources that contain all bugs."""
+    command = ["cargo", *arguments]
     environment |= {"CARGO_TARGET_DIR": str(WORK / "target")}
     environment |= {"CARGO_PROFILE_RELEASE_DEBUG": "0", "CARGO_PROFILE_DEV_DEBUG": "0"}
     return subprocess.run(command, cwd=SOURCE, env=os.environ | environment, capture_output=True, text=True, check=False)
@@ -190,20 +201,16 @@ def simulate(number, limit, *arguments):
     return found[-1][:100] if found else f"exit code {result.returncode}: {output[-200:]}"
 
 
-def failed_test(name, number):
-    """The first test that fails with this bug. Begins with the test that the table of results names."""
-    known = re.search(rf"^\| `{name}` \| +\| `(\w+)`", (PATCHES / "README.md").read_text(), re.MULTILINE)
-    first = [[*sum(TESTS, []), "--", known[1]]] if known else []
-    for tests in first + TESTS:
-        output = cargo("test", *tests, SEEDED_BUG=str(number)).stdout
-        if failed := re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE):
-            return failed[1]
-    return None
+def failed_test(number):
+    """The first test that fails with this bug, or None."""
+    output = cargo("test", "--tests", SEEDED_BUG=str(number)).stdout
+    failed = re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE)
+    return failed and failed[1]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=200, help="maximum seeds for each bug [200]")
+    parser.add_argument("--seeds", type=int, default=1000, help="maximum seeds for each bug [1000]")
     parser.add_argument("--search", type=int, default=200, help="schedules in each of two searches [200]")
     parser.add_argument("--seconds", type=int, default=600, help="maximum time of each simulation [600]")
     parser.add_argument("names", nargs="*", metavar="NAME", help="names of bugs [all]")
@@ -212,28 +219,28 @@ def main():
 
     shutil.rmtree(SOURCE, ignore_errors=True)
     SOURCE.mkdir(parents=True)
-    for name in ["config", "src", "tests"]:
-        shutil.copytree(ROOT / name, SOURCE / name)
+    for name in ["config", "docs", "scripts", "src", "tests"]:
+        shutil.copytree(ROOT / name, SOURCE / name, ignore=shutil.ignore_patterns("target"))
     for name in ["Cargo.toml", "Cargo.lock", "README.md"]:
         shutil.copy(ROOT / name, SOURCE)
     numbers, errors = apply_patches(names)
     for name, error in errors.items():
         print(f"{name:<52} {error}", flush=True)
-    build("build", "--quiet", "--release", "--bin", "quorate")
+    build("build", "--quiet", "--release", "--package", "quorate", "--no-default-features", "--features", "testing")
 
     missed = []
     for name, number in numbers.items():
         began = time.monotonic()
-        result = simulate(number, options.seconds, "--seeds", f"0..{options.seeds}")
+        result = simulate(number, options.seconds, "--seeds", f"0..{options.seeds}", *simulator_options(name))
         result = result or simulate(number, options.seconds, "--seeds", "0..2", "--search", str(options.search))
         if not result:
             missed.append(name)
         print(f"{name:<52} {time.monotonic() - began:4.0f} s  {result or 'NOT FOUND'}", flush=True)
     if missed:
-        build("test", "--no-run", *sum(TESTS, []))
+        build("test", "--no-run", "--tests")
     unseen = 0
     for name in missed:
-        test = failed_test(name, numbers[name])
+        test = failed_test(numbers[name])
         unseen += test is None
         print(f"{name:<52} {test or 'NO TEST FAILS'}", flush=True)
     print(f"{len(names)} bugs: the simulator found {len(numbers) - len(missed)}, tests found {len(missed) - unseen}")
