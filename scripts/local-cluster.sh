@@ -1,7 +1,6 @@
-# A cluster of four replicas on this machine, for the scripts that measure: to be sourced.
-# It needs $QUORATE, the program, and $folder, where the cluster's files go. Listens at
-# BASE_PORT (24100) and the three above, for operators a hundred above those.
-# Ends only what it started: each by its number, which is a child's of the script's shell.
+# Shell functions that run four replicas on loopback, for etcd-compat.sh and kubernetes.sh.
+# The sourcing script sets $folder, the directory for the cluster's files. The replicas listen on
+# BASE_PORT (24100) and the next three ports; their admin ports are 100 higher.
 
 base_port=${BASE_PORT:-24100}
 pids=()
@@ -9,11 +8,11 @@ pids=()
 say() { echo "$(date +%T) $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# The program, built unless it was named.
+# Builds the binary unless $QUORATE names one.
 provide_quorate() {
     if [[ -z ${QUORATE:-} ]]; then
-        say "builds Quorate"
-        cargo build --profile dist --quiet --bin quorate
+        say "building Quorate"
+        cargo build --profile dist --quiet --package quorate
         QUORATE=${CARGO_TARGET_DIR:-target}/dist/quorate
     fi
     QUORATE=$(realpath "$QUORATE")
@@ -64,9 +63,6 @@ page() {
     exec 3<&-
 }
 
-# One of a replica's metrics: its number, the metric's name.
-metric() { page "$1" /metrics 2>/dev/null | awk -v name="$2" '$1 == name { print $2 }'; }
-
 # Waits until a command succeeds, so many seconds at most: what is waited for, the seconds,
 # the command.
 await() {
@@ -88,24 +84,3 @@ start_all() {
     for id in 0 1 2 3; do start "$id"; done
     for id in 0 1 2 3; do await "replica $id serves" 120 ready "$id"; done
 }
-
-# Whether a replica has executed all that replica 0 has.
-has_all() { [[ $(metric "$1" quorate_executed_seq) == "$(metric 0 quorate_executed_seq)" ]]; }
-
-# The seconds from one time to another, both in nanoseconds since 1970.
-seconds_between() { awk -v from="$1" -v to="$2" 'BEGIN { printf "%.2f", (to - from) / 1e9 }'; }
-
-now() { date +%s%N; }
-
-# When a replica's log first said something: its number, the words. In nanoseconds.
-said_at() {
-    local time
-    time=$(sed 's/\x1b\[[0-9;]*m//g' "$folder/log-$1" | grep -m 1 -F "$2" | cut -d' ' -f1)
-    [[ -n $time ]] && date -d "$time" +%s%N
-}
-
-# A number from what 'quorate bench -o json' printed of one run: the field, the text.
-field() { sed -n "s/.*\"$1\":\([0-9.]*\).*/\1/p" <<<"$2"; }
-
-# The most memory that a replica ever had, in MiB: its number.
-memory() { awk '/^VmHWM/ { printf "%.0f", $2 / 1024 }' "/proc/${pids[$1]}/status"; }

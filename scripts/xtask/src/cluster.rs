@@ -1,0 +1,78 @@
+//! Four replicas on loopback, each in its own process.
+
+use crate::Result;
+use crate::process::{CommandExt, Server, supervised, wait_until};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+pub const REPLICAS: u16 = 4;
+
+/// `quorate init` puts the admin ports this far above the replicas' ports.
+const ADMIN_PORT_OFFSET: u16 = 100;
+
+pub struct Cluster {
+    binary: PathBuf,
+    pub directory: PathBuf,
+    base_port: u16,
+}
+
+impl Cluster {
+    /// Writes the keys and configuration files.
+    pub fn init(binary: &Path, directory: PathBuf, base_port: u16) -> Result<Self> {
+        Command::new(binary)
+            .words(&format!("init --clients 8 --base-port {base_port} --dir"))
+            .arg(&directory)
+            .read()?;
+        Ok(Self { binary: binary.to_owned(), directory, base_port })
+    }
+
+    pub fn quorate(&self, words: &str) -> Command {
+        let mut command = supervised(&self.binary);
+        command.words(words);
+        command
+    }
+
+    pub fn config_file(&self, name: &str) -> PathBuf {
+        self.directory.join(format!("config/{name}.toml"))
+    }
+
+    pub fn start(&self, id: u16, arguments: &str) -> Result<Server> {
+        let name = format!("replica-{id}");
+        Server::start(
+            self.quorate("node --config").arg(self.config_file(&name)).words(arguments),
+            &self.directory.join(format!("{name}.log")),
+        )
+    }
+
+    pub fn start_all(&self) -> Result<Vec<Server>> {
+        let replicas = (0..REPLICAS).map(|id| self.start(id, "")).collect::<Result<_>>()?;
+        wait_until("all replicas are ready", || (0..REPLICAS).all(|id| self.is_ready(id)))?;
+        Ok(replicas)
+    }
+
+    pub fn is_ready(&self, id: u16) -> bool {
+        self.admin_page(id, "/readyz").is_some()
+    }
+
+    /// `name` is without the prefix `quorate_`. `None` if the replica does not respond.
+    pub fn metric(&self, id: u16, name: &str) -> Option<u64> {
+        let prefix = format!("quorate_{name} ");
+        let page = self.admin_page(id, "/metrics")?;
+        page.lines().find_map(|line| line.strip_prefix(&prefix))?.parse().ok()
+    }
+
+    fn admin_page(&self, id: u16, path: &str) -> Option<String> {
+        let port = self.base_port + ADMIN_PORT_OFFSET + id;
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        response.starts_with("HTTP/1.1 200").then_some(response)
+    }
+}

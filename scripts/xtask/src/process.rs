@@ -1,0 +1,129 @@
+//! Child processes.
+
+use crate::Result;
+use crate::options::{Flag, Options};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+pub const BINARY: Flag = Flag("binary", "", "use this quorate binary instead of building one");
+
+pub trait CommandExt {
+    /// Adds arguments that are separated by spaces. Pass paths with `arg` instead.
+    fn words(&mut self, words: &str) -> &mut Self;
+    /// Runs the command, and fails unless it exits with 0.
+    fn run(&mut self) -> Result;
+    /// Like `run`, but returns the standard output.
+    fn read(&mut self) -> Result<String>;
+}
+
+impl CommandExt for Command {
+    fn words(&mut self, words: &str) -> &mut Self {
+        self.args(words.split_whitespace())
+    }
+
+    fn run(&mut self) -> Result {
+        self.stdout(Stdio::inherit()).read().map(drop)
+    }
+
+    fn read(&mut self) -> Result<String> {
+        let output = self.stderr(Stdio::inherit()).output();
+        let words = std::iter::once(self.get_program()).chain(self.get_args());
+        let line = words.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ");
+        let output = output.map_err(|error| format!("cannot run `{line}`: {error}"))?;
+        if !output.status.success() {
+            return Err(format!("`{line}` failed ({})", output.status).into());
+        }
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+pub fn cargo(words: &str) -> Command {
+    let mut command = Command::new("cargo");
+    // `cargo run` sets these for xtask. Build scripts that watch them would be run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    command.words(words);
+    command
+}
+
+/// A command that gets SIGTERM when the calling thread exits, even if xtask itself is killed.
+pub fn supervised(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new("setpriv");
+    command.words("--pdeathsig TERM --").arg(program);
+    command
+}
+
+pub fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+}
+
+pub fn target_directory() -> Result<PathBuf> {
+    Ok(std::path::absolute(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))?)
+}
+
+/// Returns the binary of `--binary`, or builds one with this Cargo profile.
+pub fn quorate_binary(options: &Options, profile: &str) -> Result<PathBuf> {
+    if let Some(binary) = options.optional("binary")? {
+        return Ok(binary);
+    }
+    cargo("build --package quorate --profile").arg(profile).run()?;
+    Ok(target_directory()?.join(profile).join("quorate"))
+}
+
+/// Creates an empty directory below `target`. Unlike `/tmp`, that is rarely a file system in
+/// memory, where syncs would cost nothing. The logs stay there after a failure.
+pub fn scratch_directory(name: &str) -> Result<PathBuf> {
+    let directory = target_directory()?.join("xtask").join(name);
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
+
+/// A background process, which is killed when it is dropped.
+pub struct Server(Child);
+
+impl Server {
+    pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
+        let log = File::create(log)?;
+        Ok(Self(command.stdout(log.try_clone()?).stderr(log).spawn()?))
+    }
+
+    /// Sends SIGTERM, and waits for the exit.
+    pub fn stop(mut self) -> Result {
+        Command::new("sh").arg("-c").arg(format!("kill {}", self.pid())).run()?;
+        Ok(self.0.wait().map(drop)?)
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.0.id()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Polls a condition for up to ten minutes.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result {
+    let deadline = Instant::now() + Duration::from_secs(600);
+    while !condition() {
+        if Instant::now() > deadline {
+            return Err(format!("timed out waiting until {what}; see target/xtask for logs").into());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}

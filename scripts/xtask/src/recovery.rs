@@ -1,0 +1,163 @@
+//! Measures how long a replica with a large state takes to return: after a crash, after the loss
+//! of its disk, and under load after it has missed many requests.
+
+use crate::cluster::Cluster;
+use crate::options::{Flag, Options};
+use crate::process::{BINARY, CommandExt, Server, quorate_binary, scratch_directory, wait_until};
+use crate::{Result, Task};
+use std::fs;
+use std::time::Instant;
+
+pub const TASK: Task = Task {
+    name: "recovery",
+    about: "Measure restart, disk replacement and catch-up of a replica with a large state",
+    flags: &[
+        Flag("keys", "1000000", "keys in the state"),
+        Flag("value-bytes", "100", "size of a value"),
+        Flag("history-bytes", "268435456", "size of the history, which is filled first"),
+        Flag("missed", "100000", "requests that the replica misses"),
+        Flag("seconds", "10", "duration of a measurement"),
+        Flag("base-port", "24100", "port of replica 0"),
+        BINARY,
+    ],
+    run,
+};
+
+/// The replica that fails: a backup.
+const VICTIM: u16 = 3;
+
+/// A replica has caught up if it is less than one default checkpoint interval behind.
+const MAX_LAG: u64 = 128;
+
+struct Experiment {
+    cluster: Cluster,
+    keys: u64,
+    value_bytes: u64,
+    seconds: u64,
+}
+
+/// The result of one `quorate bench`.
+struct Load {
+    operations: u64,
+    summary: String,
+}
+
+fn run(options: &Options) -> Result {
+    let (history_bytes, missed) = (options.get("history-bytes")?, options.get("missed")?);
+    let binary = quorate_binary(options, "dist")?;
+    let directory = scratch_directory("recovery")?;
+    let experiment = Experiment {
+        cluster: Cluster::init(&binary, directory.join("cluster"), options.get("base-port")?)?,
+        keys: options.get("keys")?,
+        value_bytes: options.get("value-bytes")?,
+        seconds: options.get("seconds")?,
+    };
+    experiment.set_history_bytes(history_bytes)?;
+    let mut others = experiment.cluster.start_all()?;
+    let victim = others.remove(VICTIM.into());
+
+    println!("| event | result |\n| --- | --- |");
+    experiment.fill(&victim)?;
+    drop(victim);
+    drop(experiment.restart("killed replica serves again", "")?);
+    fs::remove_dir_all(experiment.cluster.directory.join(format!("data/replica-{VICTIM}")))?;
+    experiment.restart("replica with an empty disk votes again", "--recover")?.stop()?;
+    experiment.catch_up(missed)?;
+
+    drop(others);
+    Ok(fs::remove_dir_all(directory)?)
+}
+
+impl Experiment {
+    fn set_history_bytes(&self, bytes: u64) -> Result {
+        let file = self.cluster.config_file("cluster");
+        let text = fs::read_to_string(&file)?;
+        let line = text.lines().find(|line| line.starts_with("history_bytes ="));
+        let line = line.ok_or("cluster.toml does not set history_bytes")?;
+        Ok(fs::write(file, text.replace(line, &format!("history_bytes = {bytes}")))?)
+    }
+
+    /// Writes all keys, and overwrites them until the history is full.
+    fn fill(&self, victim: &Server) -> Result {
+        let cluster = &self.cluster;
+        let statistic = |name: &str| {
+            let value = cluster.metric(0, &format!("service{{name=\"{name}\"}}"));
+            value.ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))
+        };
+        self.bench(1, "--fill")?;
+        // Only a full history drops its first revision.
+        while statistic("first_revision")? == 0 {
+            self.bench(2, "")?;
+        }
+        let load = self.bench(self.seconds, "")?;
+        wait_until("the backup has executed all requests", || {
+            cluster.metric(VICTIM, "executed_seq") == cluster.metric(0, "executed_seq")
+        })?;
+        let (data, history) = (statistic("data_bytes")? >> 20, statistic("history_bytes")? >> 20);
+        println!("| data; history | {data} MiB; {history} MiB |");
+        println!("| peak memory of a replica | {} MiB |", peak_memory_kib(victim)? >> 10);
+        println!("| load with a full history | {} |", load.summary);
+        Ok(())
+    }
+
+    /// Starts the victim, and waits until it is ready.
+    fn restart(&self, event: &str, arguments: &str) -> Result<Server> {
+        let start = Instant::now();
+        let victim = self.cluster.start(VICTIM, arguments)?;
+        wait_until("the restarted replica is ready", || self.cluster.is_ready(VICTIM))?;
+        println!("| {event} | {:.1?} |", start.elapsed());
+        Ok(victim)
+    }
+
+    fn catch_up(&self, requests: u64) -> Result {
+        let cluster = &self.cluster;
+        let mut missed = 0;
+        while missed < requests {
+            missed += self.bench(self.seconds, "")?.operations;
+        }
+        let idle_seq = cluster.metric(0, "executed_seq");
+        std::thread::scope(|scope| {
+            let load = scope.spawn(|| self.bench(6 * self.seconds, "").map_err(|e| e.to_string()));
+            wait_until("the load has started", || {
+                load.is_finished() || cluster.metric(0, "executed_seq") > idle_seq
+            })?;
+            let start = Instant::now();
+            let _victim = cluster.start(VICTIM, "")?;
+            wait_until("the replica has caught up", || {
+                cluster.is_ready(VICTIM)
+                    && cluster.metric(VICTIM, "execution_lag").is_some_and(|lag| lag < MAX_LAG)
+            })?;
+            let time = start.elapsed();
+            let when = if load.is_finished() { "after the load stopped" } else { "under load" };
+            println!(
+                "| replica that missed {missed} requests has caught up | {time:.1?}, {when} |"
+            );
+            let load = load.join().expect("the benchmark thread does not panic")?;
+            println!("| load meanwhile | {} |", load.summary);
+            Ok(())
+        })
+    }
+
+    fn bench(&self, seconds: u64, arguments: &str) -> Result<Load> {
+        let Self { cluster, keys, value_bytes, .. } = self;
+        let report = cluster
+            .quorate("bench --clients 4 --in-flight 32 --warm-up 1 -o json --cluster")
+            .arg(&cluster.directory)
+            .words(&format!("--keys {keys} --value-bytes {value_bytes} --seconds {seconds}"))
+            .words(arguments)
+            .read()?;
+        let report: serde_json::Value = serde_json::from_str(&report)?;
+        let field = |name: &str| {
+            report["runs"][0][name].as_f64().ok_or(format!("quorate bench did not report {name}"))
+        };
+        let (rate, pause) = (field("throughput")?, field("longest_pause_us")? / 1e3);
+        let summary = format!("{rate:.0} requests/s, longest pause {pause:.0} ms");
+        Ok(Load { operations: field("operations")? as u64, summary })
+    }
+}
+
+fn peak_memory_kib(server: &Server) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(peak.ok_or("the replica has exited; see target/xtask for logs")?.trim().parse()?)
+}
