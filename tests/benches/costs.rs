@@ -1,5 +1,4 @@
-//! Maximum cost of each kind of message: processor time, memory and bytes of answers. Prints the
-//! table of `docs/threat-model.md`.
+//! Maximum cost of each kind of message: CPU time, memory and response size. Prints a table.
 #![allow(missing_docs)]
 
 use quorate_core::crypto::Listed;
