@@ -350,7 +350,13 @@ fn largest_new_view_of_accepted_genesis_fits_in_message() {
             let parameters = Parameters { window, ..cluster.genesis.parameters };
             Genesis { parameters, ..Genesis::clone(&cluster.genesis) }.check()
         };
-        assert!(check(most_window).is_ok(), "{most_window} fits");
+        let fits = |window| {
+            let parameters = Parameters { window, ..cluster.genesis.parameters };
+            parameters.max_new_view_bytes(cluster.committee) <= largest
+        };
+        assert!(fits(most_window) && !fits(most_window + 1), "{most_window} is the last to fit");
+        let most_window = most_window.min(4_096);
+        assert!(check(most_window).is_ok(), "{most_window} is allowed");
         assert!(matches!(check(most_window + 1), Err(BadGenesis::Parameters(_))));
     }
 }
