@@ -1,16 +1,58 @@
 //! Quorate is a Byzantine fault-tolerant replication service, based on PBFT with signatures.
 //!
-//! This crate is the `quorate` binary. `docs/architecture.md` lists the other crates and their boundaries.
+//! This package is the `quorate` binary, a replicated key-value store. As a library, it has one function:
+//! [`run`] gives a service of your own the same server and admin commands.
+//!
+//! | crate | use it to |
+//! | --- | --- |
+//! | `quorate-client` | connect to a cluster |
+//! | `quorate-service` | write your own service |
+//! | `quorate-node` | run a replica inside your own process |
+//! | `quorate-testkit` | test against real clusters with byzantine replicas |
 
+#![warn(missing_docs)]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
-pub mod cli;
+mod cli;
 
-/// Runs the examples of the README and of the guide to the store as documentation tests.
+use quorate_service::Service;
+use std::process::ExitCode;
+
+/// Runs the command line of a server binary for your service. Call it from `main`, outside any async
+/// runtime.
+///
+/// The binary has the commands `init`, `config`, `node`, `status`, `member`, `client`, `evidence` and
+/// `completions`. Their options, logging, signals and exit codes are those of `quorate`.
+///
+/// ```no_run
+/// # use quorate_service::{Context, Data, Service, Snapshot};
+/// # struct Bank;
+/// # impl Service for Bank {
+/// #     type Operation = (); type Output = (); type Error = (); type Query = (); type Response = ();
+/// #     fn apply(&self, _: &Context, _: (), _: &mut Data) -> Result<(), ()> { Ok(()) }
+/// #     fn query(&self, _: u32, _: (), _: &Snapshot) {}
+/// # }
+/// fn main() -> std::process::ExitCode {
+///     quorate::run(Bank)
+/// }
+/// ```
+pub fn run(service: impl Service) -> ExitCode {
+    cli::run_service(quorate_service::internal::into_raw(service))
+}
+
+/// For the `quorate` binary. Not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cli::run_store;
+}
+
+/// Runs the examples of the README and of the guides as documentation tests.
 #[cfg(doctest)]
 mod guides {
     #[doc = include_str!("../README.md")]
     struct Readme;
     #[doc = include_str!("../docs/store.md")]
     struct Store;
+    #[doc = include_str!("../docs/service.md")]
+    struct Service;
 }

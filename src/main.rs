@@ -1,4 +1,4 @@
-//! The `quorate` binary; see [`quorate::cli`].
+//! The `quorate` binary: the key-value store.
 
 /// Halves the time for allocations compared to the system's allocator.
 #[global_allocator]
@@ -6,7 +6,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
     disable_huge_pages();
-    quorate::cli::run()
+    quorate::internal::run_store()
 }
 
 /// Disables transparent huge pages, which mimalloc requests.

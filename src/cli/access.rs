@@ -1,7 +1,7 @@
 //! Options and output formats shared by the client commands.
 
 use super::duration::span;
-use super::{Exit, Failure, files};
+use super::{Exit, Failure, binary_name, files};
 use clap::{Args, ValueEnum};
 use quorate_client::ClientConfig;
 use quorate_client::{Access, Client, ConnectError, Error, KeyValueClient, ReadMode};
@@ -397,7 +397,7 @@ pub enum Reader {
 /// Writes to standard output and reports whether the reader closed the pipe.
 pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
     let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    match out.write_all(&binary_name::rename(bytes)).and_then(|()| out.flush()) {
         Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Reader::Closed),
         Err(error) => Err(Failure::local(format!("cannot write to standard output: {error}"))),

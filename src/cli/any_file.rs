@@ -6,7 +6,7 @@ mod tests;
 use quorate_client::ClientConfig;
 use quorate_config::parse::Kind;
 use quorate_config::{ClusterFile, ConfigError, read};
-use quorate_node::ReplicaConfig;
+use quorate_node::internal::ReplicaConfig;
 use std::path::Path;
 
 /// A configuration file of any kind.

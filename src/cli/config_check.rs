@@ -8,7 +8,7 @@ use quorate_client::ClientConfig;
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Committee;
-use quorate_node::ReplicaConfig;
+use quorate_node::internal::ReplicaConfig;
 use serde_json::json;
 use std::path::PathBuf;
 

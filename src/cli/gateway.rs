@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_client::ClientConfig;
 use quorate_client::{Access, Client, KeyValueClient};
 use quorate_gateway::{Gateway, Options, Security, ServeError};
-use quorate_node::Log;
+use quorate_node::internal::Log;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use tokio::net::TcpListener;

@@ -46,8 +46,8 @@ pub struct Init {
 }
 
 impl Init {
-    /// Runs the command.
-    pub fn run(&self) -> Result<(), Failure> {
+    /// Runs the command. As the last step, it suggests running a command with these arguments as a client.
+    pub fn run(&self, (command, arguments): (&str, &str)) -> Result<(), Failure> {
         let options = InitOptions {
             directory: self.dir.clone(),
             name: self.name.clone(),
@@ -79,7 +79,7 @@ impl Init {
             say!("  quorate node --config {}", replica.display());
         }
         if let Some(client) = layout.clients.first() {
-            say!("  quorate put --config {} greeting hello", client.display());
+            say!("  quorate {command} --config {}{arguments}", client.display());
         }
         say!(
             "\nFor several hosts: edit the addresses in cluster.toml and copy it to every host. \

@@ -16,62 +16,61 @@ macro_rules! note {
 
 mod access;
 mod any_file;
-pub mod clients;
-pub mod completions;
-pub mod config_check;
-pub mod del;
+mod binary_name;
+mod clients;
+mod completions;
+mod config_check;
+mod del;
 mod descendants;
 mod duration;
-pub mod elect;
-pub mod evidence;
+mod elect;
+mod evidence;
 mod files;
 #[cfg(feature = "gateway")]
-pub mod gateway;
-pub mod get;
-pub mod init;
-pub mod list;
-pub mod member;
-pub mod node;
-pub mod put;
-pub mod receipt;
+mod gateway;
+mod get;
+mod init;
+mod list;
+mod member;
+mod node;
+mod put;
+mod receipt;
 mod serve;
 mod signals;
-pub mod status;
+mod status;
 #[cfg(feature = "testing")]
 mod testing;
-pub mod txn;
-pub mod watch;
+mod txn;
+mod watch;
 
 use access::Output;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate_kv::KeyValue;
+use quorate_state::RawService;
 use serde_json::json;
 use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::Arc;
+
+const EXIT_CODES: &str = "\
+Exit codes: 0 success, 1 refused or not found, 2 usage, 3 no quorum or unknown outcome,
+4 verification failed or evidence of a fault, 6 not authorised, 7 local configuration, keys or
+files";
 
 /// A replicated key-value store that tolerates Byzantine faults
 #[derive(Parser)]
 #[command(name = "quorate", version, arg_required_else_help = true)]
-#[command(after_help = "Examples:
+#[command(after_help = format!("Examples:
   quorate init --dir demo
   quorate node --config demo/config/replica-0.toml
   quorate put --config demo/config/client-0.toml greeting hello
   quorate status --config demo/config/client-0.toml
 
-Exit codes: 0 success, 1 refused or not found, 2 usage, 3 no quorum or unknown outcome,
-4 verification failed or evidence of a fault, 6 not authorised, 7 local configuration, keys or
-files")]
-struct Arguments {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    Init(init::Init),
-    #[command(subcommand)]
-    Config(Config),
-    Node(node::Run),
+{EXIT_CODES}"))]
+enum StoreCommand {
+    #[command(flatten)]
+    Cluster(ClusterCommand),
     Put(put::Put),
     Get(get::Get),
     Del(del::Del),
@@ -85,6 +84,36 @@ enum Command {
     Elect(elect::Elect),
     #[cfg(feature = "gateway")]
     Gateway(gateway::Serve),
+    #[command(subcommand)]
+    Receipt(receipt::Command),
+    #[cfg(feature = "testing")]
+    #[command(flatten)]
+    Testing(testing::Command),
+    Completions(completions::Completions),
+}
+
+/// A replicated service that tolerates Byzantine faults
+#[derive(Parser)]
+#[command(version = concat!("(Quorate ", env!("CARGO_PKG_VERSION"), ")"), arg_required_else_help = true)]
+#[command(after_help = format!("Examples:
+  quorate init --dir demo
+  quorate node --config demo/config/replica-0.toml
+  quorate status --config demo/config/client-0.toml
+
+{EXIT_CODES}"))]
+enum ServiceCommand {
+    #[command(flatten)]
+    Cluster(ClusterCommand),
+    Completions(completions::Completions),
+}
+
+// The commands of every binary. A doc comment would replace the binary's description in the help.
+#[derive(Subcommand)]
+enum ClusterCommand {
+    Init(init::Init),
+    #[command(subcommand)]
+    Config(Config),
+    Node(node::Run),
     Status(status::ShowStatus),
     #[command(subcommand)]
     Member(member::Command),
@@ -92,12 +121,21 @@ enum Command {
     Client(clients::Command),
     #[command(subcommand)]
     Evidence(evidence::Command),
-    #[command(subcommand)]
-    Receipt(receipt::Command),
-    #[cfg(feature = "testing")]
-    #[command(flatten)]
-    Testing(testing::Command),
-    Completions(completions::Completions),
+}
+
+impl ClusterCommand {
+    /// Runs the command. `first_request` is the command with its arguments that `init` suggests.
+    fn run(self, service: Arc<dyn RawService>, first_request: (&str, &str)) -> Result<(), Failure> {
+        match self {
+            ClusterCommand::Init(command) => command.run(first_request),
+            ClusterCommand::Config(Config::Check(command)) => command.run(),
+            ClusterCommand::Node(command) => command.run(service),
+            ClusterCommand::Status(command) => command.run(),
+            ClusterCommand::Member(command) => command.run(),
+            ClusterCommand::Client(command) => command.run(),
+            ClusterCommand::Evidence(command) => command.run(),
+        }
+    }
 }
 
 /// Inspect configuration files
@@ -204,44 +242,60 @@ impl Failure {
 fn print_line(message: fmt::Arguments) {
     let mut out = std::io::stdout().lock();
     // A failed write cannot be reported anywhere.
-    let _ = writeln!(out, "{message}");
+    let _ = out.write_all(&binary_name::rename(format!("{message}\n").as_bytes()));
 }
 
 fn print_error_line(message: fmt::Arguments) {
     let mut err = std::io::stderr().lock();
     // `eprintln!` would panic if the reader is gone or the disk is full.
-    let _ = writeln!(err, "{message}");
+    let _ = err.write_all(&binary_name::rename(format!("{message}\n").as_bytes()));
 }
 
-/// Runs the command line and returns the exit code.
-pub fn run() -> ExitCode {
-    let matches = Arguments::command().get_matches();
-    let output = requested_output(&matches);
-    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let result = match arguments.command {
-        Command::Init(command) => command.run(),
-        Command::Config(Config::Check(command)) => command.run(),
-        Command::Node(command) => command.run(),
-        Command::Put(command) => command.run(),
-        Command::Get(command) => command.run(),
-        Command::Del(command) => command.run(),
-        Command::List(command) => command.run(),
-        Command::Txn(command) => command.run(),
-        Command::Compact(command) => command.run(),
-        Command::Watch(command) => command.run(),
-        Command::Lease(command) => command.run(),
-        Command::Lock(command) => command.run(),
-        Command::Elect(command) => command.run(),
+/// Runs the command line of a binary that serves this service, and returns the exit code.
+pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
+    let definition = service_command(binary_name::adopt());
+    let (command, output) = parse(definition.clone());
+    let result = match command {
+        ServiceCommand::Cluster(command) => command.run(service, ("status", "")),
+        ServiceCommand::Completions(command) => command.run(definition),
+    };
+    Failure::exit_code(result, output)
+}
+
+fn service_command(name: &'static str) -> clap::Command {
+    binary_name::rename_help(name, ServiceCommand::command().name(name))
+}
+
+/// Parses the command line. Exits after a usage error, and after printing the help.
+fn parse<C: FromArgMatches>(definition: clap::Command) -> (C, Output) {
+    let matches = definition.get_matches();
+    let command = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    (command, requested_output(&matches))
+}
+
+/// Runs the command line of the `quorate` binary, and returns the exit code.
+pub fn run_store() -> ExitCode {
+    let (command, output) = parse(StoreCommand::command());
+    let result = match command {
+        StoreCommand::Cluster(command) => {
+            command.run(Arc::new(KeyValue), ("put", " greeting hello"))
+        }
+        StoreCommand::Put(command) => command.run(),
+        StoreCommand::Get(command) => command.run(),
+        StoreCommand::Del(command) => command.run(),
+        StoreCommand::List(command) => command.run(),
+        StoreCommand::Txn(command) => command.run(),
+        StoreCommand::Compact(command) => command.run(),
+        StoreCommand::Watch(command) => command.run(),
+        StoreCommand::Lease(command) => command.run(),
+        StoreCommand::Lock(command) => command.run(),
+        StoreCommand::Elect(command) => command.run(),
         #[cfg(feature = "gateway")]
-        Command::Gateway(command) => command.run(),
-        Command::Status(command) => command.run(),
-        Command::Member(command) => command.run(),
-        Command::Client(command) => command.run(),
-        Command::Evidence(command) => command.run(),
-        Command::Receipt(command) => command.run(),
+        StoreCommand::Gateway(command) => command.run(),
+        StoreCommand::Receipt(command) => command.run(),
         #[cfg(feature = "testing")]
-        Command::Testing(command) => return command.run(output),
-        Command::Completions(command) => command.run(),
+        StoreCommand::Testing(command) => return command.run(output),
+        StoreCommand::Completions(command) => command.run(StoreCommand::command()),
     };
     Failure::exit_code(result, output)
 }

@@ -3,7 +3,8 @@
 use super::Failure;
 use super::serve::ServeArgs;
 use clap::Args;
-use quorate_node::Options;
+use quorate_state::RawService;
+use std::sync::Arc;
 
 /// Run one replica
 ///
@@ -22,7 +23,7 @@ pub struct Run {
 
 impl Run {
     /// Runs the command.
-    pub fn run(&self) -> Result<(), Failure> {
-        self.args.run(Options::default())
+    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        self.args.run(|node| node.raw_service(service))
     }
 }

@@ -3,8 +3,8 @@
 use super::signals::Stops;
 use super::{Exit, Failure};
 use clap::Args;
-use quorate_node::{Log, LogFormat, ReplicaConfig};
-use quorate_node::{Node, NodeError, Options, Setup};
+use quorate_node::internal::{Log, LogFormat, ReplicaConfig};
+use quorate_node::{NodeBuilder, NodeError};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::IsTerminal;
@@ -41,13 +41,14 @@ impl ServeArgs {
         ReplicaConfig::load(&self.config).map_err(Failure::local)
     }
 
-    /// Runs the replica with these options.
-    pub fn run(&self, options: Options) -> Result<(), Failure> {
+    /// Runs the replica with the options that `customize` sets.
+    pub fn run(&self, customize: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<(), Failure> {
         let config = self.config()?;
         start_logging(&config.log)?;
         // The name server may start later than this host.
         let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };
-        let setup = Setup::load(&config).map_err(|error| Failure::new(exit, error))?;
+        let node =
+            NodeBuilder::from_config(config.clone()).map_err(|error| Failure::new(exit, error))?;
         // Only the node's user may read its data: files get mode 600, directories 700.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
         raise_file_limit();
@@ -55,8 +56,7 @@ impl ServeArgs {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime =
             runtime.map_err(|error| Failure::local(format!("cannot start threads: {error}")))?;
-        let options = Options { recover: self.recover, ..options };
-        runtime.block_on(run(setup, options, self.until_stdin_closes))
+        runtime.block_on(run(customize(node).recover(self.recover), self.until_stdin_closes))
     }
 }
 
@@ -75,9 +75,9 @@ async fn stdin_closed(is_enabled: bool) {
     let _ = waiting.await;
 }
 
-async fn run(setup: Setup, options: Options, until_stdin_closes: bool) -> Result<(), Failure> {
+async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure> {
     let mut stops = Stops::new()?;
-    let mut node = Node::start(setup, options).await.map_err(failure)?;
+    let mut node = node.start().await.map_err(failure)?;
     tokio::select! {
         error = node.ended() => {
             let NodeError::Removed(_) = &error else { return Err(failure(error)) };

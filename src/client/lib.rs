@@ -42,6 +42,7 @@ mod lease;
 mod session_file;
 mod survey;
 mod task;
+mod typed;
 mod watch;
 
 pub use config::ClientConfig;
@@ -55,6 +56,7 @@ pub use lease::Entry;
 pub use lease::{Lease, Lock};
 pub use session_file::SessionFileError;
 pub use survey::{NoResponse, Responses, Survey, is_refused};
+pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 
 use error::count_executed;

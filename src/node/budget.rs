@@ -295,7 +295,8 @@ mod tests {
         let options =
             InitOptions { directory: folder.path().join("cluster"), ..InitOptions::default() };
         let layout = config::init(&options).expect("a new folder");
-        let config = crate::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
+        let config =
+            crate::config::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
         let genesis = Arc::clone(config.directory.genesis());
         Budgets::new(Clock::start(), &ActiveEpoch::first(genesis))
     }

@@ -31,6 +31,6 @@ pub trait Interceptor: Send + Sync {
 
 /// Changes no messages.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Unchanged;
+pub(crate) struct Unchanged;
 
 impl Interceptor for Unchanged {}

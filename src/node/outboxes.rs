@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 /// The outboxes of one node.
 #[derive(Default)]
-pub struct Outboxes {
+pub(super) struct Outboxes {
     links: PeerConnections,
     /// Replicas that get only messages to them alone, because they have left.
     excluded: Mutex<BTreeSet<ReplicaId>>,
@@ -65,7 +65,7 @@ impl Outboxes {
     }
 
     /// Whether this client is connected.
-    pub fn has_client(&self, client: ClientId) -> bool {
+    pub(super) fn has_client(&self, client: ClientId) -> bool {
         self.clients().contains_key(&client)
     }
 

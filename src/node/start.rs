@@ -2,6 +2,7 @@
 
 use super::answer_worker::AnswerWorker;
 use super::budget::Budgets;
+use super::builder::ConnectionRuntime;
 use super::check_worker::CheckWorker;
 use super::clock::Clock;
 use super::connections::{self, ConnectionContext};
@@ -14,7 +15,7 @@ use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::outboxes::Outboxes;
 use super::report;
-use super::{ConnectionRuntime, Handle, NodeError, Options, Published, Setup, admin};
+use super::{Node, NodeBuilder, NodeError, Published, admin};
 use quorate_core::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Reject, VerifiedGenesis};
@@ -36,7 +37,7 @@ use tokio::task::JoinSet;
 /// only compete with it.
 const FEW_PROCESSORS: usize = 2;
 
-/// The resources that the node takes from the caller of [`Node::start`](super::Node::start).
+/// The resources that the node takes from the caller of [`NodeBuilder::start`].
 pub(super) struct CallerResources {
     /// Runs the tasks that must not wait for the event loop.
     pub(super) runtime: runtime::Handle,
@@ -46,7 +47,7 @@ pub(super) struct CallerResources {
 
 /// A node before its event loop runs.
 struct AssembledNode {
-    handle: Handle,
+    handle: Node,
     event_loop: EventLoop,
     first_effects: Effects,
     result: oneshot::Sender<Result<(), NodeError>>,
@@ -54,14 +55,13 @@ struct AssembledNode {
 
 /// Runs a node until it stops. This is the main function of the node's thread.
 pub(super) fn run(
-    setup: Setup,
-    options: Options,
+    options: NodeBuilder,
     caller: CallerResources,
-    started: oneshot::Sender<Result<Handle, NodeError>>,
+    started: oneshot::Sender<Result<Node, NodeError>>,
 ) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let assembled = runtime.map_err(thread_error).and_then(|runtime| {
-        let node = runtime.block_on(assemble(setup, options, caller))?;
+        let node = runtime.block_on(assemble(options, caller))?;
         Ok((runtime, node))
     });
     // If the caller is gone, sending fails and drops the handle. That stops the node.
@@ -77,36 +77,37 @@ pub(super) fn run(
 }
 
 async fn assemble(
-    setup: Setup,
-    options: Options,
+    options: NodeBuilder,
     caller: CallerResources,
 ) -> Result<AssembledNode, NodeError> {
-    let id = setup.id;
-    let directory = setup.directory;
+    let NodeBuilder { config, keys, .. } = options;
+    let id = config.id;
+    let directory = config.directory;
     let genesis = Arc::clone(directory.genesis());
     let cluster = directory.cluster();
-    let endpoint = Endpoint::new(directory, setup.identity, setup.limits)?;
+    let endpoint = Endpoint::new(directory, keys.identity, config.limits)?;
     // Handshakes begin while the disk is still being read (CM-7).
     endpoint.directory().set_outdated(true);
     let io_runtime = connection_runtime(options.connection_runtime, &caller);
-    let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, setup.listen).await?;
+    let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, options.listen).await?;
     let address = acceptor.local_addr();
     let closed = Box::pin(acceptor.closed());
     let admin = caller.admin.local_addr();
-    let admin = admin.map_err(|error| NodeError::Listen { address: setup.admin, error })?;
+    let admin = admin.map_err(|error| NodeError::Listen { address: config.admin, error })?;
 
     let inbox = Arc::new(Inbox::new());
-    let directory = DataDirectory { id, cluster, data: setup.data, options: setup.storage };
+    let segment_bytes = config.storage.segment_bytes;
+    let storage_options = storage::Options { segment_bytes, ..storage::Options::default() };
+    let directory = DataDirectory { id, cluster, data: config.data, options: storage_options };
     let (storage, found) = open_storage(directory, options.recover, Arc::clone(&inbox))?;
-    let first_key = setup.first_key.filter(|_| !options.recover);
+    let first_key = keys.first.filter(|_| !options.recover);
     let has_secret = found.records.iter().any(|record| matches!(record, Record::VotingSecret(_)));
     if first_key.is_none() && !has_secret && !options.recover {
         return Err(NodeError::NoVotingKey);
     }
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it, the file
     // only says that this is the first start.
-    let is_listed =
-        genesis.identities.get(usize::from(id.0)) == Some(&setup.permanent_key.public());
+    let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = first_key.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let (verifier, disk) = verify_disk(genesis, found)?;
     let epoch = Arc::clone(verifier.get().epoch());
@@ -118,8 +119,8 @@ async fn assemble(
     let origin = StartOptions {
         id,
         epoch,
-        settings: setup.settings,
-        identity: (setup.permanent_key.public(), Arc::new(setup.permanent_key)),
+        settings: config.settings,
+        identity: (keys.permanent.public(), Arc::new(keys.permanent)),
         create_signer: ed25519_signer,
         first_secret,
         random: Box::new(random_bytes),
@@ -161,7 +162,7 @@ async fn assemble(
         budgets: Arc::clone(&budgets),
         checkpoint_write_error: None,
         verifier: Arc::clone(&verifier),
-        first_key: FirstKey(setup.first_key_file),
+        first_key: FirstKey(config.key_files.key),
         endpoint: endpoint.clone(),
         followed: None,
         followed_clients: None,
@@ -191,12 +192,14 @@ async fn assemble(
         refused: Box::new(move || endpoint.refusals()),
         quorum: Box::new(move || verifier.get().epoch().committee().quorum()),
     };
-    let admin_server = admin::serve(caller.admin, sources, setup.admin_allowed_hosts);
+    let mut allowed_hosts = config.admin_allowed_hosts;
+    allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());
+    let admin_server = admin::serve(caller.admin, sources, allowed_hosts);
     tasks.spawn_on(admin_server, &caller.runtime);
     tracing::info!(replica = id.0, %address, %admin, "started");
     let (result, ended) = oneshot::channel();
     let ended = Some(ended);
-    let handle = Handle { id, address, admin, published, inbox, ended, tasks, closed };
+    let handle = Node { address, admin, published, inbox, ended, tasks, closed };
     Ok(AssembledNode { handle, event_loop, first_effects, result })
 }
 

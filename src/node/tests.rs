@@ -12,9 +12,8 @@ async fn node_fails_when_one_of_its_tasks_ends() {
     let options =
         InitOptions { directory, ports: Ports::Given(ports::free(4)), ..Default::default() };
     let layout = config::init(&options).expect("a new folder");
-    let config = ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
-    let setup = Setup::load(&config).expect("the keys are good");
-    let mut node = Node::start(setup, Options::default()).await.expect("it starts");
+    let builder = NodeBuilder::load(&layout.replicas[0]).expect("the file and the keys are good");
+    let mut node = builder.start().await.expect("it starts");
     node.tasks.spawn(async { panic!("on purpose") });
     assert!(matches!(node.ended().await, NodeError::Bug));
     assert!(node.stop().await.is_ok(), "the other tasks stop");

@@ -42,7 +42,7 @@ pub struct Snapshot<'a> {
 }
 
 impl<'a> Snapshot<'a> {
-    /// A view of the service's data in this tree.
+    /// A snapshot of the service's data in this tree.
     pub fn new(tree: &'a Tree) -> Snapshot<'a> {
         Snapshot { tree, changed: Cell::new(Seq::GENESIS), work: Rc::default() }
     }
@@ -204,9 +204,14 @@ impl<'a> Data<'a> {
         timers::stop(self.tree, timer, self.seq);
     }
 
-    /// A read-only view, which lets `apply` share code with `query`.
+    /// Read-only access, which lets `apply` share code with `query`.
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot { work: Rc::clone(&self.work), ..Snapshot::new(self.tree) }
+    }
+
+    /// The same access with a shorter lifetime. Its work counts for this operation.
+    pub fn reborrow(&mut self) -> Data<'_> {
+        Data { tree: self.tree, seq: self.seq, work: Rc::clone(&self.work) }
     }
 
     /// Does work that the client of the operation has not caused.

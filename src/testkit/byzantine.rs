@@ -12,7 +12,7 @@ use quorate_message::{
     VerifiedPeerMessage, ViewChange,
 };
 use quorate_net::Directory;
-use quorate_node::Interceptor;
+use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
 use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -133,8 +133,8 @@ impl Sender {
     fn send_to_client(&mut self, to: ClientId, message: ToClient, send: &mut dyn FnMut(Outgoing)) {
         let sent = self.behaviour.on_reply(&mut self.replica, to, message.clone());
         if sent.as_slice() != [message.clone()] {
-            let sent: Vec<String> = sent.iter().map(describe_answer).collect();
-            self.log(&format!("client {to}"), &describe_answer(&message), &sent);
+            let sent: Vec<String> = sent.iter().map(describe_reply).collect();
+            self.log(&format!("client {to}"), &describe_reply(&message), &sent);
         }
         for message in sent {
             send(Outgoing::Client(to, message));
@@ -209,7 +209,7 @@ fn describe_vote(kind: &str, digest: Digest, seq: Seq, view: View) -> String {
 }
 
 /// Describes an answer to a client in one line.
-pub fn describe_answer(message: &ToClient) -> String {
+pub fn describe_reply(message: &ToClient) -> String {
     match message {
         ToClient::Reply(reply) => match &reply.outcome {
             ReplyOutcome::Executed(result) => {

@@ -1,12 +1,6 @@
-//! Whole clusters on one machine, for tests, demonstrations and measurements.
+//! Real Quorate clusters inside a test, with byzantine replicas if you like.
 //!
-//! | type | replicas |
-//! | --- | --- |
-//! | [`Cluster`] | all in this process, with temporary files |
-//! | [`Processes`] | each in its own process, which can be paused or killed |
-//!
-//! Some replicas may be [byzantine](quorate_sim::byzantine). Production clusters do not use
-//! this module.
+//! A [`Cluster`] runs all replicas in this process, with temporary files and local ports.
 //!
 //! ```
 //! use quorate_testkit::Cluster;
@@ -24,52 +18,39 @@
 //! # }
 //! ```
 //!
-//! A test can define its own byzantine behaviour:
-//!
-//! ```no_run
-//! use quorate_sim::byzantine::{Behaviour, ByzantineReplica};
-//! use quorate_testkit::{Cluster, ClusterError};
-//! use quorate_message::PeerMessage;
-//! use quorate_core::types::ReplicaId;
-//!
-//! /// Never commits.
-//! struct Uncommitted;
-//!
-//! impl Behaviour for Uncommitted {
-//!     fn on_send(
-//!         &mut self,
-//!         _: &mut ByzantineReplica,
-//!         _: ReplicaId,
-//!         message: PeerMessage,
-//!     ) -> Vec<PeerMessage> {
-//!         if matches!(message, PeerMessage::Commit(_)) { vec![] } else { vec![message] }
-//!     }
-//! }
-//!
-//! # async fn start() -> Result<(), ClusterError> {
-//! let cluster = Cluster::builder().behaviour(2, || Box::new(Uncommitted)).start().await?;
-//! # Ok(())
-//! # }
-//! ```
+//! [`ClusterBuilder::byzantine`] makes a replica misbehave in a predefined way. For another way, implement
+//! [`Behaviour`]; `examples/custom_behaviour.rs` shows how. The protocol's messages are re-exported for
+//! that purpose, and change with the protocol.
 
+#![warn(missing_docs, unreachable_pub)]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
-pub mod admin;
-pub mod byzantine;
-pub mod local;
-pub mod processes;
+mod admin;
+mod byzantine;
+mod local;
+mod processes;
+mod temporary;
 
-pub use byzantine::ByzantineInterceptor;
-pub use local::{Builder, Cluster, ClusterError};
-pub use processes::{ProcessError, Processes};
+pub use local::{Cluster, ClusterBuilder, ClusterError};
+pub use quorate_sim::byzantine::{Behaviour, ByzantineReplica};
+#[doc(no_inline)]
+pub use {
+    quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},
+    quorate_message::{
+        Checkpoint, Commit, NewView, Parameters, PeerMessage, PrePrepare, Prepare, Reply,
+        ReplyOutcome, Signed, ToClient, ViewChange,
+    },
+    quorate_node::Status,
+};
 
-use std::fs::Permissions;
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use tempfile::TempDir;
+/// For Quorate's own binary and tests. Not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::byzantine::{ByzantineInterceptor, DEVIATION, describe_reply};
+    pub use crate::processes::{ProcessError, Processes, existing_layout};
+    pub use crate::temporary::temporary_folder;
 
-/// Creates a temporary folder, which is private to this user and deleted when dropped.
-pub fn temporary_folder() -> io::Result<TempDir> {
-    let private = Permissions::from_mode(0o700);
-    tempfile::Builder::new().prefix("quorate-").permissions(private).tempdir()
+    pub mod admin {
+        pub use crate::admin::{evidence, get, status};
+    }
 }

@@ -2,7 +2,7 @@
 //! and on local ports.
 
 use super::byzantine::ByzantineInterceptor;
-use super::temporary_folder;
+use super::temporary::temporary_folder;
 use quorate_client::ClientConfig;
 use quorate_client::{Access, Client, ConnectError, KeyValueClient};
 use quorate_config as config;
@@ -13,14 +13,16 @@ use quorate_core::types::{Committee, Span};
 use quorate_kv::KeyValue;
 use quorate_message::Parameters;
 use quorate_net::status::Status;
-use quorate_node::ReplicaConfig;
-use quorate_node::{Handle, Node, NodeError, Options, Setup};
+use quorate_node::internal::ReplicaConfig;
+use quorate_node::{Node, NodeBuilder, NodeError};
+use quorate_service::Service;
 use quorate_sim::byzantine::{
     Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
 };
 use quorate_state::RawService;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -78,8 +80,9 @@ pub enum ClusterError {
     },
 }
 
-/// Options of a cluster.
-pub struct Builder {
+/// Options of a [`Cluster`].
+#[must_use]
+pub struct ClusterBuilder {
     replicas: u16,
     clients: u32,
     byzantine: BTreeMap<u16, Result<BehaviourKind, UnknownBehaviour>>,
@@ -87,42 +90,42 @@ pub struct Builder {
     service: Arc<dyn RawService>,
 }
 
-impl Builder {
+impl ClusterBuilder {
     /// Sets the number of replicas. Default: 4.
-    pub fn replicas(mut self, replicas: u16) -> Builder {
+    pub fn replicas(mut self, replicas: u16) -> ClusterBuilder {
         self.replicas = replicas;
         self
     }
 
     /// Sets the number of clients. Default: 4.
-    pub fn clients(mut self, clients: u32) -> Builder {
+    pub fn clients(mut self, clients: u32) -> ClusterBuilder {
         self.clients = clients;
         self
     }
 
-    /// Makes a replica byzantine, each time it starts. [`quorate_sim::byzantine::behaviours()`] lists the
+    /// Makes a replica byzantine, each time it starts. `quorate byzantine-node --list` lists the
     /// behaviours. All byzantine replicas of the cluster cooperate.
-    pub fn byzantine(mut self, id: u16, behaviour: &str) -> Builder {
+    pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
         self.byzantine.insert(id, find_behaviour(behaviour));
         self
     }
 
-    /// Makes a replica byzantine with a behaviour of your own. [`quorate_sim::byzantine`] has an example.
-    pub fn behaviour(mut self, id: u16, create: fn() -> Box<dyn Behaviour>) -> Builder {
+    /// Makes a replica byzantine with a behaviour of your own.
+    pub fn behaviour(mut self, id: u16, create: fn() -> Box<dyn Behaviour>) -> ClusterBuilder {
         let kind = BehaviourKind { name: "custom", about: "a behaviour of this program", create };
         self.byzantine.insert(id, Ok(kind));
         self
     }
 
     /// Sets the parameters of the cluster.
-    pub fn parameters(mut self, parameters: Parameters) -> Builder {
+    pub fn parameters(mut self, parameters: Parameters) -> ClusterBuilder {
         self.parameters = parameters;
         self
     }
 
     /// Sets the replicated service. Default: the key-value service.
-    pub fn service(mut self, service: Arc<dyn RawService>) -> Builder {
-        self.service = service;
+    pub fn service(mut self, service: impl Service) -> ClusterBuilder {
+        self.service = quorate_service::internal::into_raw(service);
         self
     }
 
@@ -179,7 +182,7 @@ impl Builder {
 /// A cluster in this process. Dropping it stops the nodes without waiting; [`Cluster::shutdown`]
 /// waits.
 pub struct Cluster {
-    nodes: BTreeMap<u16, Handle>,
+    nodes: BTreeMap<u16, Node>,
     layout: Layout,
     byzantine: BTreeMap<u16, BehaviourKind>,
     service: Arc<dyn RawService>,
@@ -190,8 +193,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Options for a cluster of four honest replicas.
-    pub fn builder() -> Builder {
-        Builder {
+    pub fn builder() -> ClusterBuilder {
+        ClusterBuilder {
             replicas: quorate_core::types::MIN_REPLICAS,
             clients: 4,
             byzantine: BTreeMap::new(),
@@ -200,7 +203,13 @@ impl Cluster {
         }
     }
 
+    /// The directory of the cluster's files, as `quorate init` would write them.
+    pub fn directory(&self) -> &Path {
+        &self.layout.directory
+    }
+
     /// Paths of the cluster's files.
+    #[doc(hidden)]
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -211,7 +220,7 @@ impl Cluster {
         Ok(KeyValueClient::new(self.client().await?))
     }
 
-    /// Connects a client of any service. See [`Cluster::key_value`].
+    /// Connects a client of any service, like [`Cluster::key_value`]. The first call uses client 0.
     pub async fn client(&self) -> Result<Client, ClusterError> {
         let number = self.next_client.fetch_add(1, Ordering::Relaxed);
         let access = self.access(number % self.layout.clients.len().max(1))?;
@@ -238,11 +247,12 @@ impl Cluster {
         let unknown = ClusterError::Unknown { kind: "replica", id: usize::from(id), count };
         let path = self.layout.replicas.get(usize::from(id)).ok_or(unknown)?;
         let config = ReplicaConfig::load(path)?;
-        let mut options = Options { service: Arc::clone(&self.service), ..Options::default() };
+        let mut node =
+            NodeBuilder::from_config(config.clone())?.raw_service(Arc::clone(&self.service));
         if let Some(behaviour) = self.byzantine.get(&id) {
-            options.interceptor = Arc::new(self.interceptor(behaviour, &config)?);
+            node = node.interceptor(self.interceptor(behaviour, &config)?);
         }
-        let started = Node::start(Setup::load(&config)?, options).await;
+        let started = node.start().await;
         let node = started.map_err(|error| ClusterError::Node { id, error })?;
         self.nodes.insert(id, node);
         Ok(())
@@ -256,14 +266,9 @@ impl Cluster {
         }
     }
 
-    /// The node of a replica, if it runs.
-    pub fn node(&self, id: u16) -> Option<&Handle> {
-        self.nodes.get(&id)
-    }
-
     /// The latest status of a replica, if it runs.
     pub fn status(&self, id: u16) -> Option<Arc<Status>> {
-        self.nodes.get(&id).map(Handle::status)
+        self.nodes.get(&id).map(Node::status)
     }
 
     /// Stops all replicas in order, and deletes the files.

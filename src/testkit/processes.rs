@@ -7,7 +7,7 @@
 use super::admin;
 use quorate_config::paths::CONFIG;
 use quorate_config::{ConfigError, Layout};
-use quorate_node::ReplicaConfig;
+use quorate_node::internal::ReplicaConfig;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -287,7 +287,7 @@ impl Drop for Processes {
 }
 
 /// Finds the files of an existing cluster in a folder.
-pub fn existing(directory: &Path) -> Result<Option<Layout>, ConfigError> {
+pub fn existing_layout(directory: &Path) -> Result<Option<Layout>, ConfigError> {
     let folder = directory.join(CONFIG);
     let cluster = folder.join("cluster.toml");
     if !cluster.exists() {

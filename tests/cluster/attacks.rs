@@ -19,7 +19,7 @@ use quorate_net::client_query::ClientQuery;
 use quorate_net::{Endpoint, Limits};
 use quorate_state::KeyRange;
 use quorate_state::tree::Path;
-use quorate_testkit::admin;
+use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

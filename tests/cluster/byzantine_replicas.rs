@@ -5,12 +5,9 @@ use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, replica_processes, stored_states, until,
 };
 use quorate_client::KeyValueClient;
-use quorate_core::types::ReplicaId;
-use quorate_message::PeerMessage;
 use quorate_net::status::Status;
-use quorate_sim::byzantine::{Behaviour, ByzantineReplica, behaviours};
-use quorate_testkit::{ProcessError, Processes, admin};
-use std::sync::atomic::{AtomicU64, Ordering};
+use quorate_sim::byzantine::behaviours;
+use quorate_testkit::internal::{ProcessError, Processes, admin};
 
 /// The byzantine replica is the primary of view 1.
 const BYZANTINE: u16 = 1;
@@ -29,38 +26,6 @@ async fn cluster_tolerates_a_quarter_of_byzantine_behaviours() {
         run_behaviour(behaviour.name).await;
         println!("{}: {:?}", behaviour.name, began.elapsed());
     }
-}
-
-/// Number of commits that [`Uncommitted`] did not send.
-static DROPPED: AtomicU64 = AtomicU64::new(0);
-
-/// A behaviour that is not part of the library: never commits.
-struct Uncommitted;
-
-impl Behaviour for Uncommitted {
-    fn on_send(
-        &mut self,
-        _: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
-        if matches!(message, PeerMessage::Commit(_)) {
-            DROPPED.fetch_add(1, Ordering::Relaxed);
-            vec![]
-        } else {
-            vec![message]
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn test_can_define_a_behaviour() {
-    let builder = quorate_testkit::Cluster::builder();
-    let cluster = builder.behaviour(0, || Box::new(Uncommitted)).start().await.expect("a cluster");
-    let client = cluster.key_value().await.expect("a client");
-    write_and_read(&client, "without commits of the primary").await;
-    assert!(DROPPED.load(Ordering::Relaxed) > 0);
-    cluster.shutdown().await.expect("a regular stop");
 }
 
 /// The status of a replica, if it answers.

@@ -9,7 +9,7 @@ use quorate_config::ports;
 use quorate_core::random::Random;
 use quorate_core::types::Instant;
 use quorate_message::Parameters;
-use quorate_testkit::admin;
+use quorate_testkit::internal::admin;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::runtime::Runtime;

@@ -340,7 +340,8 @@ fn dead_machine_is_replaced_in_three_commands() {
         status.contains("Change in progress:\n  replica 4 may join: start it").then_some(())
     });
     until_found("the metrics report the change", || {
-        let (_, metrics) = quorate_testkit::admin::get(processes.admin(0), "/metrics").ok()?;
+        let (_, metrics) =
+            quorate_testkit::internal::admin::get(processes.admin(0), "/metrics").ok()?;
         metrics.lines().any(|line| line == "quorate_change_in_progress 1").then_some(())
     });
     let mut added = quorate()
@@ -483,7 +484,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     // A replica that lags would refuse the new client.
     let added = processes.json("put other value")["seq"].as_u64().expect("a number");
     for id in processes.ids() {
-        let status = || quorate_testkit::admin::status(processes.admin(id)).ok();
+        let status = || quorate_testkit::internal::admin::status(processes.admin(id)).ok();
         until_found("a replica catches up", || status().filter(|status| status.executed >= added));
     }
     let value = "x".repeat(500);

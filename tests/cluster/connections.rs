@@ -12,8 +12,8 @@ use quorate_core::wire;
 use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
 use quorate_net::status::Status;
 use quorate_net::{Connection, DialError, Endpoint, Identity, Limits, Party, Refusal};
-use quorate_node::{ConnectionRuntime, Interceptor, Node, Options};
-use quorate_testkit::admin;
+use quorate_node::internal::{ConnectionRuntime, Interceptor};
+use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -222,12 +222,8 @@ async fn refusals_of_less_than_a_quorum_are_not_final() {
 async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let cluster = Cluster::create_files(Parameters::default());
     let (resume, paused) = mpsc::channel();
-    let options = Options {
-        interceptor: Arc::new(PausedStart(Mutex::new(paused))),
-        connection_runtime: ConnectionRuntime::Caller,
-        ..Options::default()
-    };
-    let starting = tokio::spawn(Node::start(cluster.setup(0), options));
+    let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
+    let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
     let identity = Identity::new(Party::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
     let endpoint = Endpoint::new(cluster.access(0).directory, identity, Limits::default());
     let endpoint = endpoint.expect("a client may have any key");

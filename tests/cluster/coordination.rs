@@ -10,7 +10,7 @@ use quorate_config::{InitOptions, Ports};
 use quorate_kv::KvRefusal;
 use quorate_message::Parameters;
 use quorate_state::KeyRange;
-use quorate_testkit::Processes;
+use quorate_testkit::internal::Processes;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;

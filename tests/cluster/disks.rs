@@ -6,7 +6,7 @@ use crate::support::{
     replica_processes, status_of, until,
 };
 use quorate_client::KeyValueClient;
-use quorate_testkit::{ProcessError, Processes, admin};
+use quorate_testkit::internal::{ProcessError, Processes, admin};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

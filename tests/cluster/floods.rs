@@ -10,7 +10,7 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::KvOperation;
 use quorate_message::{ClientMessage, Fetch, Parameters, PeerMessage, Request, Signed};
 use quorate_net::Limits;
-use quorate_testkit::{Processes, admin};
+use quorate_testkit::internal::{Processes, admin};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::VecDeque;
 use std::net::SocketAddr;

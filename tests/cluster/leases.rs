@@ -5,162 +5,120 @@
 //! one before. A resource that is guarded by a lock must refuse older tokens: their holder may
 //! not know yet that its lease has expired.
 
-use bincode::{Decode, Encode};
-use quorate_client::{Client, Error};
-use quorate_core::types::{ClientId, Span, Timestamp};
-use quorate_core::wire::{self, Blob};
-use quorate_state::{Context, Data, KeyRange, RawService, Snapshot};
-use quorate_testkit::Cluster;
-use std::sync::Arc;
+use crate::support::until;
+use quorate_client::TypedClient;
+use quorate_service::{Context, Data, KeyRange, Service, ServiceError, Snapshot};
+use quorate_testkit::{Cluster, Parameters};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
-/// Maximum bytes of an encoded operation, lease or answer.
-const MAX_BYTES: usize = 256;
+const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Operations of a client.
-#[derive(Encode, Decode)]
-enum Request {
+#[derive(Serialize, Deserialize)]
+enum Operation {
     /// Acquires the lock, or extends the lease, for this time.
-    Acquire(Blob, Span),
+    Acquire(String, Duration),
     /// Releases the lock that was granted with this token.
-    Release(Blob, u64),
-    /// Asks for the current lease.
-    Holder(Blob),
+    Release(String, u64),
 }
 
-/// A granted lock.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+/// A granted lock. It stays stored after it expires, so that the next token is larger.
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 struct Lease {
-    holder: ClientId,
+    holder: u32,
     token: u64,
-    until: Timestamp,
+    until: Duration,
 }
 
-/// Results of the operations.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-enum Answer {
-    Granted(Lease),
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+enum LeaseError {
     Held(Lease),
-    Released,
     NotYours,
-    Free,
-    Malformed,
 }
 
-/// The replicated service.
 struct Leases;
 
-/// The latest lease of a lock. It stays stored after its end, so that the next token is larger.
-fn latest(name: &Blob, data: &Data<'_>) -> Option<Lease> {
-    wire::decode(&data.get(name)?.value, MAX_BYTES).ok()
-}
+impl Service for Leases {
+    type Operation = Operation;
+    type Output = Lease;
+    type Error = LeaseError;
+    type Query = String;
+    type Response = Option<Lease>;
 
-impl Leases {
-    fn answer(&self, context: &Context, request: Request, data: &mut Data<'_>) -> Answer {
-        match request {
-            Request::Acquire(name, _) if name.is_empty() || name.len() > MAX_BYTES / 2 => {
-                Answer::Malformed
+    fn apply(
+        &self,
+        context: &Context,
+        operation: Operation,
+        data: &mut Data,
+    ) -> Result<Lease, LeaseError> {
+        let (Operation::Acquire(name, _) | Operation::Release(name, _)) = &operation;
+        let latest: Lease = data.get(name).unwrap_or_default();
+        let is_holder = latest.holder == context.client;
+        let lease = match operation {
+            Operation::Acquire(..) if latest.until > context.time && !is_holder => {
+                return Err(LeaseError::Held(latest));
             }
-            Request::Acquire(name, span) => {
-                let latest = latest(&name, data);
-                let token = latest.as_ref().map_or(1, |lease| lease.token + 1);
-                if let Some(lease) = latest.filter(|lease| lease.until > context.time)
-                    && lease.holder != context.client
-                {
-                    return Answer::Held(lease);
-                }
-                let until = Timestamp(context.time.0.saturating_add(span.0));
-                let lease = Lease { holder: context.client, token, until };
-                data.put(&name, wire::encode(&lease));
-                Answer::Granted(lease)
+            Operation::Acquire(_, duration) => {
+                let until = context.time.saturating_add(duration);
+                Lease { holder: context.client, token: latest.token + 1, until }
             }
-            Request::Release(name, token) => match latest(&name, data) {
-                Some(lease) if lease.until <= context.time => Answer::Free,
-                Some(lease) if lease.holder == context.client && lease.token == token => {
-                    data.put(&name, wire::encode(&Lease { until: context.time, ..lease }));
-                    Answer::Released
-                }
-                Some(_) => Answer::NotYours,
-                None => Answer::Free,
-            },
-            Request::Holder(name) => match latest(&name, data) {
-                Some(lease) if lease.until > context.time => Answer::Held(lease),
-                _ => Answer::Free,
-            },
-        }
-    }
-}
-
-impl RawService for Leases {
-    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
-        let answer = match wire::decode(operation, MAX_BYTES) {
-            Ok(request) => self.answer(context, request, data),
-            Err(_) => Answer::Malformed,
+            Operation::Release(_, token) if is_holder && latest.token == token => {
+                Lease { until: context.time, ..latest }
+            }
+            Operation::Release(..) => return Err(LeaseError::NotYours),
         };
-        wire::encode(&answer)
+        data.put(name, &lease);
+        Ok(lease)
     }
 
-    /// Refuses reads that are not ordered: they have no agreed time, so leases could not expire.
-    fn query(&self, _: ClientId, _: &[u8], _: &Snapshot<'_>) -> Vec<u8> {
-        wire::encode(&Answer::Malformed)
+    /// The latest lease of a lock, even if it has expired.
+    fn query(&self, _: u32, name: String, data: &Snapshot) -> Option<Lease> {
+        data.get(name)
     }
 
-    fn proof_range(&self, _: &[u8]) -> Option<KeyRange> {
-        None
-    }
-}
-
-/// The client of the service.
-struct LeaseClient(Client);
-
-impl LeaseClient {
-    async fn submit(&self, request: Request) -> Result<Answer, Error> {
-        let done = self.0.submit(vec![wire::encode(&request).into()]).await?;
-        let result = &done.first().expect("a result for each operation").result;
-        Ok(wire::decode(result, MAX_BYTES).expect("a result of the service"))
-    }
-
-    async fn acquire(&self, name: &str, span: Span) -> Result<Answer, Error> {
-        self.submit(Request::Acquire(name.into(), span)).await
-    }
-
-    async fn release(&self, name: &str, token: u64) -> Result<Answer, Error> {
-        self.submit(Request::Release(name.into(), token)).await
-    }
-
-    async fn holder(&self, name: &str) -> Result<Answer, Error> {
-        self.submit(Request::Holder(name.into())).await
+    fn query_keys(&self, name: &String) -> Option<KeyRange> {
+        Some(KeyRange::single(name.as_bytes()))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn application_runs_its_own_service_and_client() {
-    let builder = Cluster::builder().service(Arc::new(Leases));
-    let mut cluster = builder.start().await.expect("the cluster starts");
-    let anna = LeaseClient(cluster.client().await.expect("a client"));
-    let bert = LeaseClient(cluster.client().await.expect("another client"));
+async fn application_runs_its_own_service_and_client() -> Result<(), Box<dyn std::error::Error>> {
+    let parameters = Parameters { checkpoint_interval: 8, window: 32, ..Parameters::default() };
+    let mut cluster = Cluster::builder().parameters(parameters).service(Leases).start().await?;
+    let anna = TypedClient::<Leases>::new(cluster.client().await?);
+    let bert = TypedClient::<Leases>::new(cluster.client().await?);
+    let acquire = |duration| Operation::Acquire("leader".into(), duration);
 
-    let granted = anna.acquire("leader", Span::seconds(3_600)).await.expect("served");
-    let Answer::Granted(first) = granted else { panic!("not granted: {granted:?}") };
-    let refused = bert.acquire("leader", Span::seconds(3_600)).await.expect("served");
-    assert_eq!(refused, Answer::Held(first.clone()));
-    assert_eq!(bert.release("leader", first.token).await.expect("served"), Answer::NotYours);
+    let first = anna.execute(&acquire(HOUR)).await?.expect("the lock is free");
+    let release = Operation::Release("leader".into(), first.token);
+    assert_eq!(bert.execute(&acquire(HOUR)).await?, Err(LeaseError::Held(first)));
+    assert_eq!(bert.execute(&release).await?, Err(LeaseError::NotYours));
+    let overlong = Operation::Acquire("a".repeat(2_000), HOUR);
+    assert_eq!(bert.execute(&overlong).await, Err(ServiceError::KeyTooLong.into()));
+
+    // After a checkpoint, a single replica proves the lease.
+    until("a proof of the lease", async || {
+        for _ in 0..parameters.checkpoint_interval {
+            bert.query_ordered(&"leader".into()).await.expect("a response");
+        }
+        bert.query_proved(&"leader".into(), Default::default()).await == Ok(Some(first))
+    })
+    .await;
 
     // Without the primary, the lock still exists.
-    cluster.stop(0).await.expect("the replica stops");
-    assert_eq!(bert.holder("leader").await.expect("served"), Answer::Held(first.clone()));
-    assert_eq!(anna.release("leader", first.token).await.expect("served"), Answer::Released);
-    let granted = bert.acquire("leader", Span::milliseconds(1)).await.expect("served");
-    let Answer::Granted(second) = granted else { panic!("not granted: {granted:?}") };
+    cluster.stop(0).await?;
+    assert_eq!(bert.query(&"leader".into()).await?, Some(first));
+    anna.execute(&release).await?.expect("Anna holds the lock");
+    let second = bert.execute(&acquire(Duration::from_millis(1))).await?.expect("it was released");
     assert!(second.token > first.token);
-    cluster.start(0).await.expect("the replica starts");
+    cluster.start(0).await?;
 
     // The lease expires by the agreed time, which advances with each operation.
     loop {
-        match anna.acquire("leader", Span::seconds(3_600)).await.expect("served") {
-            Answer::Granted(third) => break assert!(third.token > second.token),
-            Answer::Held(lease) => assert_eq!(lease, second),
-            other => panic!("neither granted nor held: {other:?}"),
+        match anna.execute(&acquire(HOUR)).await? {
+            Ok(third) => break assert!(third.token > second.token),
+            Err(error) => assert_eq!(error, LeaseError::Held(second)),
         }
     }
-    cluster.shutdown().await.expect("all replicas stop");
+    Ok(cluster.shutdown().await?)
 }

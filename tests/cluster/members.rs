@@ -10,8 +10,7 @@ use quorate_message::{
     Change, Command, CommandRefusal, CommandResult, Learner, Overview, Parameters, SignedCommand,
 };
 use quorate_net::Listed;
-use quorate_node::ReplicaConfig;
-use quorate_node::{Node, NodeError, Options, Setup};
+use quorate_node::{NodeBuilder, NodeError};
 use quorate_state::{ClientChange, KeyRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -76,8 +75,11 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let (id, address) = (ReplicaId(id), Blob::from(address.as_str()));
     let replaces = replaces.map(ReplicaId);
     admin.change(Change::Admit(Learner { id, identity, address, replaces })).await;
-    let setup = Setup::load(&ReplicaConfig::load(&path).expect("a valid file")).expect("keys");
-    let node = Node::start(setup, Options::default()).await.expect("the replica starts");
+    let node = NodeBuilder::load(&path)
+        .expect("a valid file and keys")
+        .start()
+        .await
+        .expect("the replica starts");
     assert_eq!(cluster.nodes.len(), usize::from(id.0));
     cluster.nodes.push(Some(node));
 }

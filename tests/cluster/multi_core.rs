@@ -3,7 +3,7 @@
 
 use crate::support::{Cluster, frequent_checkpoints, within};
 use quorate_net::status::Status;
-use quorate_node::{ConnectionRuntime, Options};
+use quorate_node::internal::ConnectionRuntime;
 
 /// Concurrent operations of the client.
 const CALLERS: usize = 32;
@@ -61,8 +61,8 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
 
 /// Starts a replica that serves its connections on the test's runtime.
 async fn start_replica(cluster: &mut Cluster, id: usize) {
-    let options = Options { connection_runtime: ConnectionRuntime::Caller, ..Options::default() };
-    cluster.try_start_replica(id, options).await.expect("the replica starts");
+    let node = cluster.node_builder(id).connection_runtime(ConnectionRuntime::Caller);
+    cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
 }
 
 async fn start() -> Cluster {

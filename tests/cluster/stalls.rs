@@ -7,7 +7,7 @@ use crate::support::{
 use quorate_client::KeyValueClient;
 use quorate_message::Parameters;
 use quorate_net::status::Status;
-use quorate_testkit::{Processes, admin};
+use quorate_testkit::internal::{Processes, admin};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -11,11 +11,11 @@ use quorate_core::crypto::SecretKey;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Seq, Span};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::status::Status;
-use quorate_node::ReplicaConfig;
-use quorate_node::{Handle, Node, NodeError, Options, Setup};
+use quorate_node::internal::ReplicaConfig;
+use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
 use quorate_storage::Storage;
-use quorate_testkit::{Processes, admin};
+use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;
@@ -90,7 +90,7 @@ pub fn frequent_checkpoints() -> Parameters {
 /// The files of a cluster, and the replicas that run in this process.
 pub struct Cluster {
     pub layout: Layout,
-    pub nodes: Vec<Option<Handle>>,
+    pub nodes: Vec<Option<Node>>,
     /// The seeds of the first voting keys. The replicas delete the files.
     seeds: Vec<[u8; 32]>,
     _folder: TempDir,
@@ -157,21 +157,12 @@ impl Cluster {
         SecretKey::from_seed(&self.seeds[id])
     }
 
-    pub fn setup(&self, id: usize) -> Setup {
-        Setup::load(&self.config(id)).expect("valid keys")
-    }
-
-    pub async fn try_start_replica(
-        &mut self,
-        id: usize,
-        options: Options,
-    ) -> Result<(), NodeError> {
-        self.nodes[id] = Some(Node::start(self.setup(id), options).await?);
-        Ok(())
+    pub fn node_builder(&self, id: usize) -> NodeBuilder {
+        NodeBuilder::from_config(self.config(id)).expect("valid keys")
     }
 
     pub async fn start_replica(&mut self, id: usize) {
-        self.try_start_replica(id, Options::default()).await.expect("the replica starts");
+        self.nodes[id] = Some(self.node_builder(id).start().await.expect("the replica starts"));
     }
 
     /// Stops a replica regularly.
@@ -180,7 +171,7 @@ impl Cluster {
         within("a replica stops", node.stop()).await.expect("a regular stop");
     }
 
-    pub fn node(&self, id: usize) -> &Handle {
+    pub fn node(&self, id: usize) -> &Node {
         self.nodes[id].as_ref().expect("the replica runs")
     }
 
@@ -216,7 +207,7 @@ impl Cluster {
     pub async fn wait_until_idle(&self) -> u64 {
         let mut view = None;
         until("all replicas are idle in one view", async || {
-            let statuses: Vec<_> = self.nodes.iter().flatten().map(Handle::status).collect();
+            let statuses: Vec<_> = self.nodes.iter().flatten().map(Node::status).collect();
             let first = statuses.first().map(|status| status.view);
             let is_idle = |status: &Status| status.active && status.view_change_timer.is_none();
             view = first.filter(|view| {

@@ -2,7 +2,7 @@
 
 use crate::support::{Cluster, frequent_checkpoints, replace_in_file, until, within};
 use quorate_net::status::Status;
-use quorate_node::Handle;
+use quorate_node::Node;
 
 /// Tolerance for rounding.
 const ROUNDING_MS: u64 = 50;
@@ -80,7 +80,7 @@ async fn start(replicas: u16) -> Cluster {
 
 /// Waits until a node asks for the view that its timer names. Returns whether its own timer was
 /// the reason, which then must not have expired early.
-async fn asks_by_own_timer(node: &Handle, before: &Status) -> bool {
+async fn asks_by_own_timer(node: &Node, before: &Status) -> bool {
     let timer = before.view_change_timer.as_ref().expect("awaited above");
     let last_view_change = |status: &Status| {
         status

@@ -13,7 +13,7 @@ use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::Item;
 use quorate_sim::history::{Action, Event, Judgement, judge};
-use quorate_testkit::{Processes, admin};
+use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

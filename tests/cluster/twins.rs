@@ -7,7 +7,7 @@ use crate::support::{
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
 use quorate_net::status::Status;
-use quorate_testkit::{ProcessError, admin};
+use quorate_testkit::internal::{ProcessError, admin};
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

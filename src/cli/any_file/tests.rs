@@ -5,7 +5,7 @@ use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::genesis::Parameters;
 use quorate_net::{Limits, Party};
-use quorate_node::{Log, StorageSettings};
+use quorate_node::internal::{Log, StorageSettings};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 

@@ -5,9 +5,8 @@ use crate::cli::serve::ServeArgs;
 use crate::cli::{Exit, Failure};
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use quorate_node::Options;
 use quorate_sim::byzantine::{behaviours, find_behaviour};
-use quorate_testkit::ByzantineInterceptor;
+use quorate_testkit::internal::ByzantineInterceptor;
 use std::sync::Arc;
 
 /// Run a replica that misbehaves on purpose, for tests
@@ -58,7 +57,7 @@ impl ByzantineNode {
             role.name,
             role.about
         );
-        serving.run(Options { interceptor: Arc::new(interceptor), ..Options::default() })
+        serving.run(|node| node.interceptor(interceptor))
     }
 }
 

@@ -97,6 +97,7 @@ impl ByzantineReplica {
     /// Learns the epoch of its own replica, and the signer of votes there.
     ///
     /// Forgets the messages of the former epoch: they are void now.
+    #[doc(hidden)]
     pub fn begin_epoch(&mut self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
         if let Some(signer) = &signer {
             self.collusion().join(self.id, epoch.id(), Arc::clone(signer));
@@ -152,6 +153,7 @@ impl ByzantineReplica {
     }
 
     /// Remembers a sent message.
+    #[doc(hidden)]
     pub fn remember(&mut self, message: &PeerMessage) {
         if self.sent.len() == MAX_SENT_REMEMBERED {
             self.sent.remove(0);
@@ -160,6 +162,7 @@ impl ByzantineReplica {
     }
 
     /// Remembers a received message if it is signed.
+    #[doc(hidden)]
     pub fn receive(&mut self, message: PeerMessage) {
         let is_signed = matches!(
             message,
@@ -183,6 +186,7 @@ impl ByzantineReplica {
     ///
     /// Start answers lose the signatures that this replica made before. Otherwise its code would
     /// take its false messages for signs of a rolled-back disk, and stop.
+    #[doc(hidden)]
     pub fn hear(&mut self, message: &mut VerifiedPeerMessage) {
         if let VerifiedPeerMessage::StartAnswer(answer) = message {
             (answer.highest, answer.stable) = (None, None);

@@ -11,9 +11,9 @@ use quorate_config as config;
 use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
 use quorate_core::types::{ClientId, Committee, MIN_REPLICAS};
 use quorate_net::Directory;
-use quorate_node::ReplicaConfig;
-use quorate_testkit as cluster;
-use quorate_testkit::{Processes, processes};
+use quorate_node::internal::ReplicaConfig;
+use quorate_testkit::internal::temporary_folder;
+use quorate_testkit::internal::{Processes, existing_layout};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -98,7 +98,7 @@ impl Target {
             Failure::local(format!("cannot find the path of this program ({error})"))
         })?;
         // If temporary files are in memory, the benchmark does not measure the disk.
-        let folder = cluster::temporary_folder().map_err(|error| {
+        let folder = temporary_folder().map_err(|error| {
             Failure::local(format!("cannot create a temporary directory ({error}): check TMPDIR"))
         })?;
         let options = InitOptions {
@@ -132,7 +132,7 @@ impl Target {
     }
 
     fn find(folder: &Path, clients: u32) -> Result<Target, Failure> {
-        let layout = processes::existing(folder).map_err(Failure::local)?.ok_or_else(|| {
+        let layout = existing_layout(folder).map_err(Failure::local)?.ok_or_else(|| {
             Failure::local(format!(
                 "{} contains no cluster: name a directory created by 'quorate init', or 'local'",
                 folder.display()

@@ -1,6 +1,6 @@
 //! Reads the sent bytes and the view of a replica from its metrics.
 
-use quorate_testkit::admin;
+use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 
 /// Metric of the bytes sent, with one line per kind of recipient.

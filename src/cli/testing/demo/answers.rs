@@ -3,7 +3,7 @@
 
 use quorate_core::types::{ReplicaId, RequestNumber};
 use quorate_message::ToClient;
-use quorate_testkit::byzantine::describe_answer;
+use quorate_testkit::internal::describe_reply;
 use std::collections::BTreeMap;
 
 /// Requests and reads have separate numbers.
@@ -40,7 +40,7 @@ impl LatestAnswers {
         let highest = self.highest.entry(kind).or_default().entry(from).or_insert(number);
         *highest = number.max(*highest);
         if self.finished.get(&kind).is_none_or(|finished| number > *finished) {
-            self.answers.insert(from, describe_answer(message));
+            self.answers.insert(from, describe_reply(message));
         }
     }
 

@@ -5,7 +5,7 @@ use super::{TIMEOUT, failure as process_failure};
 use crate::cli::access::failure;
 use crate::cli::{Exit, Failure};
 use quorate_client::{Error, KeyValueClient};
-use quorate_testkit::Processes;
+use quorate_testkit::internal::Processes;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 

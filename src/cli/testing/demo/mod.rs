@@ -18,8 +18,8 @@ use quorate_core::types::Committee;
 #[cfg(feature = "gateway")]
 use quorate_gateway::{Gateway, Options, Security};
 use quorate_message::genesis::Parameters;
-use quorate_node::ReplicaConfig;
-use quorate_testkit::{ProcessError, Processes, processes};
+use quorate_node::internal::ReplicaConfig;
+use quorate_testkit::internal::{ProcessError, Processes, existing_layout};
 use scenario::Scenario;
 use std::fs;
 use std::net::TcpListener;
@@ -112,7 +112,7 @@ impl Demo {
 
     /// The existing cluster in the directory, or a new one; and whether it is new.
     fn files(&self) -> Result<(Layout, bool), Failure> {
-        if let Some(layout) = processes::existing(&self.dir).map_err(Failure::local)? {
+        if let Some(layout) = existing_layout(&self.dir).map_err(Failure::local)? {
             let existing = layout.replicas.len();
             return match self.replicas {
                 Some(requested) if usize::from(requested) != existing => Err(Failure::new(

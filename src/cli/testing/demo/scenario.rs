@@ -13,7 +13,7 @@ use quorate_message::{ToClient, Verifier};
 use quorate_net::status::Status;
 use quorate_session::receipt::{self, Receipt};
 use quorate_session::{Freshness, ReadSource};
-use quorate_testkit::{Processes, admin};
+use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};

@@ -1,0 +1,86 @@
+//! The client of a service of your own.
+
+use crate::{Client, Error};
+use quorate_service::internal::{decode_result, encode_operation, encode_query};
+use quorate_service::{Service, ServiceError};
+use quorate_session::Freshness;
+use serde::de::DeserializeOwned;
+use std::marker::PhantomData;
+
+/// A client that sends the operations and queries of a [`Service`], and decodes their results.
+///
+/// ```
+/// use quorate_client::{CallError, Client, TypedClient};
+/// use quorate_service::Service;
+///
+/// async fn apply<S: Service>(client: Client, operation: S::Operation) -> Result<(), CallError> {
+///     match TypedClient::<S>::new(client).execute(&operation).await? {
+///         Ok(_output) => println!("done"),
+///         Err(_error) => println!("the service refused it"),
+///     }
+///     Ok(())
+/// }
+/// ```
+pub struct TypedClient<S> {
+    client: Client,
+    service: PhantomData<S>,
+}
+
+/// Why a [`TypedClient`] has no result from the service.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CallError {
+    /// The request was denied or malformed, or exceeded a limit of the service's data.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+    /// The cluster gave no usable result. The error says whether the operation may have been executed.
+    #[error(transparent)]
+    Client(#[from] Error),
+}
+
+impl<S: Service> TypedClient<S> {
+    /// Wraps a client of a cluster that runs this service.
+    pub fn new(client: Client) -> TypedClient<S> {
+        TypedClient { client, service: PhantomData }
+    }
+
+    /// Executes an operation at most once. The inner result is that of [`Service::apply`].
+    pub async fn execute(
+        &self,
+        operation: &S::Operation,
+    ) -> Result<Result<S::Output, S::Error>, CallError> {
+        let done = self.client.submit(vec![encode_operation::<S>(operation)?]).await?;
+        decode(&done.first().ok_or(Error::Unreadable)?.result)
+    }
+
+    /// Queries the latest data (RD-2).
+    pub async fn query(&self, query: &S::Query) -> Result<S::Response, CallError> {
+        decode(&self.client.read(encode_query::<S>(query)?).await?.result)
+    }
+
+    /// Queries the latest data, ordered like an operation (RD-1).
+    pub async fn query_ordered(&self, query: &S::Query) -> Result<S::Response, CallError> {
+        decode(&self.client.read_ordered(encode_query::<S>(query)?).await?.result)
+    }
+
+    /// Queries the data of a recent checkpoint, with a proof from one replica (RD-6).
+    ///
+    /// The service must name the query's keys in [`Service::query_keys`]. The client computes the response
+    /// from the proof, so it must have been connected with the service.
+    pub async fn query_proved(
+        &self,
+        query: &S::Query,
+        freshness: Freshness,
+    ) -> Result<S::Response, CallError> {
+        decode(&self.client.read_proved(encode_query::<S>(query)?, freshness).await?.result)
+    }
+}
+
+impl<S> Clone for TypedClient<S> {
+    fn clone(&self) -> TypedClient<S> {
+        TypedClient { client: self.client.clone(), service: PhantomData }
+    }
+}
+
+fn decode<T: DeserializeOwned>(result: &[u8]) -> Result<T, CallError> {
+    Ok(decode_result(result).ok_or(Error::Unreadable)??)
+}

@@ -1,0 +1,102 @@
+//! Loads what a node needs, and starts it.
+
+use crate::config::ReplicaConfig;
+use crate::interceptor::{Interceptor, Unchanged};
+use crate::start::{self, CallerResources};
+use crate::{Node, NodeError};
+use quorate_config::ConfigError;
+use quorate_config::keys::ReplicaKeys;
+use quorate_kv::KeyValue;
+use quorate_service::Service;
+use quorate_state::RawService;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+
+/// A replica's configuration and keys, and the options for starting its [`Node`].
+#[must_use]
+pub struct NodeBuilder {
+    pub(crate) config: ReplicaConfig,
+    pub(crate) keys: ReplicaKeys,
+    pub(crate) listen: SocketAddr,
+    pub(crate) service: Arc<dyn RawService>,
+    pub(crate) recover: bool,
+    pub(crate) interceptor: Arc<dyn Interceptor>,
+    pub(crate) connection_runtime: ConnectionRuntime,
+}
+
+/// The runtime that serves the connections of replicas and clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionRuntime {
+    /// The caller's runtime if the machine has more than two cores, else the node's own thread.
+    Auto,
+    /// The runtime on which [`NodeBuilder::start`] was called.
+    Caller,
+}
+
+impl NodeBuilder {
+    /// Loads a replica's configuration file and its keys. Blocks while it resolves the listen address.
+    pub fn load(path: impl AsRef<Path>) -> Result<NodeBuilder, ConfigError> {
+        NodeBuilder::from_config(ReplicaConfig::load(path.as_ref())?)
+    }
+
+    /// Sets the replicated service. Default: the key-value store.
+    pub fn service(self, service: impl Service) -> NodeBuilder {
+        self.raw_service(quorate_service::internal::into_raw(service))
+    }
+
+    /// Sets whether to move the data aside and start with a new voting key, because the disk lost data.
+    ///
+    /// Use it for one start only, and for one replica at a time.
+    pub fn recover(self, recover: bool) -> NodeBuilder {
+        NodeBuilder { recover, ..self }
+    }
+
+    /// Starts the node with the data on its disk. When this returns, the node listens on both
+    /// addresses. Its status tells when it serves clients.
+    ///
+    /// The event loop runs on a thread of its own. Work that must not wait for it runs on the
+    /// current runtime.
+    pub async fn start(self) -> Result<Node, NodeError> {
+        let address = self.config.admin;
+        let listener = TcpListener::bind(address).await;
+        let admin = listener.map_err(|error| NodeError::Listen { address, error })?;
+        let caller = CallerResources { runtime: tokio::runtime::Handle::current(), admin };
+        let (started, node) = oneshot::channel();
+        std::thread::Builder::new()
+            .name(format!("replica {}", self.config.id))
+            .spawn(move || start::run(self, caller, started))
+            .map_err(start::thread_error)?;
+        node.await.unwrap_or(Err(NodeError::Bug))
+    }
+}
+
+/// For Quorate's own binary and tests.
+#[doc(hidden)]
+impl NodeBuilder {
+    pub fn from_config(config: ReplicaConfig) -> Result<NodeBuilder, ConfigError> {
+        Ok(NodeBuilder {
+            keys: config.keys()?,
+            listen: config.listen_address()?,
+            config,
+            service: Arc::new(KeyValue),
+            recover: false,
+            interceptor: Arc::new(Unchanged),
+            connection_runtime: ConnectionRuntime::Auto,
+        })
+    }
+
+    pub fn raw_service(self, service: Arc<dyn RawService>) -> NodeBuilder {
+        NodeBuilder { service, ..self }
+    }
+
+    pub fn interceptor(self, interceptor: impl Interceptor + 'static) -> NodeBuilder {
+        NodeBuilder { interceptor: Arc::new(interceptor), ..self }
+    }
+
+    pub fn connection_runtime(self, connection_runtime: ConnectionRuntime) -> NodeBuilder {
+        NodeBuilder { connection_runtime, ..self }
+    }
+}

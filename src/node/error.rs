@@ -1,0 +1,97 @@
+//! Why a node cannot start or has stopped.
+
+use quorate_core::types::Epoch;
+use quorate_message::Reject;
+use quorate_message::genesis::PROTOCOL_VERSIONS;
+use quorate_net as net;
+use quorate_replica::StartError;
+use quorate_storage::StorageError;
+use std::net::SocketAddr;
+
+/// Why a node cannot start or has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The storage failed, or is damaged.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The disk is full or read-only at the start.
+    #[error("{0}, then start the node again")]
+    DiskFullAtStart(StorageError),
+    /// The disk was full or read-only when the node was told to stop.
+    #[error(
+        "stopped while the log could not be written; no sent message depends on the lost records: \
+         {0}, then start the node again"
+    )]
+    DiskFullAtStop(StorageError),
+    /// A record of the log is invalid.
+    #[error(
+        "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
+         version wrote the log; start the node once with 'quorate node --recover'"
+    )]
+    Record {
+        /// Index of the record, from 0.
+        index: usize,
+        /// Why it is invalid.
+        reject: Reject,
+    },
+    /// The replica cannot start with the data on its disk.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The TLS key is unusable.
+    #[error(transparent)]
+    Endpoint(#[from] net::endpoint::BadEndpoint),
+    /// The node cannot listen on an address.
+    #[error(
+        "cannot listen on {address} ({error}): this replica already runs, another process uses the \
+         port, or the address belongs to another machine; correct `listen` or `admin` in the \
+         replica's file"
+    )]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The system's error.
+        error: std::io::Error,
+    },
+    /// The operating system refused a thread or randomness.
+    #[error(
+        "the operating system provides no {what} ({why}): free resources, then start the node again"
+    )]
+    System {
+        /// The missing resource.
+        what: &'static str,
+        /// The system's error.
+        why: String,
+    },
+    /// The data directory is empty, and the first voting key was used before.
+    #[error(
+        "the data directory is empty, but this replica ran before: it lost its data, or `data` in \
+         its file is wrong. Correct the path, or start the node once with 'quorate node --recover'"
+    )]
+    NoVotingKey,
+    /// The replica is no member any more, and the others do not need it.
+    #[error("this replica was removed, and epoch {0} has begun without it: delete its data")]
+    Removed(Epoch),
+    /// The epoch needs a newer program.
+    #[error(
+        "the cluster uses version {0} of the protocol, and this program supports only \
+         {PROTOCOL_VERSIONS:?}: install the release that the other replicas run"
+    )]
+    Version(u16),
+    /// The links between epochs on disk are invalid.
+    #[error(
+        "the links between epochs in the data directory are invalid ({0:?}): the disk is damaged; \
+         start the node once with 'quorate node --recover'"
+    )]
+    Links(Reject),
+    /// The log lacks signatures that peers hold (ST-5), or is older than the state (ST-6).
+    #[error(
+        "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
+         its log lacks signatures that peers hold, or is older than its state. It must not vote \
+         with this log. Stop any other process with its keys, then start this one once with \
+         'quorate node --recover': it votes again in the next epoch"
+    )]
+    RolledBack,
+    /// A bug in the program.
+    #[error("internal error: please report it with the log above")]
+    Bug,
+}

@@ -1,0 +1,139 @@
+//! A running node, and what its event loop publishes.
+
+use crate::NodeError;
+use crate::event::Event;
+use crate::inbox::Inbox;
+use quorate_net::status::{EvidenceRecord, Status};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+
+/// A running node. Dropping it stops the node without waiting for the result; [`Node::stop`]
+/// waits.
+pub struct Node {
+    pub(crate) address: SocketAddr,
+    pub(crate) admin: SocketAddr,
+    pub(crate) published: Arc<Published>,
+    pub(crate) inbox: Arc<Inbox<Event>>,
+    /// Receives the result of the event loop. None after it was received.
+    pub(crate) ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
+    pub(crate) tasks: JoinSet<()>,
+    /// Resolves when the listen address is free.
+    pub(crate) closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl Node {
+    /// Listen address for replicas and clients.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Listen address for operators.
+    pub fn admin_address(&self) -> SocketAddr {
+        self.admin
+    }
+
+    /// The latest status. While the replica handles messages, it is less than a second old.
+    pub fn status(&self) -> Arc<Status> {
+        self.published.status()
+    }
+
+    /// Waits, without a time limit, until the status meets a condition.
+    pub async fn wait_for(&self, mut condition: impl FnMut(&Status) -> bool) -> Arc<Status> {
+        let mut statuses = self.published.status.subscribe();
+        let found = statuses.wait_for(|snapshot| condition(&snapshot.status)).await;
+        Arc::clone(&found.expect("this node holds the sender").status)
+    }
+
+    /// Waits until the node fails, and returns the error. Afterwards, call [`Node::stop`] to free
+    /// its resources.
+    pub async fn ended(&mut self) -> NodeError {
+        let Some(ended) = &mut self.ended else { return NodeError::Bug };
+        let error = tokio::select! {
+            ended = &mut *ended => match ended {
+                Ok(Err(error)) => error,
+                Ok(Ok(())) | Err(_) => NodeError::Bug,
+            },
+            // The tasks run as long as the node. If one ends, the node is better restarted than run
+            // without it.
+            Some(_) = self.tasks.join_next() => match ended.try_recv() {
+                Ok(Err(error)) => error,
+                Ok(Ok(())) | Err(_) => return NodeError::Bug,
+            },
+        };
+        self.ended = None;
+        error
+    }
+
+    /// Stops the node in order. It handles the messages that have arrived, writes its log and
+    /// passes the answers to the connections. Then its addresses are free.
+    pub async fn stop(mut self) -> Result<(), NodeError> {
+        self.inbox.close();
+        let result = match self.ended.take() {
+            Some(ended) => ended.await.unwrap_or(Err(NodeError::Bug)),
+            None => Ok(()),
+        };
+        self.tasks.shutdown().await;
+        self.closed.as_mut().await;
+        result
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.inbox.close();
+    }
+}
+
+/// A status with the time of its publication.
+#[derive(Clone)]
+struct StatusSnapshot {
+    status: Arc<Status>,
+    at: Instant,
+}
+
+impl StatusSnapshot {
+    fn now(status: Status) -> StatusSnapshot {
+        StatusSnapshot { status: Arc::new(status), at: Instant::now() }
+    }
+}
+
+/// The status and evidence that the event loop publishes for other threads.
+pub(crate) struct Published {
+    cluster: String,
+    status: watch::Sender<StatusSnapshot>,
+    evidence: Mutex<Arc<Vec<EvidenceRecord>>>,
+}
+
+impl Published {
+    pub(crate) fn new(cluster: String, status: Status, evidence: Vec<EvidenceRecord>) -> Published {
+        let status = watch::Sender::new(StatusSnapshot::now(status));
+        Published { cluster, status, evidence: Mutex::new(Arc::new(evidence)) }
+    }
+
+    pub(crate) fn cluster(&self) -> String {
+        self.cluster.clone()
+    }
+
+    /// The latest status, with its times moved forward to now.
+    pub(crate) fn status(&self) -> Arc<Status> {
+        let StatusSnapshot { status, at } = self.status.borrow().clone();
+        let elapsed = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Arc::new(status.after(elapsed))
+    }
+
+    pub(crate) fn set_status(&self, status: Status) {
+        self.status.send_replace(StatusSnapshot::now(status));
+    }
+
+    pub(crate) fn evidence(&self) -> Arc<Vec<EvidenceRecord>> {
+        Arc::clone(&self.evidence.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_evidence(&self, evidence: Vec<EvidenceRecord>) {
+        *self.evidence.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(evidence);
+    }
+}

@@ -1,0 +1,161 @@
+//! A service's keys and values.
+
+use crate::{KeyRange, MAX_KEY_BYTES, ServiceError, codec};
+use quorate_core::types::Span;
+use quorate_core::wire::Blob;
+use quorate_state as raw;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::cell::OnceCell;
+use std::time::Duration;
+
+/// Read-only access to a service's data: an ordered map from byte strings to serde values.
+///
+/// If a stored value does not have the requested type, it appears to be missing, and the request fails
+/// with [`ServiceError::UnreadableValue`], whatever the service returns.
+pub struct Snapshot<'a> {
+    source: Source<'a>,
+    failure: &'a OnceCell<ServiceError>,
+}
+
+enum Source<'a> {
+    Query(&'a raw::Snapshot<'a>),
+    Operation(raw::Snapshot<'a>),
+}
+
+impl<'a> Snapshot<'a> {
+    /// Runs a query.
+    pub(crate) fn read<T>(
+        raw: &raw::Snapshot<'_>,
+        query: impl FnOnce(&Snapshot<'_>) -> T,
+    ) -> Result<T, ServiceError> {
+        let failure = OnceCell::new();
+        let response = query(&Snapshot { source: Source::Query(raw), failure: &failure });
+        failure.into_inner().map_or(Ok(response), Err)
+    }
+
+    /// The value of a key.
+    pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Option<T> {
+        self.decode(&self.raw().get(key.as_ref())?.value)
+    }
+
+    /// The keys and values in a range, in the order of the keys.
+    pub fn range<'s, T: DeserializeOwned>(
+        &'s self,
+        keys: &KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], T)> + use<'s, 'a, T> {
+        self.raw().range(keys).map_while(|(key, entry)| Some((key, self.decode(&entry.value)?)))
+    }
+
+    fn raw(&self) -> &raw::Snapshot<'a> {
+        match &self.source {
+            Source::Query(raw) => raw,
+            Source::Operation(raw) => raw,
+        }
+    }
+
+    fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Option<T> {
+        let value = codec::decode(bytes);
+        if value.is_none() {
+            self.failure.get_or_init(|| ServiceError::UnreadableValue);
+        }
+        value
+    }
+}
+
+/// Read and write access to a service's data, for one operation.
+///
+/// Changes are visible immediately. If the operation fails, all of them are rolled back.
+pub struct Data<'a> {
+    raw: raw::Data<'a>,
+    /// The previous values of the changed keys, oldest first.
+    undo: Vec<(Blob, Option<Blob>)>,
+    /// Timers to start, or to stop, if the operation succeeds.
+    timers: Vec<(u64, Option<Span>)>,
+    failure: OnceCell<ServiceError>,
+}
+
+impl<'a> Data<'a> {
+    pub(crate) fn new(raw: &'a mut raw::Data<'_>) -> Data<'a> {
+        let (undo, timers) = (Vec::new(), Vec::new());
+        Data { raw: raw.reborrow(), undo, timers, failure: OnceCell::new() }
+    }
+
+    /// The value of a key, as in [`Snapshot::get`].
+    pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Option<T> {
+        self.snapshot().get(key)
+    }
+
+    /// Read-only access, to read ranges or to share code with queries.
+    pub fn snapshot(&self) -> Snapshot<'_> {
+        Snapshot { source: Source::Operation(self.raw.snapshot()), failure: &self.failure }
+    }
+
+    /// Sets the value of a key.
+    ///
+    /// If the key exceeds [`MAX_KEY_BYTES`], the operation fails with [`ServiceError::KeyTooLong`],
+    /// whatever the service returns.
+    pub fn put<T: Serialize + ?Sized>(&mut self, key: impl AsRef<[u8]>, value: &T) {
+        if let Err(error) = self.try_put(key.as_ref(), value) {
+            self.failure.get_or_init(|| error);
+        }
+    }
+
+    fn try_put<T: Serialize + ?Sized>(
+        &mut self,
+        key: &[u8],
+        value: &T,
+    ) -> Result<(), ServiceError> {
+        if key.len() > MAX_KEY_BYTES {
+            return Err(ServiceError::KeyTooLong);
+        }
+        let previous = self.raw.put(key, codec::encode(&value)?);
+        self.undo.push((key.into(), previous.map(|entry| entry.value)));
+        Ok(())
+    }
+
+    /// Deletes a key, if it exists.
+    pub fn remove(&mut self, key: impl AsRef<[u8]>) {
+        if let Some(previous) = self.raw.remove(key.as_ref()) {
+            self.undo.push((key.as_ref().into(), Some(previous)));
+        }
+    }
+
+    /// Starts or restarts the timer with this number.
+    ///
+    /// [`Service::timer_expired`](crate::Service::timer_expired) is never called before the duration has
+    /// passed, but may be called seconds later.
+    pub fn start_timer(&mut self, timer: u64, duration: Duration) {
+        self.timers.push((timer, Some(span_of(duration))));
+    }
+
+    /// Stops a timer, if it runs.
+    pub fn stop_timer(&mut self, timer: u64) {
+        self.timers.push((timer, None));
+    }
+
+    /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them back.
+    pub(crate) fn finish(self, should_commit: bool) -> Result<(), ServiceError> {
+        let Data { mut raw, undo, timers, failure } = self;
+        if should_commit && failure.get().is_none() {
+            for (timer, span) in timers {
+                match span {
+                    Some(span) => raw.start_timer(timer, span),
+                    None => raw.stop_timer(timer),
+                }
+            }
+        } else {
+            for (key, previous) in undo.into_iter().rev() {
+                match previous {
+                    Some(value) => drop(raw.put(&key, value)),
+                    None => drop(raw.remove(&key)),
+                }
+            }
+        }
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+}
+
+pub(crate) fn span_of(duration: Duration) -> Span {
+    Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
+}

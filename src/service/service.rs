@@ -1,0 +1,81 @@
+//! The trait that applications implement.
+
+use crate::{Data, KeyRange, Snapshot, Touched};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// The circumstances of an operation. They are the same on every replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Context {
+    /// The number of the client that signed the operation.
+    pub client: u32,
+    /// The agreed time since the Unix epoch. It never decreases.
+    pub time: Duration,
+}
+
+/// A replicated service: a deterministic state machine over its own keys and values.
+///
+/// The replicas agree on one order of all operations, and each replica calls [`Service::apply`] for them
+/// in that order.
+///
+/// # Rules
+///
+/// - **Be deterministic.** The same operation on the same data must have the same result and the same
+///   effect on every replica. Use no clock, no random numbers and no `HashMap` or `HashSet`, and keep no
+///   state outside [`Data`].
+/// - **Never panic.** Clients may send any value of your types, and a panic stops every replica. Use
+///   checked arithmetic.
+/// - **Keep results stable.** Results and errors are part of the replicated state, and old and new code
+///   run side by side during an upgrade. Return enums, not messages. To change the behaviour, store a
+///   version in the data, and let an operation raise it after all replicas are upgraded.
+/// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
+///
+/// # Encoding
+///
+/// All types are encoded with bincode, by position and without names: add enum variants at the end, and
+/// do not add or reorder fields. Serde's `flatten`, `untagged`, `tag` and `skip_serializing_if` do not
+/// work. Malformed input never reaches the service. That includes trailing bytes, and values that are
+/// nested more than 64 levels deep.
+pub trait Service: Send + Sync + 'static {
+    /// A request that may change the data.
+    type Operation: Serialize + DeserializeOwned;
+    /// The result of a successful operation.
+    type Output: Serialize + DeserializeOwned;
+    /// Why the service refuses an operation.
+    type Error: Serialize + DeserializeOwned;
+    /// A request that only reads.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Executes an operation. If it returns an error, its changes are rolled back.
+    fn apply(
+        &self,
+        context: &Context,
+        operation: Self::Operation,
+        data: &mut Data<'_>,
+    ) -> Result<Self::Output, Self::Error>;
+
+    /// Answers a client's query. Queries have no agreed time: a read that needs it is an operation.
+    fn query(&self, client: u32, query: Self::Query, data: &Snapshot<'_>) -> Self::Response;
+
+    /// All keys that an operation may read or write. The client needs access to them (CM-4).
+    ///
+    /// By default, these are all keys, so only clients with full access can send operations.
+    fn operation_keys(&self, _operation: &Self::Operation) -> Vec<Touched> {
+        vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
+    }
+
+    /// A range with all keys that a query may read. The client needs read access to it.
+    ///
+    /// With a range, one replica can prove its response (RD-6). By default, a query may read any key,
+    /// and has no proof.
+    fn query_keys(&self, _query: &Self::Query) -> Option<KeyRange> {
+        None
+    }
+
+    /// Called when a timer of [`Data::start_timer`] expires, with the agreed time since the Unix epoch.
+    fn timer_expired(&self, _timer: u64, _time: Duration, _data: &mut Data<'_>) {}
+}

@@ -1,0 +1,179 @@
+//! Tests of a typed service on the replicated state.
+
+use crate::internal::{decode_result, encode_operation, encode_query, into_raw};
+use crate::*;
+use quorate_core::types::{ClientId, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_state::{
+    ClientRecord, ExecutionOutcome, Limits, Moment, RequestRef, Right, Rights, State,
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const CLIENT: ClientId = ClientId(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Executes a list of steps. A query lists the keys with a prefix.
+struct Script;
+
+#[derive(Serialize, Deserialize)]
+enum Step {
+    Put(String, u8),
+    Remove(String),
+    GetAsText(String),
+    StartTimer(u64, Duration),
+    StopTimer(u64),
+    Fail,
+}
+
+type Listing = Vec<(String, u8)>;
+
+impl Service for Script {
+    type Operation = Vec<Step>;
+    type Output = ();
+    type Error = ();
+    type Query = String;
+    type Response = Listing;
+
+    fn apply(&self, _: &Context, steps: Vec<Step>, data: &mut Data<'_>) -> Result<(), ()> {
+        for step in steps {
+            match step {
+                Step::Put(key, value) => data.put(key, &value),
+                Step::Remove(key) => data.remove(key),
+                Step::GetAsText(key) => drop(data.get::<String>(key)),
+                Step::StartTimer(timer, duration) => data.start_timer(timer, duration),
+                Step::StopTimer(timer) => data.stop_timer(timer),
+                Step::Fail => return Err(()),
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: u32, prefix: String, data: &Snapshot<'_>) -> Listing {
+        let entries = data.range(&KeyRange::prefix(prefix.as_bytes()));
+        entries.map(|(key, value)| (key.escape_ascii().to_string(), value)).collect()
+    }
+
+    fn query_keys(&self, prefix: &String) -> Option<KeyRange> {
+        Some(KeyRange::prefix(prefix.as_bytes()))
+    }
+
+    fn timer_expired(&self, timer: u64, time: Duration, data: &mut Data<'_>) {
+        data.put(format!("timer {timer}"), &(time.as_secs() as u8));
+    }
+}
+
+fn put(key: &str, value: u8) -> Step {
+    Step::Put(key.into(), value)
+}
+
+fn listing(entries: &[(&str, u8)]) -> Result<Listing, ServiceError> {
+    Ok(entries.iter().map(|(key, value)| (key.to_string(), *value)).collect())
+}
+
+fn new_state() -> State {
+    State::genesis(into_raw(Script), Limits::default(), [CLIENT])
+}
+
+/// Orders any bytes, as a malicious client can.
+fn order(state: &mut State, request: Blob) -> Blob {
+    let acknowledged = state.highest(CLIENT);
+    let first = RequestNumber(acknowledged.0 + 1);
+    let operations = &[request];
+    let request =
+        RequestRef { client: CLIENT, session: SessionId(0), first, acknowledged, operations };
+    match state
+        .execute(&Moment { seq: Seq(first.0), time: Timestamp(0) }, request)
+        .remove(0)
+        .outcome
+    {
+        ExecutionOutcome::Executed(reply) => reply.result,
+        other => panic!("not executed: {other:?}"),
+    }
+}
+
+fn error_in(result: &[u8]) -> ServiceError {
+    decode_result::<()>(result).expect("a result").expect_err("an error")
+}
+
+#[test]
+fn failed_operation_is_rolled_back() {
+    let failures = [
+        (Step::Fail, Ok(Err(()))),
+        (put(&"k".repeat(MAX_KEY_BYTES + 1), 0), Err(ServiceError::KeyTooLong)),
+        (Step::GetAsText("a".into()), Err(ServiceError::UnreadableValue)),
+    ];
+    for (failure, expected) in failures {
+        let mut harness = Harness::new(Script);
+        assert_eq!(harness.execute(0, &vec![put("a", 1), put("b", 2)]), Ok(Ok(())));
+        let (remove, timer) = (Step::Remove("b".into()), Step::StartTimer(1, SECOND));
+        let steps = vec![put("a", 3), put("a", 4), remove, put("c", 5), timer, failure];
+        assert_eq!(harness.execute(0, &steps), expected);
+        harness.advance(SECOND);
+        assert_eq!(harness.query(0, &String::new()), listing(&[("a", 1), ("b", 2)]));
+    }
+}
+
+#[test]
+fn overlong_keys_are_missing() {
+    let mut harness = Harness::new(Script);
+    let (longest, overlong) = ("k".repeat(MAX_KEY_BYTES), "k".repeat(100_000));
+    let steps =
+        vec![put(&longest, 1), Step::GetAsText(overlong.clone()), Step::Remove(overlong.clone())];
+    assert_eq!(harness.execute(0, &steps), Ok(Ok(())));
+    assert_eq!(harness.query(0, &overlong), listing(&[]));
+    assert_eq!(new_state().proof_range(&encode_query::<Script>(&overlong).unwrap()), None);
+}
+
+#[test]
+fn timers_expire_when_due_unless_stopped() {
+    let mut harness = Harness::new(Script);
+    harness.advance(SECOND);
+    let start = |timer| Step::StartTimer(timer, 2 * SECOND);
+    assert_eq!(harness.execute(0, &vec![start(1), start(2), Step::StopTimer(2)]), Ok(Ok(())));
+    harness.advance(SECOND);
+    assert_eq!(harness.query(0, &String::new()), listing(&[]));
+    harness.advance(SECOND);
+    assert_eq!(harness.query(0, &String::new()), listing(&[("timer 1", 3)]));
+}
+
+/// RD-2. Without their tags, the empty query and the empty operation have the same encoding.
+#[test]
+fn ordered_query_has_the_result_of_a_quorum_read() {
+    let mut state = new_state();
+    order(&mut state, encode_operation::<Script>(&vec![put("a", 1)]).unwrap());
+    let query = encode_query::<Script>(&String::new()).unwrap();
+    let ordered = order(&mut state, query.clone());
+    assert_eq!(decode_result(&ordered), Some(listing(&[("a", 1)])));
+    assert_eq!(state.query(CLIENT, &query).result, &ordered[..]);
+
+    let operation = encode_operation::<Script>(&Vec::new()).unwrap();
+    assert_eq!(operation[1..], query[1..]);
+    assert_eq!(error_in(&state.query(CLIENT, &operation).result), ServiceError::NotAQuery);
+}
+
+#[test]
+fn malformed_requests_get_an_error() {
+    let mut state = new_state();
+    for request in [&[][..], &[0], &[1, 0xff], &[2, 0, 0, 0, 0, 0, 0, 0, 0]] {
+        assert_eq!(error_in(&order(&mut state, request.into())), ServiceError::Malformed);
+        assert_eq!(error_in(&state.query(CLIENT, request).result), ServiceError::Malformed);
+    }
+}
+
+/// CM-4.
+#[test]
+fn requests_beyond_the_access_rights_are_denied() {
+    let mut state = new_state();
+    let keys = vec![Right { keys: KeyRange::prefix(b"a"), read: true, write: true }].into();
+    let rights = Rights { keys, ..Rights::default() };
+    state.set_client(CLIENT, ClientRecord { rights, ..ClientRecord::default() }, Seq::GENESIS);
+    let forbidden = |keys| ServiceError::Denied(Denial::Forbidden { keys, is_write: false });
+
+    let query =
+        |prefix: &str| state.query(CLIENT, &encode_query::<Script>(&prefix.into()).unwrap());
+    assert_eq!(decode_result(&query("a").result), Some(listing(&[])));
+    assert_eq!(error_in(&query("b").result), forbidden(KeyRange::prefix(b"b")));
+    let result = order(&mut state, encode_operation::<Script>(&vec![put("a", 1)]).unwrap());
+    assert_eq!(error_in(&result), forbidden(KeyRange::all()), "the service names no keys");
+}
