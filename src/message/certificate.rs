@@ -6,7 +6,7 @@
 //! The fields are private. A certificate is either built here from verified votes, or decoded and
 //! then checked by the [`super::Verifier`].
 
-use super::bodies::{Checkpoint, Commit, PrePrepare, Prepare, Receipt, Signed};
+use super::bodies::{Author, Body, Checkpoint, Commit, PrePrepare, Prepare, Receipt, Signed};
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Signature;
@@ -30,32 +30,63 @@ pub struct PreparedCertificate {
     prepares: List<Endorsement>,
 }
 
-/// Matching commits of `Q` replicas, which decide a batch.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct CommitCertificate {
-    view: View,
-    seq: Seq,
-    digest: Digest,
-    commits: List<Endorsement>,
+/// What all signers of a [`Certificate`] agree on: a signed body without its author.
+pub trait Claim: Copy {
+    /// The body that each replica signs.
+    type Body: Body + PartialEq;
+
+    /// The body that this replica signs to endorse the claim.
+    fn body_of(self, by: ReplicaId) -> Self::Body;
 }
+
+/// The signatures of `Q` replicas for the same claim.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct Certificate<C> {
+    claim: C,
+    endorsements: List<Endorsement>,
+}
+
+/// Matching commits of `Q` replicas, which decide a batch.
+pub type CommitCertificate = Certificate<CommitClaim>;
 
 /// Matching checkpoints of `Q` replicas, which make the checkpoint stable.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct CheckpointCertificate {
-    seq: Seq,
-    digest: Digest,
-    checkpoints: List<Endorsement>,
-}
+pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 
 /// Matching receipts of `Q` replicas, which prove the result of an operation.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct ReceiptCertificate {
-    client: ClientId,
-    number: RequestNumber,
-    seq: Seq,
-    operation: Digest,
-    result: Digest,
-    receipts: List<Endorsement>,
+pub type ReceiptCertificate = Certificate<ReceiptClaim>;
+
+/// Declares a claim as the fields of a body other than `by`, with a getter for each on its certificate.
+macro_rules! claims {
+    ($($claim:ident for $body:ident { $($field:ident: $type:ident),* })*) => {$(
+        #[doc = concat!("A [`", stringify!($body), "`] without its author.")]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+        pub struct $claim {
+            $($field: $type),*
+        }
+
+        impl Claim for $claim {
+            type Body = $body;
+
+            fn body_of(self, by: ReplicaId) -> $body {
+                $body { $($field: self.$field,)* by }
+            }
+        }
+
+        impl Certificate<$claim> {$(
+            #[doc = concat!("The certified [`", stringify!($body), "::", stringify!($field), "`].")]
+            pub fn $field(&self) -> $type {
+                self.claim.$field
+            }
+        )*}
+    )*};
+}
+
+claims! {
+    CommitClaim for Commit { view: View, seq: Seq, digest: Digest }
+    CheckpointClaim for Checkpoint { seq: Seq, digest: Digest }
+    ReceiptClaim for Receipt {
+        client: ClientId, number: RequestNumber, seq: Seq, operation: Digest, result: Digest
+    }
 }
 
 /// The endorsements of the `needed` lowest replicas, one for each. None if there are too few.
@@ -129,6 +160,41 @@ impl PreparedCertificate {
     }
 }
 
+impl<C: Claim> Certificate<C> {
+    /// Builds a certificate from the bodies that match the claim. None if there are too few.
+    fn from_matching<'a>(
+        committee: Committee,
+        claim: C,
+        signed: impl IntoIterator<Item = &'a Verified<Signed<C::Body>>>,
+    ) -> Option<Verified<Self>>
+    where
+        C::Body: 'a,
+    {
+        let matching = signed.into_iter().filter_map(|signed| {
+            let Author::Replica(by) = signed.body.author() else { return None };
+            let endorsement = Endorsement { by, signature: signed.signature };
+            (signed.body == claim.body_of(by)).then_some(endorsement)
+        });
+        let endorsements = members(matching, committee.quorum())?;
+        Some(Verified::new(Certificate { claim, endorsements }))
+    }
+
+    /// The signatures, in ascending order of replicas.
+    pub fn endorsements(&self) -> &[Endorsement] {
+        &self.endorsements
+    }
+
+    /// The body that this member signed.
+    pub fn body_of(&self, member: &Endorsement) -> C::Body {
+        self.claim.body_of(member.by)
+    }
+
+    /// All signers.
+    pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
+        self.endorsements.iter().map(|member| member.by)
+    }
+}
+
 impl CommitCertificate {
     /// Builds a certificate from the commits that match. None if there are too few.
     pub fn new<'a>(
@@ -137,45 +203,8 @@ impl CommitCertificate {
         seq: Seq,
         digest: Digest,
         commits: impl IntoIterator<Item = &'a Verified<Signed<Commit>>>,
-    ) -> Option<Verified<CommitCertificate>> {
-        let matching = commits
-            .into_iter()
-            .filter(|vote| {
-                vote.body.view == view && vote.body.seq == seq && vote.body.digest == digest
-            })
-            .map(|vote| Endorsement { by: vote.body.by, signature: vote.signature });
-        let commits = members(matching, committee.quorum())?;
-        Some(Verified::new(CommitCertificate { view, seq, digest, commits }))
-    }
-
-    /// The view of the commits.
-    pub fn view(&self) -> View {
-        self.view
-    }
-
-    /// The sequence number.
-    pub fn seq(&self) -> Seq {
-        self.seq
-    }
-
-    /// The digest of the batch.
-    pub fn digest(&self) -> Digest {
-        self.digest
-    }
-
-    /// The endorsements of the members.
-    pub fn commits(&self) -> &[Endorsement] {
-        &self.commits
-    }
-
-    /// The commit that this member signed.
-    pub fn commit_of(&self, member: &Endorsement) -> Commit {
-        Commit { view: self.view, seq: self.seq, digest: self.digest, by: member.by }
-    }
-
-    /// All signers.
-    pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
-        self.commits.iter().map(|member| member.by)
+    ) -> Option<Verified<Self>> {
+        Self::from_matching(committee, CommitClaim { view, seq, digest }, commits)
     }
 }
 
@@ -186,38 +215,8 @@ impl CheckpointCertificate {
         seq: Seq,
         digest: Digest,
         votes: impl IntoIterator<Item = &'a Verified<Signed<Checkpoint>>>,
-    ) -> Option<Verified<CheckpointCertificate>> {
-        let matching = votes
-            .into_iter()
-            .filter(|vote| vote.body.seq == seq && vote.body.digest == digest)
-            .map(|vote| Endorsement { by: vote.body.by, signature: vote.signature });
-        let checkpoints = members(matching, committee.quorum())?;
-        Some(Verified::new(CheckpointCertificate { seq, digest, checkpoints }))
-    }
-
-    /// The sequence number.
-    pub fn seq(&self) -> Seq {
-        self.seq
-    }
-
-    /// The digest of the state.
-    pub fn digest(&self) -> Digest {
-        self.digest
-    }
-
-    /// The endorsements of the members.
-    pub fn checkpoints(&self) -> &[Endorsement] {
-        &self.checkpoints
-    }
-
-    /// The checkpoint that this member signed.
-    pub fn checkpoint_of(&self, member: &Endorsement) -> Checkpoint {
-        Checkpoint { seq: self.seq, digest: self.digest, by: member.by }
-    }
-
-    /// All signers.
-    pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
-        self.checkpoints.iter().map(|member| member.by)
+    ) -> Option<Verified<Self>> {
+        Self::from_matching(committee, CheckpointClaim { seq, digest }, votes)
     }
 }
 
@@ -227,55 +226,9 @@ impl ReceiptCertificate {
         committee: Committee,
         expected: &Receipt,
         receipts: impl IntoIterator<Item = &'a Verified<Signed<Receipt>>>,
-    ) -> Option<Verified<ReceiptCertificate>> {
-        let matching = receipts
-            .into_iter()
-            .filter(|receipt| receipt.body.has_equal_content(expected))
-            .map(|receipt| Endorsement { by: receipt.body.by, signature: receipt.signature });
-        let receipts = members(matching, committee.quorum())?;
-        let Receipt { client, number, seq, operation, result, .. } = *expected;
-        let certificate = ReceiptCertificate { client, number, seq, operation, result, receipts };
-        Some(Verified::new(certificate))
-    }
-
-    /// The client of the operation.
-    pub fn client(&self) -> ClientId {
-        self.client
-    }
-
-    /// The number of the operation.
-    pub fn number(&self) -> RequestNumber {
-        self.number
-    }
-
-    /// The sequence number of the batch that contained it.
-    pub fn seq(&self) -> Seq {
-        self.seq
-    }
-
-    /// The digest of the operation and its session.
-    pub fn operation(&self) -> Digest {
-        self.operation
-    }
-
-    /// The digest of the result.
-    pub fn result(&self) -> Digest {
-        self.result
-    }
-
-    /// The endorsements of the members.
-    pub fn receipts(&self) -> &[Endorsement] {
-        &self.receipts
-    }
-
-    /// The receipt that this member signed.
-    pub fn receipt_of(&self, member: &Endorsement) -> Receipt {
-        let ReceiptCertificate { client, number, seq, operation, result, .. } = *self;
-        Receipt { client, number, seq, operation, result, by: member.by }
-    }
-
-    /// All signers.
-    pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
-        self.receipts.iter().map(|member| member.by)
+    ) -> Option<Verified<Self>> {
+        let Receipt { client, number, seq, operation, result, by: _ } = *expected;
+        let claim = ReceiptClaim { client, number, seq, operation, result };
+        Self::from_matching(committee, claim, receipts)
     }
 }

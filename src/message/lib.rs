@@ -29,7 +29,8 @@ pub use bodies::{
     PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
 };
 pub use certificate::{
-    CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate, ReceiptCertificate,
+    Certificate, CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate,
+    ReceiptCertificate,
 };
 pub use command::{
     Change, Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, SignedCommand,

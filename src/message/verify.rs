@@ -10,9 +10,7 @@ use super::bodies::{
     Author, Body, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey, PrePrepare, Prepare,
     Receipt, Request, Signed, TimerReport, ViewChange,
 };
-use super::certificate::{
-    CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate, ReceiptCertificate,
-};
+use super::certificate::{Certificate, Claim, CommitCertificate, Endorsement, PreparedCertificate};
 use super::command::{MAX_CHANGES, SignedCommand};
 use super::envelope::{
     ClientMessage, Fetch, PeerMessage, SignedVote, StartAnswer, Status, VerifiedClientMessage,
@@ -177,7 +175,7 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Verifies a certificate.
-    pub fn certificate<T: Certificate>(&self, certificate: T) -> Result<Verified<T>, Reject> {
+    pub fn certificate<T: CertificateRules>(&self, certificate: T) -> Result<Verified<T>, Reject> {
         let mut checks = SignatureChecks::new(self.context());
         certificate.collect(&mut checks)?;
         self.verify_signatures(checks)?;
@@ -381,7 +379,7 @@ pub trait Rules {
 }
 
 /// A certificate that can be verified on its own.
-pub trait Certificate {
+pub trait CertificateRules {
     /// Checks the members, and collects their signatures.
     fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
 }
@@ -646,7 +644,7 @@ impl NewView {
     }
 }
 
-impl Certificate for PreparedCertificate {
+impl CertificateRules for PreparedCertificate {
     fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.members(self.prepares(), checks.context.committee.quorum() - 1)?;
         checks.signed(self.proposal())?;
@@ -659,37 +657,13 @@ impl Certificate for PreparedCertificate {
     }
 }
 
-impl Certificate for CommitCertificate {
+impl<C: Claim<Body: Rules>> CertificateRules for Certificate<C> {
     fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.members(self.commits(), checks.context.committee.quorum())?;
-        for member in self.commits() {
-            let vote = self.commit_of(member);
-            vote.rules(checks)?;
-            checks.add(&vote, member.signature)?;
-        }
-        Ok(())
-    }
-}
-
-impl Certificate for CheckpointCertificate {
-    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.members(self.checkpoints(), checks.context.committee.quorum())?;
-        for member in self.checkpoints() {
-            let vote = self.checkpoint_of(member);
-            vote.rules(checks)?;
-            checks.add(&vote, member.signature)?;
-        }
-        Ok(())
-    }
-}
-
-impl Certificate for ReceiptCertificate {
-    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.members(self.receipts(), checks.context.committee.quorum())?;
-        for member in self.receipts() {
-            let receipt = self.receipt_of(member);
-            receipt.rules(checks)?;
-            checks.add(&receipt, member.signature)?;
+        checks.members(self.endorsements(), checks.context.committee.quorum())?;
+        for member in self.endorsements() {
+            let body = self.body_of(member);
+            body.rules(checks)?;
+            checks.add(&body, member.signature)?;
         }
         Ok(())
     }

@@ -474,7 +474,7 @@ fn shown_votes(
     let mut votes = Vec::new();
     if let Some(certificate) = &answer.stable {
         let (seq, digest) = (certificate.seq(), certificate.digest());
-        let voters = certificate.checkpoints().iter().map(|member| member.by);
+        let voters = certificate.endorsements().iter().map(|member| member.by);
         votes.extend(voters.map(|by| shown(&Checkpoint { seq, digest, by })));
     }
     if let Some(certificate) = &answer.highest {

@@ -199,7 +199,7 @@ fn forged_links_are_rejected() {
     let later = link_at(Seq(2 * CHECKPOINT.0), &epochs[0], &next(&epochs[0]));
     let mut two_signers = links[0].clone();
     let certificate = &two_signers.certificate;
-    let members = List(certificate.checkpoints()[..2].to_vec());
+    let members = List(certificate.endorsements()[..2].to_vec());
     let parts = wire::encode(&(certificate.seq(), certificate.digest(), members));
     two_signers.certificate = wire::decode(&parts, wire::MAX_BYTES).expect("the parts are those");
     let mut other_state = links[0].clone();

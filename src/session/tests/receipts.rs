@@ -359,7 +359,7 @@ fn changed_receipt_is_rejected_with_exact_reason() {
     other.request = resigned(other.request.body);
     assert_eq!(error_of(&other), InvalidReceipt::OtherNumber(RequestNumber(1)));
 
-    let mut members = valid.certificate.receipts().to_vec();
+    let mut members = valid.certificate.endorsements().to_vec();
     members.pop();
     let mut other = valid.clone();
     other.certificate = certificate(body(0, 1, 9, "a", "fine"), members);

@@ -200,7 +200,7 @@ impl Visit for PreparedCertificate {
 
 impl Visit for CommitCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members = visit_members(self.commits(), |m| self.commit_of(m), |v| v.by, visitor);
+        let members = visit_members(self.endorsements(), |m| self.body_of(m), |v| v.by, visitor);
         let (view, seq, digest) = (self.view(), self.seq(), self.digest());
         members.map(|members| *self = from_fields((view, seq, digest, members))).is_some()
     }
@@ -208,8 +208,7 @@ impl Visit for CommitCertificate {
 
 impl Visit for CheckpointCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members =
-            visit_members(self.checkpoints(), |m| self.checkpoint_of(m), |v| v.by, visitor);
+        let members = visit_members(self.endorsements(), |m| self.body_of(m), |v| v.by, visitor);
         members.map(|members| *self = from_fields((self.seq(), self.digest(), members))).is_some()
     }
 }

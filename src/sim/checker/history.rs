@@ -459,8 +459,8 @@ impl Checker {
             |id: &ReplicaId| self.receipts.contains(&(*id, client, number, seq, operation, result));
         let are_enough = members.len() >= self.quorum(epoch)
             && members.iter().all(|id| self.is_member(epoch, *id) && (may_lie(id) || said(id)));
-        let are_signed = certificate.receipts().iter().all(|member| {
-            let body = certificate.receipt_of(member);
+        let are_signed = certificate.endorsements().iter().all(|member| {
+            let body = certificate.body_of(member);
             self.audit(epoch, &Signed { body, signature: member.signature }).is_ok()
         });
         if !says_so || !are_enough || !are_signed {

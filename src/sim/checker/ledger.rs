@@ -308,7 +308,7 @@ pub fn commit_claim(epoch: Epoch, certificate: &CommitCertificate) -> Claim {
     let position = (certificate.view().0, certificate.seq().0);
     Claim {
         content: (epoch, VoteKind::Commit, position.0, position.1, certificate.digest()),
-        members: certificate.commits().iter().map(|vote| vote.by).collect(),
+        members: certificate.endorsements().iter().map(|vote| vote.by).collect(),
     }
 }
 
@@ -316,6 +316,6 @@ pub fn commit_claim(epoch: Epoch, certificate: &CommitCertificate) -> Claim {
 pub fn checkpoint_claim(epoch: Epoch, certificate: &CheckpointCertificate) -> Claim {
     Claim {
         content: (epoch, VoteKind::Checkpoint, 0, certificate.seq().0, certificate.digest()),
-        members: certificate.checkpoints().iter().map(|vote| vote.by).collect(),
+        members: certificate.endorsements().iter().map(|vote| vote.by).collect(),
     }
 }

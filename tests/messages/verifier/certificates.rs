@@ -369,7 +369,7 @@ fn verifier_accepts_certificates_built_from_votes() {
         let few = receipts.iter().take(2 * usize::from(cluster.quorum()) - 1);
         assert!(ReceiptCertificate::new(committee, &body, few).is_none());
         let made = ReceiptCertificate::new(committee, &body, &receipts).expect("enough");
-        assert_eq!(made.receipt_of(&made.receipts()[0]), Receipt { by: ReplicaId(0), ..body });
+        assert_eq!(made.body_of(&made.endorsements()[0]), Receipt { by: ReplicaId(0), ..body });
         assert!(cluster.verifier.certificate(made.into_inner()).is_ok());
 
         let made = CommitCertificate::new(committee, VIEW, SEQ, a, &commits).expect("enough");

@@ -157,7 +157,7 @@ pub(super) fn forge_certificates(
             let by = sender.id;
             let own = sender.sign(Commit { view, seq, digest, by });
             let own = Endorsement { by, signature: own.signature };
-            let members = with_invalid_members(sender, certificate.commits(), own);
+            let members = with_invalid_members(sender, certificate.endorsements(), own);
             let forged = commit((view, seq, digest), members);
             forged.map(|forged| PeerMessage::Decided(forged, batch)).into_iter().collect()
         }
@@ -213,7 +213,7 @@ pub(super) fn invalidate_checkpoint(
     let by = sender.id;
     let own = sender.sign(Checkpoint { seq, digest, by });
     let own = Endorsement { by, signature: own.signature };
-    let members = with_invalid_members(sender, certificate.checkpoints(), own);
+    let members = with_invalid_members(sender, certificate.endorsements(), own);
     checkpoint((seq, digest), members)
 }
 

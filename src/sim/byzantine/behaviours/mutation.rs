@@ -302,22 +302,28 @@ fn member_variants(members: &[Endorsement]) -> Vec<Vec<Endorsement>> {
 
 fn commit_variants(certificate: &CommitCertificate) -> Vec<CommitCertificate> {
     let place = (certificate.view(), certificate.seq(), certificate.digest());
-    let mut all: Vec<_> = member_variants(certificate.commits())
+    let mut all: Vec<_> = member_variants(certificate.endorsements())
         .into_iter()
         .filter_map(|members| forgery::commit(place, members))
         .collect();
     for seq in around(certificate.seq().0) {
-        all.extend(forgery::commit((place.0, Seq(seq), place.2), certificate.commits().to_vec()));
+        all.extend(forgery::commit(
+            (place.0, Seq(seq), place.2),
+            certificate.endorsements().to_vec(),
+        ));
     }
     for view in around(certificate.view().0) {
-        all.extend(forgery::commit((View(view), place.1, place.2), certificate.commits().to_vec()));
+        all.extend(forgery::commit(
+            (View(view), place.1, place.2),
+            certificate.endorsements().to_vec(),
+        ));
     }
-    all.extend(forgery::commit((place.0, place.1, NULL), certificate.commits().to_vec()));
+    all.extend(forgery::commit((place.0, place.1, NULL), certificate.endorsements().to_vec()));
     all
 }
 
 fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertificate> {
-    let mut all: Vec<_> = member_variants(certificate.checkpoints())
+    let mut all: Vec<_> = member_variants(certificate.endorsements())
         .into_iter()
         .filter_map(|members| {
             forgery::checkpoint((certificate.seq(), certificate.digest()), members)
@@ -326,10 +332,10 @@ fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertifi
     for seq in around(certificate.seq().0) {
         all.extend(forgery::checkpoint(
             (Seq(seq), certificate.digest()),
-            certificate.checkpoints().to_vec(),
+            certificate.endorsements().to_vec(),
         ));
     }
-    all.extend(forgery::checkpoint((certificate.seq(), NULL), certificate.checkpoints().to_vec()));
+    all.extend(forgery::checkpoint((certificate.seq(), NULL), certificate.endorsements().to_vec()));
     all
 }
 
