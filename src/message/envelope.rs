@@ -7,9 +7,9 @@ use super::bodies::{
 };
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use super::epoch::{EpochProof, VerifiedEpochProof};
-use super::evidence::Evidence;
 use super::verified::Verified;
 use super::verified_batch::Proposed;
+use super::vote::{Evidence, SignedVote};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire::{self, Blob, List};
@@ -185,23 +185,6 @@ pub enum Fetch {
     Stable(Seq),
     /// The pre-prepare for this view and number.
     Proposal(View, Seq),
-}
-
-/// A message signed by the starting replica, which another replica kept.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum SignedVote {
-    /// A proposal.
-    PrePrepare(Signed<PrePrepare>),
-    /// A prepare.
-    Prepare(Signed<Prepare>),
-    /// A commit.
-    Commit(Signed<Commit>),
-    /// A checkpoint.
-    Checkpoint(Signed<Checkpoint>),
-    /// A view-change.
-    ViewChange(Signed<ViewChange>),
-    /// A new-view.
-    NewView(Signed<NewView>),
 }
 
 /// What a replica tells a starting one (ST-4).

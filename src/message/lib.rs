@@ -1,7 +1,8 @@
 //! The messages of the protocol, and all rules about them that need no state.
 //!
 //! - [`bodies`]: the signed bodies, from [`Request`] to [`NewView`].
-//! - [`certificate`], [`evidence`]: signatures that prove something to others.
+//! - [`Vote`]: the bodies of which a correct replica never signs two conflicting ones.
+//! - [`Certificate`], [`Evidence`]: signatures that prove something to others.
 //! - [`PeerMessage`], [`ClientMessage`]: everything that is sent over connections.
 //!
 //! The [`Verifier`] turns received messages into ones with [`Verified`] parts. The replica accepts no
@@ -12,16 +13,17 @@ pub mod batch;
 pub mod bodies;
 pub mod certificate;
 pub mod command;
-pub mod envelope;
+mod envelope;
 pub mod epoch;
-pub mod evidence;
+mod evidence;
 pub mod genesis;
 pub mod new_view;
-pub mod reject;
+mod reject;
 pub mod unverified;
-pub mod verified;
+mod verified;
 pub mod verified_batch;
 pub mod verify;
+mod vote;
 
 pub use batch::{Batch, Item};
 pub use bodies::{
@@ -36,16 +38,17 @@ pub use command::{
     Change, Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, SignedCommand,
 };
 pub use envelope::{
-    ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SignedVote, SlotStatus, StartAnswer,
-    Status, ToClient, VerifiedClientMessage, VerifiedPeerMessage, VerifiedStartAnswer,
+    ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SlotStatus, StartAnswer, Status,
+    ToClient, VerifiedClientMessage, VerifiedPeerMessage, VerifiedStartAnswer,
 };
 pub use epoch::{
     ActiveEpoch, Admins, Configuration, Contact, EpochProof, Member, VerifiedEpochProof,
 };
-pub use evidence::{Evidence, SavedEvidence};
+pub use evidence::SavedEvidence;
 pub use genesis::{Genesis, Parameters, VerifiedGenesis};
 pub use reject::Reject;
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;
 pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 pub use verify::Verifier;
+pub use vote::{Evidence, SignedVote, Vote, VoteId, VoteKind};

@@ -13,16 +13,16 @@ use super::bodies::{
 use super::certificate::{Certificate, Claim, CommitCertificate, Endorsement, PreparedCertificate};
 use super::command::{MAX_CHANGES, SignedCommand};
 use super::envelope::{
-    ClientMessage, Fetch, PeerMessage, SignedVote, StartAnswer, Status, VerifiedClientMessage,
+    ClientMessage, Fetch, PeerMessage, StartAnswer, Status, VerifiedClientMessage,
     VerifiedPeerMessage, VerifiedStartAnswer,
 };
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
-use super::evidence::Evidence;
 use super::genesis::VerifiedGenesis;
 use super::new_view;
 use super::reject::Reject;
 use super::verified::Verified;
 use super::verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
+use super::vote::Evidence;
 use quorate_core::crypto::{self, Check, PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
@@ -215,15 +215,7 @@ impl<S: Scheme> Verifier<S> {
             return Err(Reject::NoConflict);
         }
         let mut checks = SignatureChecks::new(self.context());
-        // Only the signatures count: a faulty replica's body may break any rule.
-        match &evidence {
-            Evidence::PrePrepare(first, second) => checks.both_signatures(first, second)?,
-            Evidence::Prepare(first, second) => checks.both_signatures(first, second)?,
-            Evidence::Commit(first, second) => checks.both_signatures(first, second)?,
-            Evidence::Checkpoint(first, second) => checks.both_signatures(first, second)?,
-            Evidence::ViewChange(first, second) => { checks.both_signatures(&**first, &**second) }?,
-            Evidence::NewView(first, second) => { checks.both_signatures(&**first, &**second) }?,
-        }
+        evidence.collect(&mut checks)?;
         self.verify_signatures(checks)?;
         Ok(Verified::new(evidence))
     }
@@ -331,14 +323,7 @@ impl<S: Scheme> Verifier<S> {
             certificate.collect(&mut checks)?;
         }
         for held in &answer.held {
-            match held {
-                SignedVote::PrePrepare(signed) => checks.signed(signed)?,
-                SignedVote::Prepare(signed) => checks.signed(signed)?,
-                SignedVote::Commit(signed) => checks.signed(signed)?,
-                SignedVote::Checkpoint(signed) => checks.signed(signed)?,
-                SignedVote::ViewChange(signed) => checks.signed(signed)?,
-                SignedVote::NewView(signed) => checks.signed(signed)?,
-            }
+            held.collect(&mut checks)?;
         }
         self.verify_signatures(checks)?;
         Ok(VerifiedPeerMessage::StartAnswer(Box::new(VerifiedStartAnswer {
@@ -399,7 +384,7 @@ impl<'a> SignatureChecks<'a> {
         key.ok_or(Reject::UnknownAuthor)
     }
 
-    fn signed<T: Body + Rules>(&mut self, signed: &Signed<T>) -> Verdict {
+    pub(super) fn signed<T: Body + Rules>(&mut self, signed: &Signed<T>) -> Verdict {
         signed.body.rules(self)?;
         self.signature(signed)
     }
@@ -408,7 +393,11 @@ impl<'a> SignatureChecks<'a> {
         self.add(&signed.body, signed.signature)
     }
 
-    fn both_signatures<T: Body>(&mut self, first: &Signed<T>, second: &Signed<T>) -> Verdict {
+    pub(super) fn both_signatures<T: Body>(
+        &mut self,
+        first: &Signed<T>,
+        second: &Signed<T>,
+    ) -> Verdict {
         self.signature(first)?;
         self.signature(second)
     }

@@ -320,7 +320,7 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.checkpoint, &vote);
+        self.peers.store_latest(&vote);
         if !self.checkpoints.is_open(seq) {
             // The peer lacks the certificate for the start of the epoch.
             if from == by && seq == self.epoch.start() && seq == self.stable() {

@@ -82,7 +82,7 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.pre_prepare, &proposal);
+        self.peers.store_latest(&proposal);
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.proposal.clone()) {
@@ -199,7 +199,7 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.prepare, &vote);
+        self.peers.store_latest(&vote);
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
         if let Counted::Conflicting(earlier) =
@@ -221,7 +221,7 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.commit, &vote);
+        self.peers.store_latest(&vote);
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
         if let Counted::Conflicting(earlier) =

@@ -1,8 +1,7 @@
 //! Counts the votes of replicas for one number, or for one checkpoint.
 
-use super::vote_guard::Vote;
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_message::{Reject, Signed, Verified};
+use quorate_message::{Reject, Signed, Verified, Vote};
 use std::collections::BTreeMap;
 
 /// Maximum conflicting votes kept for each replica.

@@ -83,7 +83,7 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.view_change, &view_change);
+        self.peers.store_latest(&view_change);
         if let Some(certificate) = view_change.stable() {
             self.learn_certificate(certificate);
         }
@@ -254,7 +254,7 @@ impl Replica {
         if body.by == self.id {
             return Err(Reject::FromSelf);
         }
-        self.peers.store_latest(|latest| &mut latest.new_view, &new_view);
+        self.peers.store_latest(&new_view);
         if body.view == self.view()
             && self.is_active()
             && let Some(entered) = self.views.entered().cloned()

@@ -4,78 +4,10 @@
 //! no received message can cause it.
 
 use quorate_core::crypto::{ClusterId, Signer};
-use quorate_core::types::{Digest, ReplicaId, Seq, View};
-use quorate_core::wire;
-use quorate_message::{
-    Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange,
-};
+use quorate_core::types::{Digest, Seq, View};
+use quorate_message::{Body, PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The kind of a signed vote.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum VoteKind {
-    /// A pre-prepare of the primary.
-    PrePrepare,
-    /// A prepare of a backup.
-    Prepare,
-    /// A commit.
-    Commit,
-    /// A checkpoint. Its view is always 0.
-    Checkpoint,
-    /// A view-change. Its number is always 0.
-    ViewChange,
-    /// A new-view. Its number is always 0.
-    NewView,
-}
-
-/// Identifies a vote. A correct replica signs at most one body for each.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct VoteId {
-    /// The kind of the vote.
-    pub kind: VoteKind,
-    /// The view of the vote.
-    pub view: View,
-    /// The number voted on.
-    pub seq: Seq,
-}
-
-/// The body of a vote.
-pub trait Vote: Body {
-    /// Identifies the vote among those of its author.
-    fn id(&self) -> VoteId;
-    /// The digest voted for. That of a view-change or new-view covers the whole body.
-    fn digest(&self) -> Digest;
-    /// The replica that voted.
-    fn by(&self) -> ReplicaId;
-}
-
-macro_rules! votes {
-    ($($kind:ident: |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {$(
-        impl Vote for $kind {
-            fn id(&self) -> VoteId {
-                let $body = self;
-                VoteId { kind: VoteKind::$kind, view: $view, seq: $seq }
-            }
-            fn digest(&self) -> Digest {
-                let $body = self;
-                $digest
-            }
-            fn by(&self) -> ReplicaId {
-                self.by
-            }
-        }
-    )*};
-}
-
-votes! {
-    PrePrepare: |body| body.view, body.seq, body.digest;
-    Prepare: |body| body.view, body.seq, body.digest;
-    Commit: |body| body.view, body.seq, body.digest;
-    Checkpoint: |body| View::FIRST, body.seq, body.digest;
-    ViewChange: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
-    NewView: |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
-}
 
 /// Signs receipts only. May be used on any thread.
 pub(crate) struct ReceiptSigner {

@@ -4,7 +4,7 @@ use super::epochs::{RandomBytes, VotingKeys};
 use crate::agreement::checkpoints::Checkpoints;
 use crate::agreement::entries::Entries;
 use crate::agreement::views::{EnteredView, Views};
-use crate::agreement::vote_guard::{Vote, VoteGuard, VoteId, VoteKind};
+use crate::agreement::vote_guard::VoteGuard;
 use crate::agreement::vote_reservation::VoteReservation;
 use crate::mempool::pool::Pool;
 use crate::serve::agreed_timers::AgreedTimers;
@@ -21,8 +21,8 @@ use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
 use quorate_message::{
     ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Reject, SignedVote, StartAnswer, Verified,
-    VerifiedStartAnswer,
+    PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified, VerifiedStartAnswer,
+    Vote, VoteId, VoteKind,
 };
 use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
@@ -487,13 +487,6 @@ fn shown_votes(
             }
         }));
     }
-    votes.extend(answer.held.iter().map(|held| match &**held {
-        SignedVote::PrePrepare(signed) => shown(&signed.body),
-        SignedVote::Prepare(signed) => shown(&signed.body),
-        SignedVote::Commit(signed) => shown(&signed.body),
-        SignedVote::Checkpoint(signed) => shown(&signed.body),
-        SignedVote::ViewChange(signed) => shown(&signed.body),
-        SignedVote::NewView(signed) => shown(&signed.body),
-    }));
+    votes.extend(answer.held.iter().map(|vote| (vote.by(), vote.id(), vote.digest())));
     votes
 }

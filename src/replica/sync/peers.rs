@@ -1,47 +1,19 @@
 //! The other replicas: their statuses, their latest messages, and the fetches that follow from them.
 
-use crate::agreement::vote_guard::Vote;
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
-use quorate_message::{
-    Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, SignedVote, Status, Verified,
-    ViewChange,
-};
+use quorate_message::{Signed, SignedVote, Status, Verified, Vote, VoteId, VoteKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The latest message of one kind. Answers share it, because it may be large.
-pub(crate) type Latest<T> = Option<Arc<Verified<Signed<T>>>>;
-
-/// The latest signed message of each kind from one replica. The replica asks for them when it
-/// starts, to detect lost data (ST-4, ST-5).
+/// The latest vote of each kind from one replica. The replica asks for them when it starts, to
+/// detect lost data (ST-4, ST-5). Responses share the votes, which may be large.
 #[derive(Clone, Default)]
-pub(crate) struct LatestMessages {
-    pub(crate) pre_prepare: Latest<PrePrepare>,
-    pub(crate) prepare: Latest<Prepare>,
-    pub(crate) commit: Latest<Commit>,
-    pub(crate) checkpoint: Latest<Checkpoint>,
-    pub(crate) view_change: Latest<ViewChange>,
-    pub(crate) new_view: Latest<NewView>,
-}
+pub(crate) struct LatestVotes(BTreeMap<VoteKind, Arc<SignedVote>>);
 
-impl LatestMessages {
-    /// Returns all messages, to send them.
+impl LatestVotes {
+    /// Returns all votes, to send them.
     pub(crate) fn all(&self) -> Vec<SignedVote> {
-        fn held<T: Clone>(
-            latest: &Latest<T>,
-            kind: fn(Signed<T>) -> SignedVote,
-        ) -> Option<SignedVote> {
-            latest.as_ref().map(|message| kind(Signed::clone(message)))
-        }
-        let all = [
-            held(&self.pre_prepare, SignedVote::PrePrepare),
-            held(&self.prepare, SignedVote::Prepare),
-            held(&self.commit, SignedVote::Commit),
-            held(&self.checkpoint, SignedVote::Checkpoint),
-            held(&self.view_change, SignedVote::ViewChange),
-            held(&self.new_view, SignedVote::NewView),
-        ];
-        all.into_iter().flatten().collect()
+        self.0.values().map(|vote| SignedVote::clone(vote)).collect()
     }
 }
 
@@ -60,7 +32,7 @@ struct Peer {
     /// When this replica may send it batches again.
     batches_due: Instant,
     /// Sent to the peer when it restarts (ST-4).
-    latest: LatestMessages,
+    latest: LatestVotes,
 }
 
 impl Peer {
@@ -212,23 +184,22 @@ impl Peers {
         is_due
     }
 
-    /// Stores a message if it is the latest of its kind from its signer.
-    pub(crate) fn store_latest<T: Vote>(
-        &mut self,
-        kind: impl FnOnce(&mut LatestMessages) -> &mut Latest<T>,
-        message: &Verified<Signed<T>>,
-    ) {
-        let peer = self.peers.entry(message.body.by()).or_default();
-        let latest = kind(&mut peer.latest);
-        // A correct replica signs the messages of one kind in this order.
-        let position = |body: &T| (body.id().seq, body.id().view);
-        if latest.as_ref().is_none_or(|latest| position(&latest.body) < position(&message.body)) {
-            *latest = Some(Arc::new(message.clone()));
+    /// Stores a vote if it is the latest of its kind from its signer.
+    pub(crate) fn store_latest<T: Vote>(&mut self, vote: &Verified<Signed<T>>)
+    where
+        Signed<T>: Into<SignedVote>,
+    {
+        let LatestVotes(latest) = &mut self.peers.entry(vote.body.by()).or_default().latest;
+        let id = vote.body.id();
+        // A correct replica signs the votes of one kind in this order.
+        let position = |id: VoteId| (id.seq, id.view);
+        if latest.get(&id.kind).is_none_or(|latest| position(latest.id()) < position(id)) {
+            latest.insert(id.kind, Arc::new(Signed::clone(vote).into()));
         }
     }
 
     /// Returns the latest messages of a peer.
-    pub(crate) fn latest_of(&self, peer: ReplicaId) -> LatestMessages {
+    pub(crate) fn latest_of(&self, peer: ReplicaId) -> LatestVotes {
         self.peers.get(&peer).map(|peer| peer.latest.clone()).unwrap_or_default()
     }
 

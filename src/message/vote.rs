@@ -1,0 +1,147 @@
+//! The kinds of votes: the bodies of which a correct replica never signs two conflicting ones.
+//!
+//! The table at the end of this file declares each kind once. Its order is part of the encodings of
+//! [`SignedVote`] and [`Evidence`].
+
+use super::bodies::{Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
+use super::reject::Reject;
+use super::verified::Verified;
+use super::verify::SignatureChecks;
+use bincode::{Decode, Encode};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::wire;
+
+/// Identifies a vote. A correct replica signs at most one body for each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct VoteId {
+    /// The kind of the vote.
+    pub kind: VoteKind,
+    /// The view of the vote; 0 for a checkpoint.
+    pub view: View,
+    /// The number voted on; 0 for a view-change or new-view.
+    pub seq: Seq,
+}
+
+/// The body of a vote.
+pub trait Vote: Body + PartialEq {
+    /// Identifies the vote among those of its author.
+    fn id(&self) -> VoteId;
+
+    /// The digest voted for. That of a view-change or new-view covers the whole body.
+    fn digest(&self) -> Digest;
+
+    /// The replica that voted.
+    fn by(&self) -> ReplicaId;
+
+    /// Whether both votes have the same author and id, but different content (EV-1).
+    fn conflicts_with(&self, other: &Self) -> bool {
+        self.by() == other.by() && self.id() == other.id() && self != other
+    }
+}
+
+macro_rules! vote_kinds {
+    ($($kind:ident($stored:ty): |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {
+        /// The kind of a vote.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum VoteKind {$(
+            #[doc = concat!("A [`", stringify!($kind), "`].")]
+            $kind,
+        )*}
+
+        /// A signed vote of any kind.
+        #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+        pub enum SignedVote {$(
+            #[doc = concat!("A signed [`", stringify!($kind), "`].")]
+            $kind(Signed<$kind>),
+        )*}
+
+        /// Two conflicting signed votes of one replica (EV-1).
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+        pub enum Evidence {$(
+            #[doc = concat!("Two different [`", stringify!($kind), "`]s with the same [`VoteId`].")]
+            $kind($stored, $stored),
+        )*}
+
+        impl SignedVote {
+            /// See [`Vote::id`].
+            pub fn id(&self) -> VoteId {
+                match self { $(SignedVote::$kind(vote) => vote.body.id(),)* }
+            }
+
+            /// See [`Vote::digest`].
+            pub fn digest(&self) -> Digest {
+                match self { $(SignedVote::$kind(vote) => vote.body.digest(),)* }
+            }
+
+            /// The replica that voted.
+            pub fn by(&self) -> ReplicaId {
+                match self { $(SignedVote::$kind(vote) => vote.body.by,)* }
+            }
+
+            /// Checks the rules of the vote, and collects its signatures.
+            pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
+                match self { $(SignedVote::$kind(vote) => checks.signed(vote),)* }
+            }
+        }
+
+        impl Evidence {
+            /// The authors of the two votes. They are equal in valid evidence.
+            pub fn authors(&self) -> (ReplicaId, ReplicaId) {
+                match self { $(Evidence::$kind(a, b) => (a.body.by, b.body.by),)* }
+            }
+
+            /// Whether the votes conflict; see [`Vote::conflicts_with`].
+            pub fn is_conflict(&self) -> bool {
+                match self { $(Evidence::$kind(a, b) => a.body.conflicts_with(&b.body),)* }
+            }
+
+            /// Collects the two signatures. Only they count: a faulty replica's vote may break any rule.
+            pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
+                match self { $(Evidence::$kind(a, b) => checks.both_signatures::<$kind>(a, b),)* }
+            }
+        }
+
+        $(
+            impl Vote for $kind {
+                fn id(&self) -> VoteId {
+                    let $body = self;
+                    VoteId { kind: VoteKind::$kind, view: $view, seq: $seq }
+                }
+
+                fn digest(&self) -> Digest {
+                    let $body = self;
+                    $digest
+                }
+
+                fn by(&self) -> ReplicaId {
+                    self.by
+                }
+            }
+
+            impl From<Signed<$kind>> for SignedVote {
+                fn from(vote: Signed<$kind>) -> SignedVote {
+                    SignedVote::$kind(vote)
+                }
+            }
+
+            impl Verified<Signed<$kind>> {
+                /// Evidence against the author, if this vote conflicts with an earlier one.
+                pub fn conflict(&self, earlier: &Self) -> Option<Verified<Evidence>> {
+                    let copy = |vote: &Self| <$stored>::from(Signed::clone(vote));
+                    let evidence = || Verified::new(Evidence::$kind(copy(earlier), copy(self)));
+                    self.body.conflicts_with(&earlier.body).then(evidence)
+                }
+            }
+        )*
+    };
+}
+
+// The body, how evidence stores it, and its view, number and digest.
+vote_kinds! {
+    PrePrepare(Signed<PrePrepare>): |body| body.view, body.seq, body.digest;
+    Prepare(Signed<Prepare>): |body| body.view, body.seq, body.digest;
+    Commit(Signed<Commit>): |body| body.view, body.seq, body.digest;
+    Checkpoint(Signed<Checkpoint>): |body| View::FIRST, body.seq, body.digest;
+    ViewChange(Box<Signed<ViewChange>>): |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+    NewView(Box<Signed<NewView>>): |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+}
