@@ -26,13 +26,18 @@
 //! - **To audit safety**, read `agreement/` and `epoch/`, and `effects.rs` for the order of writes
 //!   and sends. The rules that need no state are in [`quorate_message`]: a replica receives only
 //!   [`Verified`] votes and certificates.
+//! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only events
+//!   and the read-only view in `observation.rs`, and they return decisions. `liveness.rs` shows what
+//!   these can cause.
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
 mod agreement;
 mod effects;
 mod epoch;
+mod liveness;
 mod mempool;
+mod observation;
 mod outgoing;
 mod serve;
 mod settings;
@@ -51,14 +56,15 @@ pub use epoch::start::{DiskContents, StartError, StartOptions};
 pub use serve::deferred::DeferredAnswer;
 pub use serve::executor::Agreed;
 pub use settings::Settings;
-pub use watchdog::evidence::MAX_EVIDENCE;
+pub use watchdog::MAX_EVIDENCE;
 
 use agreement::checkpoints::Checkpoints;
 use agreement::entries::Entries;
 use agreement::views::Views;
 use agreement::vote_guard::VoteGuard;
 use epoch::epochs::VotingKeys;
-use mempool::pool::Pool;
+use mempool::Mempool;
+use observation::observe;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_message::{
@@ -72,9 +78,7 @@ use std::sync::Arc;
 use sync::fetches::Fetches;
 use sync::peers::Peers;
 use sync::transfer::Transfer;
-use watchdog::evidence::Accusations;
-use watchdog::fairness::Fairness;
-use watchdog::progress::ProgressMonitor;
+use watchdog::Watchdog;
 
 /// Whether this replica may vote, and why not.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -115,19 +119,13 @@ pub struct Replica {
     views: Views,
     entries: Entries,
     checkpoints: Checkpoints,
-    /// The requests that wait for execution.
-    pool: Pool,
-    /// The requests executed recently for each client, to detect an unfair primary.
-    fairness: Fairness,
-    /// The timers that detect a faulty or slow primary.
-    progress: ProgressMonitor,
+    mempool: Mempool,
+    watchdog: Watchdog,
     peers: Peers,
     /// The batches and proposals that this replica fetches.
     fetches: Fetches,
     transfer: Option<Transfer>,
     agreed_timers: AgreedTimers,
-    accusations: Accusations,
-    batching_delay: mempool::batching_delay::BatchingDelay,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
     checkers: agreement::shared_checks::CheckerTrust,
@@ -174,9 +172,9 @@ impl Replica {
             if let Err(reject) = outcome {
                 self.out.notice(Notice::Rejected(from, reject));
             }
-            if self.progress.is_lagging() {
-                // Each end of a lag counts, however short.
-                self.progress.track_lag(self.is_behind(), self.now.instant);
+            if self.watchdog.is_lagging() {
+                // Check after every input: the replica may catch up and fall behind again between ticks.
+                self.watchdog.track_lag(observe!(self));
             }
         }
         self.begin_due_epoch();
@@ -263,7 +261,7 @@ impl Replica {
 
     /// When this replica asks for the next view, unless there is progress.
     pub fn view_change_due(&self) -> Option<Instant> {
-        self.progress_deadline().into_iter().chain(self.views.new_view_deadline()).min()
+        self.watchdog_deadline().into_iter().chain(self.views.new_view_deadline()).min()
     }
 
     /// The epoch of this replica. Its messages must be verified for this epoch.
@@ -313,7 +311,7 @@ impl Replica {
 
     /// The evidence against faulty replicas.
     pub fn evidence(&self) -> &[Verified<Evidence>] {
-        self.accusations.all()
+        self.watchdog.accusations.all()
     }
 
     /// The certificate of the stable checkpoint; none for the genesis.
@@ -323,7 +321,7 @@ impl Replica {
 
     /// The current view-change timeout (VC-8).
     pub fn view_change_timeout(&self) -> quorate_core::types::Span {
-        self.progress.timeout()
+        self.watchdog.timeout()
     }
 
     /// Whether this replica is fetching a state.
@@ -345,7 +343,7 @@ impl Replica {
             batches: self.entries.batches(),
             signed_votes: self.vote_guard.held(),
             view_changes: self.views.view_changes().len(),
-            waiting: self.pool.held(),
+            waiting: self.mempool.pool().held(),
             wanted: self.fetches.len(),
             checkpoints: self.checkpoints.held(),
             evidence: self.evidence().len(),

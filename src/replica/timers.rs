@@ -28,7 +28,7 @@ const TIMERS: [Timer; 12] = [
     },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
     Timer { deadline: Replica::faulty_primary_deadline, run: Replica::leave_faulty_primary },
-    Timer { deadline: Replica::progress_deadline, run: Replica::tick_progress },
+    Timer { deadline: Replica::watchdog_deadline, run: Replica::tick_watchdog },
     Timer { deadline: |replica| replica.views.new_view_deadline(), run: Replica::tick_view_change },
     Timer { deadline: Replica::proposal_deadline, run: Replica::propose },
     // The replica answers waiting reads after every input.

@@ -1,6 +1,7 @@
 //! Checkpoints, the window, garbage collection and divergence (CP-1, CP-2, CP-5).
 
 use super::tally::{Counted, Tally};
+use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::Missing;
 use crate::{Compaction, Notice, Record, Replica, To};
@@ -417,9 +418,11 @@ impl Replica {
         self.delete_unused_batches();
         self.vote_guard.forget_settled(seq, self.view());
         self.compact_below = Some(seq);
-        self.fairness.prune(self.pool.min_excused());
+        self.watchdog.prune(self.mempool.pool());
         self.advance_all_slots();
-        self.consider_rotation();
+        if let Some(why) = self.watchdog.on_stable_checkpoint(observe!(self)) {
+            self.suspect_primary(why);
+        }
         self.propose();
     }
 
@@ -459,7 +462,7 @@ impl Replica {
             head.push(Record::ViewChange(Signed::clone(own)));
         }
         head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
-        head.extend(self.accusations.repeated());
+        head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
         head
     }
 }

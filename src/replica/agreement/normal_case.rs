@@ -1,9 +1,9 @@
 //! The normal case: propose, prepare, commit, execute (NC-3 to NC-9).
 
 use super::tally::Counted;
-use crate::mempool::batching_delay::batch_limits;
+use crate::observation::observe;
 use crate::sync::fetches::Missing;
-use crate::watchdog::progress::earliest_arrivals;
+use crate::watchdog::earliest_arrivals;
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::{
@@ -17,12 +17,12 @@ impl Replica {
     /// Proposes waiting requests, as far as the pipeline and the batching delay allow.
     pub(crate) fn propose(&mut self) {
         while let Some(seq) = self.next_seq_to_propose() {
-            if self.should_delay_batch(seq) && !self.is_empty_batch_due() {
+            let agreement_time = || self.watchdog.agreement_time();
+            let should_delay = self.mempool.should_delay_batch(seq, agreement_time, observe!(self));
+            if should_delay && !self.is_empty_batch_due() {
                 return;
             }
-            let (max_items, max_bytes) = batch_limits(&self.epoch.parameters);
-            let items = self.pool.pick(max_items, max_bytes);
-            self.batching_delay.end();
+            let items = self.mempool.take_batch(&self.epoch.parameters);
             if items.is_empty() && !self.is_empty_batch_due() {
                 return;
             }
@@ -143,7 +143,7 @@ impl Replica {
     /// Executed batches are left out: a request that was refused there may be proposed again.
     pub(crate) fn mark_proposed(&mut self, seq: Seq, batch: &Batch) {
         if seq > self.executed() {
-            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
+            batch.items().iter().for_each(|item| self.mempool.mark_proposed(item));
         }
     }
 
@@ -166,7 +166,7 @@ impl Replica {
         let (mut known_since, mut bytes) = (Vec::new(), 0);
         if let Some(batch) = batch {
             bytes = batch.size();
-            known_since = earliest_arrivals(&self.pool, &batch);
+            known_since = earliest_arrivals(self.mempool.pool(), &batch);
             self.mark_proposed(seq, &batch);
             self.store_batch(batch);
         }
@@ -365,18 +365,14 @@ impl Replica {
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.out.notice(Notice::Executed(seq, digest));
-        let ordered_at = self.views.slot(seq).and_then(|slot| slot.ordered_at);
-        self.progress.measure_agreement(ordered_at, self.now.instant);
-        let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
-        let parameters = &self.epoch.parameters;
-        let items = executed.items.len() as u64;
-        let fill = (100 * bytes / parameters.batch_bytes).max(100 * items / parameters.batch_items);
-        self.progress.note_execution(executed.served, fill, self.now.instant);
-        self.fairness.record_fill(seq, fill);
-        self.on_batch_executed(seq, &executed);
-        let (waiting, is_waiting) =
-            (self.pool.requesters(), |client| self.pool.has_item_of(client));
-        self.batching_delay.count_expected_clients(&executed.items, waiting, is_waiting);
+        let was_awaited = self.mempool.on_executed(&executed, observe!(self));
+        self.watchdog.on_executed(batch.as_ref(), &executed, was_awaited, observe!(self));
+        self.update_empty_batch_timer();
+        if executed.changed_timers {
+            let (executor, now) = (&self.executor, self.now.instant);
+            self.agreed_timers.track_started(executor.state(), now);
+            self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
+        }
         self.send_replies(executed.answers);
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);

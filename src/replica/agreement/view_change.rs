@@ -1,6 +1,7 @@
 //! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-13).
 
 use super::views::EnteredView;
+use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
@@ -27,16 +28,12 @@ impl Replica {
         if !self.may_vote() {
             return;
         }
-        while self.accusations.skips(view) {
+        while self.watchdog.accusations.skips(view) {
             view = view.next();
         }
         self.out.notice(Notice::AsksForView { left: self.view(), asked: view, why });
         self.requeue_undecided_requests();
-        if self.accusations.skips(self.view()) {
-            self.progress.keep_timeout();
-        }
-        self.progress.on_view_change();
-        self.fairness.clear();
+        self.watchdog.on_leave_view(why, observe!(self));
         self.views.leave_for(view);
         self.peers.note_view_change(self.now.instant);
         self.fetches.remove_proposals();
@@ -69,7 +66,7 @@ impl Replica {
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.executor.is_open(item, self.epoch.parameters.client_window, self.now.wall) {
-                self.pool.insert(item.clone(), now, fence);
+                self.mempool.requeue(item.clone(), now, fence);
             }
         }
     }
@@ -109,21 +106,16 @@ impl Replica {
     /// This replica joins the view change of others, follows its primary out of the view, starts
     /// the timer for the new-view, or sends the new-view.
     pub(crate) fn process_view_changes(&mut self) {
-        let has_primary_left = self.may_vote() && self.views.has_primary_left();
         if let Some(view) = self.views.view_to_join().filter(|_| self.may_vote()) {
-            let may_others_follow = self.progress.may_others_follow(self.now.instant);
-            if has_primary_left || self.is_active() && may_others_follow {
-                self.progress.keep_timeout();
-            }
             self.start_view_change(view, ViewChangeReason::Joined);
             return;
         }
-        if has_primary_left {
+        if self.may_vote() && self.views.has_primary_left() {
             self.leave_with_primary();
             return;
         }
         if self.may_vote() {
-            let deadline = self.now.instant.plus(self.progress.timeout());
+            let deadline = self.now.instant.plus(self.watchdog.timeout());
             self.views.start_new_view_timer(deadline);
         }
         self.try_send_new_view();
@@ -137,7 +129,6 @@ impl Replica {
             let message = PeerMessage::ViewChange(Signed::clone(view_change));
             self.out.send_now(To::Everyone, message);
         }
-        self.progress.keep_timeout();
         self.start_view_change(self.view().next(), ViewChangeReason::PrimaryLeft);
     }
 
@@ -198,7 +189,7 @@ impl Replica {
                 self.fetch_batch(*digest, voters.clone());
             }
             // The other half of the timeout remains for the new-view to reach the backups.
-            let (now, timeout) = (self.now.instant, self.progress.timeout().halved());
+            let (now, timeout) = (self.now.instant, self.watchdog.timeout().halved());
             if now.since(self.views.note_missing_batches(now)) < timeout {
                 return None;
             }
@@ -298,14 +289,14 @@ impl Replica {
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         let is_ruled_out = |view, seq| self.views.is_ruled_out(view, seq);
         self.reads.lower_barrier(body.view, chosen_up_to, self.executor.executed(), is_ruled_out);
-        self.restart_progress_monitor(chosen_up_to);
+        self.restart_view_timers(chosen_up_to);
         if let Some(certificate) = entered.stable() {
             self.learn_certificate(certificate);
         }
         self.fetch_chosen_batches(body);
         self.delete_unused_batches();
         self.advance_all_slots();
-        self.forward_to_new_primary();
+        self.forward(self.mempool.items_for_new_primary(observe!(self)));
         self.propose();
         // Replicas, the new primary among them, may have asked for a later view already.
         self.process_view_changes();

@@ -123,7 +123,6 @@ impl Replica {
         if self.views.is_primary()
             && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
         {
-            self.progress.keep_timeout();
             self.suspect_primary(ViewChangeReason::CannotPropose);
         }
     }

@@ -256,16 +256,15 @@ impl Replica {
         self.peers = Peers::new(self.now.instant);
         self.fetches = Fetches::default();
         self.vote_reservation = VoteReservation::default();
-        self.accusations.begin_epoch(Arc::clone(&self.epoch));
+        self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
         self.reads.reset_barrier(seq);
         self.compact_below = None;
         let (below, head) = (seq.min(self.checkpoints.last_saved()), self.compacted_head());
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
-        // Announcements and reports are signed for one epoch.
-        self.pool.remove_void_of_replicas(|_| true);
+        self.mempool.on_new_epoch();
         self.agreed_timers.begin_epoch(self.executor.state());
-        self.restart_progress_monitor(seq);
+        self.restart_view_timers(seq);
         if self.executed() < seq || self.checkpoints.diverged {
             self.begin_transfer(start);
         }

@@ -6,16 +6,14 @@ use crate::agreement::entries::Entries;
 use crate::agreement::views::{EnteredView, Views};
 use crate::agreement::vote_guard::VoteGuard;
 use crate::agreement::vote_reservation::VoteReservation;
-use crate::mempool::pool::Pool;
+use crate::mempool::Mempool;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
 use crate::serve::executor::{Executor, NotAState};
 use crate::serve::reads::Reads;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
-use crate::watchdog::evidence::Accusations;
-use crate::watchdog::fairness::Fairness;
-use crate::watchdog::progress::ProgressMonitor;
+use crate::watchdog::Watchdog;
 use crate::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
@@ -149,14 +147,16 @@ impl Replica {
             views: Views::new(options.id, committee, start),
             entries: Entries::new(start),
             checkpoints: Checkpoints::default(),
-            pool: Pool::new(max_waiting_bytes(&options.epoch)),
-            fairness: Fairness::default(),
-            progress: ProgressMonitor::new(&options.settings, now.instant),
+            mempool: Mempool::new(max_waiting_bytes(&options.epoch)),
+            watchdog: Watchdog::new(
+                options.id,
+                Arc::clone(&options.epoch),
+                &options.settings,
+                now.instant,
+            ),
             peers: Peers::new(now.instant),
             fetches: Fetches::default(),
             transfer: None,
-            accusations: Accusations::new(options.id, Arc::clone(&options.epoch)),
-            batching_delay: Default::default(),
             empty_batch_limit: RateLimit::default(),
             checkers: Default::default(),
             vote_reservation: VoteReservation::default(),
@@ -284,7 +284,7 @@ impl Replica {
                 }
             }
             VerifiedRecord::NewView(new_view) => self.restore_new_view(new_view),
-            VerifiedRecord::Evidence(evidence) => self.accusations.restore(evidence),
+            VerifiedRecord::Evidence(evidence) => self.watchdog.accusations.restore(evidence),
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
         }
@@ -428,7 +428,7 @@ impl Replica {
         self.participation = Participation::Voting;
         self.vote_guard.forget_left_views();
         self.out.notice(Notice::MayVote);
-        self.progress.restart_timers(self.now.instant);
+        self.watchdog.on_voting(self.now.instant);
         self.checkpoints.states().into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
         // The end of the epoch is known only with the state.
         self.views.remove_above(self.window_end());

@@ -1,5 +1,220 @@
 //! The requests that wait to be ordered. **A mistake here makes a client wait**: its request is late,
 //! or it must send the request again.
+//!
+//! # Invariants
+//!
+//! - The [`Mempool`] gets events and a read-only [`Observation`]. It returns items to propose or to
+//!   forward. It cannot sign, send or write anything.
+//! - It returns only items that it was given, unchanged. This is the one property that safety needs:
+//!   a primary verifies signatures when items arrive, not when it proposes them (OP-1).
+//! - Losing or repeating an item is harmless. Clients retry, and execution skips used numbers.
+//! - Its memory is bounded for each client (LI-1), and requesters are served in turn (NC-3).
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | this one | the events, and forwarding to the primary (NC-2) |
+//! | `pool` | the queue of each requester |
+//! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
-pub(crate) mod batching_delay;
-pub(crate) mod pool;
+mod batching_delay;
+mod pool;
+
+pub(crate) use pool::{Pool, Requester, requester_of};
+
+use crate::observation::Observation;
+use crate::serve::executor::Executed;
+use batching_delay::{BatchingDelay, batch_limits};
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::batch::ItemKey;
+use quorate_message::{Item, Parameters};
+
+/// Maximum requests of each client that a replica forwards to a new primary.
+const MAX_FORWARDED_PER_CLIENT: usize = 64;
+
+/// The waiting items, and the rules for batching and forwarding them.
+pub(crate) struct Mempool {
+    pool: Pool,
+    delay: BatchingDelay,
+}
+
+impl Mempool {
+    pub(crate) fn new(max_bytes_per_client: usize) -> Mempool {
+        Mempool { pool: Pool::new(max_bytes_per_client), delay: BatchingDelay::default() }
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    // Events.
+
+    /// Adds a verified item. Returns false if its number is taken or its requester's queue is full.
+    ///
+    /// `had_room` says whether the primary could propose the item immediately.
+    pub(crate) fn add(
+        &mut self,
+        item: Item,
+        had_room: bool,
+        highest_proposed: Seq,
+        replica: &Observation<'_>,
+    ) -> bool {
+        // A correct primary proposes at most a pipeline ahead. So a proposal far ahead does not
+        // excuse it for longer.
+        let max_highest = replica.executed.plus(replica.pipeline.saturating_mul(2));
+        let excused_through = highest_proposed.min(max_highest).plus(replica.pipeline);
+        self.pool.insert_with_room(item, replica.now, excused_through, had_room)
+    }
+
+    /// Takes back an item of an accepted batch that its view did not decide.
+    pub(crate) fn requeue(&mut self, item: Item, now: Instant, excused_through: Seq) {
+        self.pool.insert(item, now, excused_through);
+    }
+
+    /// Marks an item of a proposed batch, so that it is not proposed again.
+    pub(crate) fn mark_proposed(&mut self, item: &Item) {
+        self.pool.mark_proposed(item);
+    }
+
+    /// Removes the items that the batch just executed has settled. Returns whether one of its own
+    /// items waited here.
+    pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) -> bool {
+        let executor = replica.executor;
+        let mut was_awaited = false;
+        for item in &executed.items {
+            was_awaited |= match &item.refused {
+                Some(request) => self.pool.remove_refused(request),
+                None => self.pool.remove_executed(item.key),
+            };
+            if let ItemKey::Request(client, first, _) = item.key {
+                let max_operations = replica.epoch.parameters.bundle_operations;
+                let is_open = |number| executor.may_execute(client, number);
+                let numbers = first.0..=item.last;
+                let floor = executor.state().floor(client);
+                self.pool.remove_settled(client, floor, numbers, max_operations, is_open);
+            }
+        }
+        executed.void.iter().for_each(|key| self.pool.remove_same(*key));
+        if executed.planned || executed.changed_clients {
+            self.remove_invalid_items(replica);
+        }
+        if executed.changed_timers {
+            self.pool.remove_void_of_replicas(|item| match item {
+                Item::TimerReport(report) => !executor.accepts_report(&report.body),
+                Item::Request(_) | Item::NextKey(_) => false,
+            });
+        }
+        self.delay.count_expected_clients(&executed.items, &self.pool);
+        was_awaited
+    }
+
+    /// Removes the items that a fetched state has settled. Returns whether the oldest one was among them.
+    ///
+    /// The skipped batches may have refused requests, which need another place in the order. So only the
+    /// items of later batches still count as proposed.
+    pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) -> bool {
+        let (oldest, executor) = (self.pool.oldest(), replica.executor);
+        for client in self.pool.clients() {
+            let is_open = |number| executor.may_execute(client, number);
+            self.pool.remove_all_settled(client, executor.state().floor(client), is_open);
+        }
+        self.remove_invalid_items(replica);
+        self.pool.forget_proposed();
+        let accepted = replica.views.accepted(replica.executed.next());
+        for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
+            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
+        }
+        self.pool.oldest() != oldest
+    }
+
+    /// Restarts the timers of all items for a view whose new-view chose up to `last_chosen`.
+    pub(crate) fn on_enter_view(&mut self, last_chosen: Seq, replica: &Observation<'_>) {
+        self.pool.restart_timers(replica.now, last_chosen.plus(replica.pipeline));
+    }
+
+    /// Removes announcements and timer reports, which are signed for one epoch.
+    pub(crate) fn on_new_epoch(&mut self) {
+        self.pool.remove_void_of_replicas(|_| true);
+    }
+
+    /// Removes stale announcements and timer reports, and the requests of revoked clients.
+    pub(crate) fn remove_invalid_items(&mut self, replica: &Observation<'_>) {
+        let executor = replica.executor;
+        self.pool.remove_void(|item| match item {
+            Item::Request(request) => !executor.is_signed(&request.body),
+            Item::NextKey(next) => !executor.accepts_next_key(&next.body, replica.wall_clock),
+            Item::TimerReport(report) => !executor.accepts_report(&report.body),
+        });
+    }
+
+    // Batching, as the primary (NC-3).
+
+    /// Whether to hold the batch for this number back until more requests arrive.
+    pub(crate) fn should_delay_batch(
+        &mut self,
+        seq: Seq,
+        agreement_time: impl FnOnce() -> Span,
+        replica: &Observation<'_>,
+    ) -> bool {
+        self.delay.should_delay(seq, &self.pool, agreement_time, replica)
+    }
+
+    /// Returns when the delayed requests are proposed for this number at the latest.
+    pub(crate) fn batching_deadline(
+        &self,
+        seq: Seq,
+        agreement_time: impl FnOnce() -> Span,
+        replica: &Observation<'_>,
+    ) -> Option<Instant> {
+        self.delay.deadline(seq, &self.pool, agreement_time, replica)
+    }
+
+    /// Returns the items of the next batch, and marks them as proposed.
+    pub(crate) fn take_batch(&mut self, parameters: &Parameters) -> Vec<Item> {
+        let (max_items, max_bytes) = batch_limits(parameters);
+        self.delay.end();
+        self.pool.pick(max_items, max_bytes)
+    }
+
+    // Forwarding, as a backup (NC-2).
+
+    /// Whether to forward a request that its client has just sent. `is_new` is the result of [`Self::add`].
+    pub(crate) fn should_forward(
+        &mut self,
+        key: ItemKey,
+        is_new: bool,
+        replica: &Observation<'_>,
+    ) -> bool {
+        let is_needed = if is_new {
+            !self.pool.is_proposed(key)
+        } else {
+            // The request may have been lost on the way to the primary.
+            self.pool.try_forward_again(key, replica.now, replica.settings.status_interval)
+        };
+        is_needed && !replica.views.is_primary()
+    }
+
+    /// Returns the items to forward to the primary of a new view.
+    ///
+    /// The amount is limited. The remaining items follow when they are overdue, or when their
+    /// clients repeat them.
+    pub(crate) fn items_for_new_primary(&self, replica: &Observation<'_>) -> Vec<Item> {
+        if !replica.is_active_backup() {
+            return Vec::new();
+        }
+        self.pool.earliest_of_each(MAX_FORWARDED_PER_CLIENT, usize::from(replica.id.0))
+    }
+
+    /// Returns the items to forward again, because the primary has not proposed them.
+    pub(crate) fn take_overdue(
+        &mut self,
+        view_change_timeout: Span,
+        replica: &Observation<'_>,
+    ) -> Vec<Item> {
+        if !replica.is_active_backup() {
+            return Vec::new();
+        }
+        let (interval, max_interval) =
+            (replica.settings.status_interval, view_change_timeout.halved());
+        self.pool.take_overdue(replica.now, interval, max_interval, usize::from(replica.id.0))
+    }
+}

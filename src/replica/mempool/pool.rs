@@ -19,7 +19,7 @@ use std::ops::{Bound, RangeInclusive};
 /// Maximum announcements and timer reports that wait for one replica.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
 
-/// Bytes of all items from which on a client gets only one place.
+/// Above this pool size in bytes, each client may queue only one request.
 const MAX_BYTES: usize = 1 << 30;
 
 /// Maximum bytes of large items forwarded to the primary at once; one larger item is
@@ -39,8 +39,8 @@ const TIME_PER_EARLIER_REQUEST: Span = Span::milliseconds(2);
 /// The replica or client that sent an item. The primary serves requesters in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
-    /// A replica that announces a voting key. Its reports of timers must not hide that a primary leaves out
-    /// the key.
+    /// A replica that announces a voting key. Queued apart from timer reports, so that ordering those
+    /// cannot mask a censored key.
     NextKey(ReplicaId),
     /// A replica that reports timers.
     TimerReport(ReplicaId),
@@ -122,13 +122,13 @@ pub struct Pool {
     unproposed: usize,
     /// The requester of the last picked item.
     last_served: Option<Requester>,
-    /// Bytes of waiting requests from which on a client gets no more places.
+    /// Cap on the bytes of one client's waiting requests.
     max_bytes_each: usize,
 }
 
 impl Pool {
     /// Creates an empty pool.
-    pub(crate) fn new(max_bytes_each: usize) -> Pool {
+    pub(super) fn new(max_bytes_each: usize) -> Pool {
         Pool {
             queues: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -144,12 +144,12 @@ impl Pool {
 
     /// Adds an item, unless its number is taken or its requester has no room. Returns whether it
     /// was added.
-    pub(crate) fn insert(&mut self, item: Item, since: Instant, excused_through: Seq) -> bool {
+    pub(super) fn insert(&mut self, item: Item, since: Instant, excused_through: Seq) -> bool {
         self.insert_with_room(item, since, excused_through, false)
     }
 
     /// Adds an item, and notes whether the primary has room to propose it at once.
-    pub(crate) fn insert_with_room(
+    pub(super) fn insert_with_room(
         &mut self,
         item: Item,
         since: Instant,
@@ -234,17 +234,17 @@ impl Pool {
     }
 
     /// Returns the number of requesters with an item.
-    pub(crate) fn requesters(&self) -> usize {
+    pub(super) fn requesters(&self) -> usize {
         self.queues.len()
     }
 
     /// Whether a requester has an item.
-    pub(crate) fn has_item_of(&self, requester: Requester) -> bool {
+    pub(super) fn has_item_of(&self, requester: Requester) -> bool {
         self.queues.contains_key(&requester)
     }
 
     /// Returns the number of requesters with an unproposed item.
-    pub(crate) fn ready_requesters(&self) -> usize {
+    pub(super) fn ready_requesters(&self) -> usize {
         self.ready.len()
     }
 
@@ -254,7 +254,7 @@ impl Pool {
     }
 
     /// Picks the items of a batch: one of each requester in turn, until the batch is full.
-    pub(crate) fn pick(&mut self, max_items: usize, max_bytes: usize) -> Vec<Item> {
+    pub(super) fn pick(&mut self, max_items: usize, max_bytes: usize) -> Vec<Item> {
         let mut picked = Vec::new();
         let mut bytes = 0;
         while picked.len() < max_items {
@@ -282,7 +282,7 @@ impl Pool {
     }
 
     /// The clients of waiting requests.
-    pub(crate) fn clients(&self) -> Vec<ClientId> {
+    pub(super) fn clients(&self) -> Vec<ClientId> {
         let client = |requester: &Requester| match requester {
             Requester::Client(client) => Some(*client),
             Requester::NextKey(_) | Requester::TimerReport(_) => None,
@@ -298,7 +298,7 @@ impl Pool {
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
-    pub(crate) fn mark_proposed(&mut self, item: &Item) {
+    pub(super) fn mark_proposed(&mut self, item: &Item) {
         let key = item.key();
         if self.find(key).is_some_and(|pending| !pending.item.acknowledges_more_than(item)) {
             let (requester, number) = requester_of(key);
@@ -321,7 +321,7 @@ impl Pool {
     }
 
     /// Prepares the pool for a new view: no item is proposed, and all timers start again.
-    pub(crate) fn restart_timers(&mut self, now: Instant, excused_through: Seq) {
+    pub(super) fn restart_timers(&mut self, now: Instant, excused_through: Seq) {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
             pending.since = now;
@@ -333,7 +333,7 @@ impl Pool {
     }
 
     /// Marks all items as unproposed.
-    pub(crate) fn forget_proposed(&mut self) {
+    pub(super) fn forget_proposed(&mut self) {
         self.unproposed = self.arrived.len();
         self.unproposed_bytes = self.queues.values().map(|queue| queue.bytes).sum();
         for (requester, queue) in &mut self.queues {
@@ -344,7 +344,7 @@ impl Pool {
     }
 
     /// Removes an item that was executed or refused. Returns whether it was in the pool.
-    pub(crate) fn remove_executed(&mut self, key: ItemKey) -> bool {
+    pub(super) fn remove_executed(&mut self, key: ItemKey) -> bool {
         let (requester, number) = requester_of(key);
         // A request uses up its number, whichever of the client's keys signed it (CL-6).
         let is_same = matches!(key, ItemKey::Request(..)) || self.find(key).is_some();
@@ -353,7 +353,7 @@ impl Pool {
 
     /// Frees the place of a refused request (CL-6). A renewal of that request stays, and has waited since
     /// its own arrival. Returns whether the place was taken.
-    pub(crate) fn remove_refused(&mut self, refused: &Request) -> bool {
+    pub(super) fn remove_refused(&mut self, refused: &Request) -> bool {
         let (requester, number) = (Requester::Client(refused.client), refused.first.0);
         let queue = self.queues.get(&requester);
         let pending = queue.and_then(|queue| queue.items.get(&number)).cloned();
@@ -368,7 +368,7 @@ impl Pool {
     }
 
     /// Removes an item, but not another one of the same number that another key signed.
-    pub(crate) fn remove_same(&mut self, key: ItemKey) {
+    pub(super) fn remove_same(&mut self, key: ItemKey) {
         if self.find(key).is_some() {
             self.remove_executed(key);
         }
@@ -401,7 +401,7 @@ impl Pool {
     ///
     /// `floor` is the acknowledged number. A request has at most `max_operations` numbers, so only
     /// requests near the executed numbers are checked.
-    pub(crate) fn remove_settled(
+    pub(super) fn remove_settled(
         &mut self,
         client: ClientId,
         floor: RequestNumber,
@@ -433,7 +433,7 @@ impl Pool {
     }
 
     /// Removes all requests of a client that have no open number left.
-    pub(crate) fn remove_all_settled(
+    pub(super) fn remove_all_settled(
         &mut self,
         client: ClientId,
         floor: RequestNumber,
@@ -443,12 +443,12 @@ impl Pool {
     }
 
     /// Removes all items that are void.
-    pub(crate) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
+    pub(super) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
         self.remove_void_below(None, is_void);
     }
 
     /// Removes the items of replicas that are void.
-    pub(crate) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&Item) -> bool) {
+    pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&Item) -> bool) {
         self.remove_void_below(Some(Requester::Client(ClientId(0))), is_void);
     }
 
@@ -489,7 +489,7 @@ impl Pool {
     ///
     /// Requesters take turns until the forwarding budget is used up. Each replica starts with
     /// another requester, so that together they forward more items.
-    pub(crate) fn earliest_of_each(&self, max_each: usize, start: usize) -> Vec<Item> {
+    pub(super) fn earliest_of_each(&self, max_each: usize, start: usize) -> Vec<Item> {
         let mut queues: Vec<_> = self
             .queues
             .values()
@@ -510,12 +510,12 @@ impl Pool {
     }
 
     /// Whether an item is in an accepted proposal that was not executed.
-    pub(crate) fn is_proposed(&self, key: ItemKey) -> bool {
+    pub(super) fn is_proposed(&self, key: ItemKey) -> bool {
         self.find(key).is_some_and(|pending| pending.proposed)
     }
 
     /// Whether to forward an item again because its client repeated it; at most once per interval.
-    pub(crate) fn try_forward_again(&mut self, key: ItemKey, now: Instant, interval: Span) -> bool {
+    pub(super) fn try_forward_again(&mut self, key: ItemKey, now: Instant, interval: Span) -> bool {
         let (requester, number) = requester_of(key);
         let queue = self.queues.get_mut(&requester);
         let Some(pending) = queue.and_then(|queue| queue.items.get_mut(&number)) else {
@@ -534,7 +534,7 @@ impl Pool {
     /// The pause doubles each time, up to `max_interval`: the primary may have the item already. Only
     /// for a small oldest item, it stays the same. Large items that do not fit into the forwarding budget
     /// come first the next time. Among equally old ones, each replica starts with another requester.
-    pub(crate) fn take_overdue(
+    pub(super) fn take_overdue(
         &mut self,
         now: Instant,
         interval: Span,

@@ -5,6 +5,7 @@ use super::executor::RequestHead;
 use super::reads::Query;
 use crate::Replica;
 use crate::effects::Notice;
+use crate::observation::observe;
 use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
@@ -61,19 +62,12 @@ impl Replica {
         open?;
         let operations = body.operations.len() as u64;
         let item = Item::Request(request.into_inner());
-        let (key, now) = (item.key(), self.now.instant);
         let result = self.enqueue_item(item.clone());
-        let interval = self.settings.status_interval;
-        let must_forward = match result {
-            Ok(()) => !self.pool.is_proposed(key),
-            // The request is in the pool already. It may have been lost on the way to the primary.
-            Err(_) => self.pool.try_forward_again(key, now, interval),
-        };
-        if result.is_ok() && self.pool.operations_of(from) > window.saturating_mul(2) {
+        if result.is_ok() && self.mempool.pool().operations_of(from) > window.saturating_mul(2) {
             self.out.notice(Notice::ExceededWindow(from, operations));
         }
-        if !self.views.is_primary() && must_forward {
-            self.forward_item(item);
+        if self.mempool.should_forward(item.key(), result.is_ok(), observe!(self)) {
+            self.forward([item]);
         }
         result
     }
@@ -91,19 +85,15 @@ impl Replica {
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
     pub(crate) fn enqueue_item(&mut self, item: Item) -> Result<(), Reject> {
-        let (highest, executed) = (self.highest_proposed(), self.executed());
-        let pipeline = self.pipeline();
+        let (highest, replica) = (self.highest_proposed(), observe!(self));
         // Other replicas may withhold an announcement from the primary, so it does not measure it.
-        let had_room = matches!(item, Item::Request(_)) && self.primary_has_room();
-        // A correct primary proposes at most a pipeline ahead. So a proposal far ahead does not
-        // excuse it for longer.
-        let max_highest = executed.plus(pipeline.saturating_mul(2));
-        let excused_through = highest.min(max_highest).plus(pipeline);
-        if !self.pool.insert_with_room(item.clone(), self.now.instant, excused_through, had_room) {
+        let had_room = matches!(item, Item::Request(_))
+            && self.watchdog.primary_has_room(self.mempool.pool(), replica);
+        if !self.mempool.add(item.clone(), had_room, highest, replica) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {
-            self.pool.mark_proposed(&item);
+            self.mempool.mark_proposed(&item);
         }
         self.peers.hasten_status(self.now.instant, self.settings.status_interval);
         self.propose();

@@ -4,6 +4,7 @@
 //! that the status shows to be missing. So replicas catch up after lost messages or a partition,
 //! even if no client sends a request.
 
+use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Replica, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
@@ -89,11 +90,12 @@ impl Replica {
         if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
             self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
-        self.forward_overdue_requests();
+        let overdue = self.mempool.take_overdue(self.watchdog.timeout(), observe!(self));
+        self.forward(overdue);
         self.fetch_decided();
         self.free_unused_states();
         if idle {
-            self.fairness.prune(self.pool.min_excused());
+            self.watchdog.prune(self.mempool.pool());
         }
     }
 
@@ -101,7 +103,7 @@ impl Replica {
     fn is_idle(&self) -> bool {
         self.may_vote()
             && self.is_active()
-            && self.pool.held() == 0
+            && self.mempool.pool().held() == 0
             && self.reads.blocked_since(self.executed()).is_none()
             && !self.needs_empty_batches()
             && self.highest_seen() == self.executed()
@@ -179,7 +181,7 @@ impl Replica {
             self.answer(from, messages.map(PeerMessage::ViewChange).collect());
         }
         // Or the primary is proven faulty, and the peer lacks the evidence.
-        let evidence = self.accusations.against(self.committee.primary(status.view));
+        let evidence = self.watchdog.accusations.against(self.committee.primary(status.view));
         if let Some(evidence) = evidence.filter(|_| status.view < self.view()).cloned() {
             self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
         }
@@ -194,7 +196,7 @@ impl Replica {
         let longest = self.settings.max_view_change_timeout.halved();
         let pause = SIGNATURE_CHECK_TIME.times(signatures as u64).min(longest);
         // A peer that missed the original must get a copy before it gives up on the view.
-        let first_pause = pause.min(self.progress.timeout().halved());
+        let first_pause = pause.min(self.watchdog.timeout().halved());
         self.peers.try_repeat_view(to, self.now.instant, first_pause, pause)
     }
 
@@ -228,8 +230,8 @@ impl Replica {
         let now = self.now.instant;
         let long_ago = Instant(now.0.saturating_sub(self.settings.status_interval.0));
         // Large batches may still be on their way.
-        let max_transit = self.progress.timeout().halved().halved();
-        let transit = self.progress.agreement_time().times(2).min(max_transit);
+        let max_transit = self.watchdog.timeout().halved().halved();
+        let transit = self.watchdog.agreement_time().times(2).min(max_transit);
         let batch_pause = self.settings.status_interval.max(transit);
         let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);
         let max_bytes = max_answer_bytes(&self.epoch.parameters);

@@ -5,6 +5,7 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 
+use crate::observation::observe;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Notice, Replica, To};
@@ -303,27 +304,12 @@ impl Replica {
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
-        self.progress.note_fetched(seq.since(previous.executed()));
-        let waiting = self.pool.oldest();
-        self.remove_settled_requests();
-        if self.pool.oldest() != waiting {
-            self.progress.note_operation(self.now.instant);
-        }
-        self.mark_proposed_requests();
+        let was_awaited = self.mempool.on_state_fetched(observe!(self));
+        let skipped = seq.since(previous.executed());
+        self.watchdog.on_state_fetched(skipped, was_awaited, self.now.instant);
         self.update_empty_batch_timer();
         self.execute_decided();
         self.propose();
-    }
-
-    /// Marks only the requests of current proposals as proposed.
-    ///
-    /// The skipped batches may have refused requests, which need another place in the order.
-    fn mark_proposed_requests(&mut self) {
-        self.pool.forget_proposed();
-        let accepted = self.views.accepted(self.executed().next());
-        for batch in accepted.filter_map(|(_, digest)| self.entries.batch(digest)) {
-            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
-        }
     }
 
     /// Sends a part of a checkpoint's state, or only its changes since an older checkpoint.

@@ -3,11 +3,9 @@
 //! Safety does not need evidence. But a primary that equivocates can delay all requests without
 //! ever exceeding a timeout. Evidence ends its view at once. It counts in its epoch only.
 
-use crate::effects::Record;
-use crate::{Notice, Replica, To, ViewChangeReason};
-use quorate_core::types::{Instant, ReplicaId, View};
+use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire;
-use quorate_message::{ActiveEpoch, Evidence, PeerMessage, Reject, Verified};
+use quorate_message::{ActiveEpoch, Evidence, Verified};
 use std::mem::discriminant;
 use std::sync::Arc;
 
@@ -31,12 +29,18 @@ pub(crate) struct Accusations {
     id: ReplicaId,
     epoch: Arc<ActiveEpoch>,
     records: Vec<Verified<Evidence>>,
+    /// Disables EV-2. Only the simulator can set it.
     tolerates_faulty_primaries: bool,
 }
 
 impl Accusations {
     pub(crate) fn new(id: ReplicaId, epoch: Arc<ActiveEpoch>) -> Accusations {
         Accusations { id, epoch, records: Vec::new(), tolerates_faulty_primaries: false }
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn tolerate_faulty_primaries(&mut self) {
+        self.tolerates_faulty_primaries = true;
     }
 
     /// Drops the evidence of the epoch that ended.
@@ -52,7 +56,7 @@ impl Accusations {
     /// Keeps evidence, unless it adds nothing or exceeds a limit. Returns whether it was added.
     ///
     /// One record for each replica and kind is enough.
-    fn add(&mut self, evidence: &Verified<Evidence>) -> bool {
+    pub(crate) fn add(&mut self, evidence: &Verified<Evidence>) -> bool {
         let is_known = self.records.iter().any(|known| is_same_accusation(known, evidence));
         let is_full = self.records.len() >= MAX_EVIDENCE;
         let max_bytes = self.epoch.parameters.max_evidence_bytes(self.epoch.committee());
@@ -73,10 +77,10 @@ impl Accusations {
     }
 
     /// The records that a compacted log repeats.
-    pub(crate) fn repeated(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn repeated(&self) -> impl Iterator<Item = Evidence> {
         let records = self.records.iter().map(|evidence| &**evidence);
         let small = records.filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_BYTES);
-        small.cloned().map(Record::Evidence)
+        small.cloned()
     }
 
     /// The smallest evidence against a replica.
@@ -96,45 +100,5 @@ impl Accusations {
             && is_faulty(&primary)
             && !self.tolerates_faulty_primaries
             && committee.replicas().filter(is_faulty).count() <= committee.faults()
-    }
-}
-
-impl Replica {
-    /// Keeps evidence, and sends it to all peers if it is new (EV-1).
-    pub(crate) fn report_evidence(&mut self, evidence: Option<Verified<Evidence>>) {
-        let Some(evidence) = evidence else { return };
-        if self.on_evidence(&evidence).is_ok() {
-            self.out.send(To::Everyone, PeerMessage::Evidence(evidence.into_inner()));
-        }
-    }
-
-    /// Records evidence if it is new.
-    pub(crate) fn on_evidence(&mut self, evidence: &Verified<Evidence>) -> Result<(), Reject> {
-        if !self.accusations.add(evidence) {
-            return Err(Reject::Duplicate);
-        }
-        self.out.record(Record::Evidence(Evidence::clone(evidence)));
-        self.out.notice(Notice::Evidence(Evidence::clone(evidence)));
-        Ok(())
-    }
-
-    /// Disables EV-2: this replica follows primaries that are proven faulty.
-    ///
-    /// The simulator uses this to test faulty primaries for longer.
-    pub fn tolerate_faulty_primaries(&mut self) {
-        self.accusations.tolerates_faulty_primaries = true;
-    }
-
-    /// Now, if this replica must leave the view of a faulty primary.
-    pub(crate) fn faulty_primary_deadline(&self) -> Option<Instant> {
-        let must_leave = self.may_vote() && self.accusations.skips(self.view());
-        must_leave.then_some(self.now.instant)
-    }
-
-    /// Asks for the next view if the primary is proven faulty.
-    pub(crate) fn leave_faulty_primary(&mut self) {
-        if self.faulty_primary_deadline().is_some() {
-            self.suspect_primary(ViewChangeReason::ProvenFaulty);
-        }
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! A backup records which requester each executed batch served.
 
-use crate::mempool::pool::Requester;
+use crate::mempool::Requester;
 use quorate_core::types::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The requests that were served, by the number of the batch that served them.
 #[derive(Default)]
-pub(crate) struct Fairness {
+pub(super) struct Fairness {
     served: BTreeMap<Seq, Vec<(Requester, u64)>>,
     /// Batches that had room for further requests.
     with_room: BTreeSet<Seq>,
@@ -36,7 +36,7 @@ struct Share {
 
 impl Fairness {
     /// Records that a batch served a request for the first time.
-    pub(crate) fn record(&mut self, seq: Seq, requester: Requester, number: u64) {
+    pub(super) fn record(&mut self, seq: Seq, requester: Requester, number: u64) {
         self.served.entry(seq).or_default().push((requester, number));
         self.requests += 1;
         while self.requests > MAX_REQUESTS
@@ -47,7 +47,7 @@ impl Fairness {
     }
 
     /// Whether the latest batch used at least half of its maximum size.
-    pub(crate) fn is_latest_large(&self) -> bool {
+    pub(super) fn is_latest_large(&self) -> bool {
         self.latest.is_some_and(|(_, fill)| fill >= 50)
     }
 
@@ -55,7 +55,7 @@ impl Fairness {
     ///
     /// A batch had room if the next one would have fitted, too. A correct primary then left nobody out:
     /// the next one begins with the request that did not fit.
-    pub(crate) fn record_fill(&mut self, seq: Seq, fill: u64) {
+    pub(super) fn record_fill(&mut self, seq: Seq, fill: u64) {
         const MAX_TOGETHER: u64 = 97;
         let before = self.latest.replace((seq, fill));
         if let Some((last, before)) = before
@@ -75,7 +75,7 @@ impl Fairness {
     }
 
     /// Deletes the records up to the lowest excused number of all waiting requests.
-    pub(crate) fn prune(&mut self, min_excused: Option<Seq>) {
+    pub(super) fn prune(&mut self, min_excused: Option<Seq>) {
         match min_excused {
             Some(seq) => self.remove_through(seq),
             None => self.clear(),
@@ -83,7 +83,7 @@ impl Fairness {
     }
 
     /// Deletes all records.
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         (self.served, self.requests) = (BTreeMap::new(), 0);
         self.with_room.clear();
     }
@@ -95,7 +95,7 @@ impl Fairness {
     /// each request of this requester that was served. So a requester with a backlog cannot accuse
     /// a fair primary. One whose request is left out can, because its window ends and it runs out
     /// of numbers.
-    pub(crate) fn is_any_starved(&self, waiting: impl Iterator<Item = (Requester, Seq)>) -> bool {
+    pub(super) fn is_any_starved(&self, waiting: impl Iterator<Item = (Requester, Seq)>) -> bool {
         let mut waiting: Vec<(Seq, Requester)> =
             waiting.map(|(requester, excused_through)| (excused_through, requester)).collect();
         waiting.sort_unstable();
