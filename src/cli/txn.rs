@@ -4,7 +4,7 @@ use super::access::{CommonArgs, json_item, quote_truncated};
 use super::{Exit, Failure, files};
 use clap::Args;
 use quorate_client::{KeyValueClient, TxnResult};
-use quorate_kv::{Action, Block, Compare, Delete, Item, Outcome, Range, Relation, Target};
+use quorate_kv::{Action, Block, Compare, Delete, Item, KvOutcome, Range, Relation, Target};
 use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -103,9 +103,9 @@ impl Txn {
 
 fn text(result: &TxnResult) -> String {
     let lines = result.outcomes.iter().map(|outcome| match outcome {
-        Outcome::Put { .. } => "written\n".to_owned(),
-        Outcome::Deleted { count, .. } => format!("deleted {count}\n"),
-        Outcome::Range { items, .. } => {
+        KvOutcome::Put { .. } => "written\n".to_owned(),
+        KvOutcome::Deleted { count, .. } => format!("deleted {count}\n"),
+        KvOutcome::Range { items, .. } => {
             let line = |item: &Item| {
                 format!("{} {}\n", quote_truncated(&item.key), quote_truncated(&item.value))
             };
@@ -117,13 +117,13 @@ fn text(result: &TxnResult) -> String {
     format!("revision {}\n{lines}", result.at.revision)
 }
 
-fn in_json(outcome: &Outcome) -> Value {
+fn in_json(outcome: &KvOutcome) -> Value {
     match outcome {
-        Outcome::Range { items, next, .. } => {
+        KvOutcome::Range { items, next, .. } => {
             let items: Vec<Value> = items.iter().map(json_item).collect();
             json!({ "items": items, "is_complete": next.is_none() })
         }
-        Outcome::Deleted { count, .. } => json!({ "deleted": count }),
+        KvOutcome::Deleted { count, .. } => json!({ "deleted": count }),
         _ => json!({}),
     }
 }

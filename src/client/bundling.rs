@@ -183,7 +183,7 @@ impl Bundler {
 mod tests {
     use super::*;
     use crate::Error;
-    use quorate_session::Outcome;
+    use quorate_session::TicketOutcome;
     use tokio::sync::oneshot;
 
     const DEADLINE: Instant = Instant(1_000_000);
@@ -205,7 +205,7 @@ mod tests {
         bundler: &mut Bundler,
         now: Instant,
         operations: &[&str],
-    ) -> oneshot::Receiver<Result<Outcome, Error>> {
+    ) -> oneshot::Receiver<Result<TicketOutcome, Error>> {
         let (answer, receiver) = oneshot::channel();
         let operations = operations.iter().map(|operation| Blob::from(*operation)).collect();
         bundler.push(now, operations, DEADLINE, answer);

@@ -3,12 +3,12 @@
 use super::error::Error;
 use quorate_core::types::Instant;
 use quorate_core::wire::Blob;
-use quorate_session::outcome::{OperationOutcome, Outcome};
+use quorate_session::outcome::{OperationOutcome, TicketOutcome};
 use quorate_session::requests::outcome_of_bundle;
 use tokio::sync::oneshot;
 
 /// Sends the outcome to a waiting caller.
-pub(super) type AnswerSender = oneshot::Sender<Result<Outcome, Error>>;
+pub(super) type AnswerSender = oneshot::Sender<Result<TicketOutcome, Error>>;
 
 /// A waiting caller, with its part of a bundle.
 pub(super) struct Caller {
@@ -23,7 +23,7 @@ pub(super) type Callers = Vec<Caller>;
 
 impl Caller {
     /// Sends the outcome. Does nothing if the caller no longer waits.
-    pub(super) fn answer(self, outcome: Result<Outcome, Error>) {
+    pub(super) fn answer(self, outcome: Result<TicketOutcome, Error>) {
         let _ = self.answer.send(outcome);
     }
 }
@@ -33,20 +33,23 @@ impl Caller {
 /// Returns the callers whose numbers were all used by other sessions. Their operations will never
 /// be executed, and can be submitted again (CL-3). For a whole bundle the session does that
 /// itself.
-pub(super) fn answer_each(mut callers: Callers, outcome: Result<Outcome, Error>) -> Callers {
+pub(super) fn answer_each(mut callers: Callers, outcome: Result<TicketOutcome, Error>) -> Callers {
     if callers.len() == 1 {
         callers.remove(0).answer(outcome);
         return callers;
     }
     let mut resubmit = Vec::new();
     match outcome {
-        Ok(Outcome::Done(mut done)) => {
+        Ok(TicketOutcome::Done(mut done)) => {
             for caller in callers.into_iter().rev() {
                 let own = done.split_off(done.len() - caller.operations.len());
-                caller.answer(Ok(Outcome::Done(own)));
+                caller.answer(Ok(TicketOutcome::Done(own)));
             }
         }
-        Ok(Outcome::Refused { mut outcomes, .. } | Outcome::Superseded { mut outcomes }) => {
+        Ok(
+            TicketOutcome::Refused { mut outcomes, .. }
+            | TicketOutcome::Superseded { mut outcomes },
+        ) => {
             for caller in callers.into_iter().rev() {
                 let own = outcomes.split_off(outcomes.len() - caller.operations.len());
                 if own.iter().all(OperationOutcome::is_superseded) {
@@ -69,7 +72,7 @@ mod tests {
     use quorate_session::outcome::Done;
     use quorate_state::Refusal;
 
-    type AnswerReceiver = oneshot::Receiver<Result<Outcome, Error>>;
+    type AnswerReceiver = oneshot::Receiver<Result<TicketOutcome, Error>>;
 
     fn caller(operations: usize) -> (Caller, AnswerReceiver) {
         let (answer, receiver) = oneshot::channel();
@@ -83,7 +86,7 @@ mod tests {
 
     /// The answers to callers with one, two and one operations. `None` if the operations are to
     /// be submitted again.
-    fn answers(outcome: Outcome) -> Vec<Option<Outcome>> {
+    fn answers(outcome: TicketOutcome) -> Vec<Option<TicketOutcome>> {
         let (callers, receivers): (Vec<_>, Vec<_>) = [1, 2, 1].map(caller).into_iter().unzip();
         let resubmit = answer_each(callers, Ok(outcome));
         let answer = |mut receiver: AnswerReceiver| {
@@ -103,11 +106,11 @@ mod tests {
     fn each_caller_gets_results_of_its_own_operations() {
         let all = (0..4).map(done).collect();
         assert_eq!(
-            answers(Outcome::Done(all)),
+            answers(TicketOutcome::Done(all)),
             [
-                Some(Outcome::Done(vec![done(0)])),
-                Some(Outcome::Done(vec![done(1), done(2)])),
-                Some(Outcome::Done(vec![done(3)])),
+                Some(TicketOutcome::Done(vec![done(0)])),
+                Some(TicketOutcome::Done(vec![done(1), done(2)])),
+                Some(TicketOutcome::Done(vec![done(3)])),
             ]
         );
     }
@@ -119,11 +122,11 @@ mod tests {
         let executed = |result| OperationOutcome::Done(done(result));
         let outcomes = vec![executed(0), executed(1), superseded(12), refused.clone()];
         assert_eq!(
-            answers(Outcome::Superseded { outcomes }),
+            answers(TicketOutcome::Superseded { outcomes }),
             [
-                Some(Outcome::Done(vec![done(0)])),
-                Some(Outcome::Superseded { outcomes: vec![executed(1), superseded(12)] }),
-                Some(Outcome::Refused { reason: refusal, outcomes: vec![refused] }),
+                Some(TicketOutcome::Done(vec![done(0)])),
+                Some(TicketOutcome::Superseded { outcomes: vec![executed(1), superseded(12)] }),
+                Some(TicketOutcome::Refused { reason: refusal, outcomes: vec![refused] }),
             ]
         );
     }
@@ -133,8 +136,8 @@ mod tests {
         let executed = OperationOutcome::Done(done(3));
         let outcomes = vec![superseded(10), superseded(11), superseded(12), executed];
         assert_eq!(
-            answers(Outcome::Superseded { outcomes }),
-            [None, None, Some(Outcome::Done(vec![done(3)]))]
+            answers(TicketOutcome::Superseded { outcomes }),
+            [None, None, Some(TicketOutcome::Done(vec![done(3)]))]
         );
     }
 }

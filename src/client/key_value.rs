@@ -6,10 +6,12 @@ use super::{Items, Lease, Lock, Watch};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    Action, Block, Compare, Item, KvOperation, KvRefusal, KvResult, LeaseOperation, Outcome, Put,
+    Action, Block, Compare, Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseOperation, Put,
     Range,
 };
-use quorate_session::outcome::{Answer, Answers, Done, Freshness, ReadSource, ReceiptFailure};
+use quorate_session::outcome::{
+    Done, Freshness, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses,
+};
 use quorate_session::receipt::Receipt;
 use quorate_state::KeyRange;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -90,7 +92,7 @@ pub struct TxnResult {
     /// Whether all comparisons were successful.
     pub has_matched: bool,
     /// The outcomes of the executed actions, in order.
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<KvOutcome>,
     /// When the transaction was executed.
     pub at: Written,
 }
@@ -212,7 +214,7 @@ impl KeyValueClient {
     /// Deletes a key. Returns whether it existed.
     pub async fn delete(&self, key: &[u8]) -> Result<(Written, bool), Error> {
         match self.execute(KvOperation::delete(key)).await? {
-            (at, Outcome::Deleted { count, .. }) => Ok((at, count > 0)),
+            (at, KvOutcome::Deleted { count, .. }) => Ok((at, count > 0)),
             _ => Err(Error::Unreadable),
         }
     }
@@ -227,8 +229,8 @@ impl KeyValueClient {
         let operation = KvOperation::compare_and_set(key, expected, value);
         let TxnResult { has_matched, outcomes, at } = self.transaction(operation).await?;
         match outcomes.into_iter().next() {
-            Some(Outcome::Put { .. }) if has_matched => Ok(CasResult::Set(at)),
-            Some(Outcome::Range { items, .. }) => {
+            Some(KvOutcome::Put { .. }) if has_matched => Ok(CasResult::Set(at)),
+            Some(KvOutcome::Range { items, .. }) => {
                 Ok(CasResult::Mismatch { found: items.into_iter().next(), at })
             }
             _ => Err(Error::Unreadable),
@@ -315,7 +317,7 @@ impl KeyValueClient {
     /// Executes an operation on leases. Returns the time to live, the remaining time and the keys.
     pub async fn lease(&self, operation: LeaseOperation) -> Result<(Span, Span, Vec<Blob>), Error> {
         match self.execute(KvOperation::Lease(operation)).await? {
-            (_, Outcome::Lease { ttl, remaining, keys }) => {
+            (_, KvOutcome::Lease { ttl, remaining, keys }) => {
                 Ok((ttl, remaining, keys.into_iter().collect()))
             }
             _ => Err(Error::Unreadable),
@@ -325,7 +327,7 @@ impl KeyValueClient {
     /// The numbers of this client's leases, or of all leases if it has all rights.
     pub async fn leases(&self) -> Result<Vec<u64>, Error> {
         match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
-            (_, Outcome::Leases(all)) => Ok(all.into_iter().collect()),
+            (_, KvOutcome::Leases(all)) => Ok(all.into_iter().collect()),
             _ => Err(Error::Unreadable),
         }
     }
@@ -340,19 +342,19 @@ impl KeyValueClient {
 
     /// The latest revision.
     pub async fn revision(&self) -> Result<u64, Error> {
-        self.revision_by(Answers::latest).await
+        self.revision_by(ReplicaResponses::latest).await
     }
 
     /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered operation while
     /// others write, so it does not count against the client's rate.
     pub(super) async fn recent_revision(&self) -> Result<u64, Error> {
-        self.revision_by(Answers::reached).await
+        self.revision_by(ReplicaResponses::reached).await
     }
 
     /// Chooses among the revisions that the replicas report, or else orders the query (RD-10).
     async fn revision_by(
         &self,
-        choose: fn(&Answers, Vec<u64>) -> Option<u64>,
+        choose: fn(&ReplicaResponses, Vec<u64>) -> Option<u64>,
     ) -> Result<u64, Error> {
         if let Ok(answers) = self.client.read_each(KvOperation::Revision.to_bytes().into()).await {
             let revisions = answers.results.iter().filter_map(|result| decode(result).ok());
@@ -409,7 +411,7 @@ impl KeyValueClient {
         how: ReadMode,
     ) -> Result<ReadResult<ListResult>, Error> {
         match self.read(KvOperation::Do(Action::Range(range)), how).await? {
-            (how, Outcome::Range { items, count, next }) => {
+            (how, KvOutcome::Range { items, count, next }) => {
                 let items = items.into_iter().collect();
                 Ok(ReadResult { found: ListResult { items, count, next }, how })
             }
@@ -418,7 +420,7 @@ impl KeyValueClient {
     }
 
     /// Executes any operation. Returns its outcome, and when it was executed.
-    pub async fn execute(&self, operation: KvOperation) -> Result<(Written, Outcome), Error> {
+    pub async fn execute(&self, operation: KvOperation) -> Result<(Written, KvOutcome), Error> {
         operation.check().map_err(Error::Service)?;
         let Done { seq, result } = self.order(operation.to_bytes().into()).await?;
         let (revision, outcome) = decode(&result)?;
@@ -426,7 +428,7 @@ impl KeyValueClient {
     }
 
     async fn transaction(&self, operation: KvOperation) -> Result<TxnResult, Error> {
-        let (at, Outcome::Txn(blocks)) = self.execute(operation).await? else {
+        let (at, KvOutcome::Txn(blocks)) = self.execute(operation).await? else {
             return Err(Error::Unreadable);
         };
         let first = blocks.into_iter().next().ok_or(Error::Unreadable)?;
@@ -449,7 +451,7 @@ impl KeyValueClient {
     }
 
     /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may repeat that.
-    async fn read_past(&self, operation: Blob) -> Result<Answer, Error> {
+    async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let answer = self.client.read_past(operation.clone()).await?;
         match KvResult::from_bytes(&answer.result) {
             Ok(KvResult::Refused(KvRefusal::Compacted)) | Ok(KvResult::Done { .. }) => Ok(answer),
@@ -461,7 +463,7 @@ impl KeyValueClient {
         &self,
         operation: KvOperation,
         how: ReadMode,
-    ) -> Result<(ReadSource, Outcome), Error> {
+    ) -> Result<(ReadSource, KvOutcome), Error> {
         operation.check().map_err(Error::Service)?;
         let bytes = Blob::from(operation.to_bytes());
         let is_past =
@@ -493,7 +495,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The revision and the outcome in a result.
-fn decode(result: &[u8]) -> Result<(u64, Outcome), Error> {
+fn decode(result: &[u8]) -> Result<(u64, KvOutcome), Error> {
     match KvResult::from_bytes(result).map_err(|_| Error::Unreadable)? {
         KvResult::Done { revision, outcome } => Ok((revision, outcome)),
         KvResult::Refused(refusal) => Err(Error::Service(refusal)),

@@ -4,7 +4,7 @@ use super::error::Error;
 use super::{KeyValueClient, ReadMode, Written};
 use quorate_core::types::{Instant, Span};
 use quorate_kv::{
-    Action, Content, Item, KvOperation, KvRefusal, LeaseOperation, Outcome, Put, Range,
+    Action, Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseOperation, Put, Range,
 };
 use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
@@ -170,7 +170,7 @@ impl KeyValueClient {
     async fn execute_persistently(
         &self,
         operation: &KvOperation,
-    ) -> Result<(Written, Outcome), Error> {
+    ) -> Result<(Written, KvOutcome), Error> {
         loop {
             match self.execute(operation.clone()).await {
                 Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
@@ -182,7 +182,7 @@ impl KeyValueClient {
     /// Puts the key of a lease into the queue under a name.
     pub async fn enter_queue(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<Entry, Error> {
         let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
-        let Outcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
+        let KvOutcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
         let is_new = blocks.iter().any(|block| block.has_matched);
         Ok(Entry { key: key_in_queue(name, lease), revision: at.revision, is_new })
     }

@@ -69,7 +69,7 @@ use quorate_message::{CommandResult, SignedCommand, ToClient};
 use quorate_net as net;
 use quorate_net::{Directory, Endpoint, Identity, PeerConnections};
 use quorate_session::outcome::{
-    Answer, Answers, Done, Freshness, Outcome, ReadFailure, ReceiptFailure,
+    Done, Freshness, ReadFailure, ReadResponse, ReceiptFailure, ReplicaResponses, TicketOutcome,
 };
 use quorate_session::receipt::Receipt;
 use quorate_session::{Query, Session, Settings, Setup, Start};
@@ -235,7 +235,7 @@ impl Client {
     /// it has no room for all results (CL-7).
     pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
         match self.send(Request::Submit(operations)).await? {
-            Outcome::Done(done) | Outcome::Receipted { done, .. } => Ok(done),
+            TicketOutcome::Done(done) | TicketOutcome::Receipted { done, .. } => Ok(done),
             other => Err(error_of_submission(other)),
         }
     }
@@ -248,7 +248,7 @@ impl Client {
         operations: Vec<Blob>,
     ) -> Result<(Vec<Done>, Result<Vec<Receipt>, ReceiptFailure>), Error> {
         match self.send(Request::SubmitWithReceipts(operations)).await? {
-            Outcome::Receipted { done, receipts } => Ok((done, receipts)),
+            TicketOutcome::Receipted { done, receipts } => Ok((done, receipts)),
             other => Err(error_of_submission(other)),
         }
     }
@@ -256,26 +256,26 @@ impl Client {
     /// Reads the latest data (RD-2). If the replicas do not agree in time, the read is ordered.
     ///
     /// The caller must make sure that the operation does not write.
-    pub async fn read(&self, operation: Blob) -> Result<Answer, Error> {
+    pub async fn read(&self, operation: Blob) -> Result<ReadResponse, Error> {
         answer_of(self.send(Request::Read(Query::Latest, operation)).await?)
     }
 
     /// Reads data that never changes, such as that of an earlier revision (RD-9).
-    pub async fn read_past(&self, operation: Blob) -> Result<Answer, Error> {
+    pub async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         answer_of(self.send(Request::Read(Query::Past, operation)).await?)
     }
 
     /// Asks each replica for its own state (RD-10). Fails without a quorum.
-    pub async fn read_each(&self, operation: Blob) -> Result<Answers, Error> {
+    pub async fn read_each(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
         match self.send(Request::Read(Query::Each, operation)).await? {
-            Outcome::Each(answers) => Ok(answers),
+            TicketOutcome::Each(answers) => Ok(answers),
             other => answer_of(other).and(Err(Error::Unreadable)),
         }
     }
 
     /// Sends a query that the replicas answer when the data has changed. None if it has not for some
     /// seconds.
-    pub async fn wait(&self, operation: Blob) -> Result<Option<Answer>, Error> {
+    pub async fn wait(&self, operation: Blob) -> Result<Option<ReadResponse>, Error> {
         let request = Request::Read(Query::Change, operation);
         match self.send(request).await.and_then(answer_of) {
             Err(Error::NoQuorum { .. }) => Ok(None),
@@ -295,7 +295,7 @@ impl Client {
         &self,
         operation: Blob,
         freshness: Freshness,
-    ) -> Result<Answer, Error> {
+    ) -> Result<ReadResponse, Error> {
         answer_of(self.send(Request::ReadProved(operation, freshness)).await?)
     }
 
@@ -331,7 +331,7 @@ impl Client {
         }
     }
 
-    async fn send(&self, request: Request) -> Result<Outcome, Error> {
+    async fn send(&self, request: Request) -> Result<TicketOutcome, Error> {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant(micros(self.began.elapsed() + self.timeout));
         let command = Command::Send { request, deadline, answer };
@@ -341,38 +341,38 @@ impl Client {
 }
 
 /// Converts the outcome of a bundle that was not fully executed.
-fn error_of_submission(outcome: Outcome) -> Error {
+fn error_of_submission(outcome: TicketOutcome) -> Error {
     match outcome {
-        Outcome::Refused { reason, outcomes } if count_executed(&outcomes) == 0 => {
+        TicketOutcome::Refused { reason, outcomes } if count_executed(&outcomes) == 0 => {
             Error::Refused(reason)
         }
-        Outcome::Refused { outcomes, .. } | Outcome::Superseded { outcomes } => {
+        TicketOutcome::Refused { outcomes, .. } | TicketOutcome::Superseded { outcomes } => {
             Error::PartlyExecuted { outcomes }
         }
-        Outcome::Done(_)
-        | Outcome::Receipted { .. }
-        | Outcome::Unknown { .. }
-        | Outcome::NotSent
-        | Outcome::Read(_)
-        | Outcome::Each(_)
-        | Outcome::ReadFailure(_) => {
+        TicketOutcome::Done(_)
+        | TicketOutcome::Receipted { .. }
+        | TicketOutcome::Unknown { .. }
+        | TicketOutcome::NotSent
+        | TicketOutcome::Read(_)
+        | TicketOutcome::Each(_)
+        | TicketOutcome::ReadFailure(_) => {
             unreachable!("a success, an outcome that the driver converts, or one of a read")
         }
     }
 }
 
-fn answer_of(outcome: Outcome) -> Result<Answer, Error> {
+fn answer_of(outcome: TicketOutcome) -> Result<ReadResponse, Error> {
     match outcome {
-        Outcome::Read(answer) => Ok(answer),
-        Outcome::ReadFailure(ReadFailure::Refused(refusal)) => Err(Error::Refused(refusal)),
-        Outcome::ReadFailure(failure) => Err(Error::ReadFailure(failure)),
-        Outcome::Done(_)
-        | Outcome::Receipted { .. }
-        | Outcome::Refused { .. }
-        | Outcome::Superseded { .. }
-        | Outcome::Each(_)
-        | Outcome::Unknown { .. }
-        | Outcome::NotSent => unreachable!("reads have no outcomes of bundles"),
+        TicketOutcome::Read(answer) => Ok(answer),
+        TicketOutcome::ReadFailure(ReadFailure::Refused(refusal)) => Err(Error::Refused(refusal)),
+        TicketOutcome::ReadFailure(failure) => Err(Error::ReadFailure(failure)),
+        TicketOutcome::Done(_)
+        | TicketOutcome::Receipted { .. }
+        | TicketOutcome::Refused { .. }
+        | TicketOutcome::Superseded { .. }
+        | TicketOutcome::Each(_)
+        | TicketOutcome::Unknown { .. }
+        | TicketOutcome::NotSent => unreachable!("reads have no outcomes of bundles"),
     }
 }
 

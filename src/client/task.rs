@@ -12,7 +12,9 @@ use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, Member, ToClient, VerifiedGenesis};
 use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections, Received};
-use quorate_session::outcome::{Freshness, Outcome, ReadFailure, Recipient, SubmitError, Ticket};
+use quorate_session::outcome::{
+    Freshness, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome,
+};
 use quorate_session::{Query, Session};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -381,16 +383,20 @@ impl Driver {
         self.in_progress.remove(&ticket)
     }
 
-    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome) {
+    fn on_outcome(&mut self, ticket: Ticket, outcome: TicketOutcome) {
         let answer = match outcome {
-            Outcome::Unknown { declined } => {
+            TicketOutcome::Unknown { declined } => {
                 let now = self.now();
                 self.session.abandon(now, ticket);
                 Err(self.error_of_unknown(declined))
             }
-            Outcome::NotSent => Err(self.error_of_unsent()),
-            Outcome::ReadFailure(ReadFailure::TimedOut) => Err(self.error_of_unanswered_read()),
-            Outcome::ReadFailure(ReadFailure::Declined(refusal)) => Err(error_of_refusal(refusal)),
+            TicketOutcome::NotSent => Err(self.error_of_unsent()),
+            TicketOutcome::ReadFailure(ReadFailure::TimedOut) => {
+                Err(self.error_of_unanswered_read())
+            }
+            TicketOutcome::ReadFailure(ReadFailure::Declined(refusal)) => {
+                Err(error_of_refusal(refusal))
+            }
             other => Ok(other),
         };
         if let Some(callers) = self.take_callers(ticket) {
@@ -710,7 +716,7 @@ mod tests {
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
 
-    type AnswerReceiver = oneshot::Receiver<Result<Outcome, Error>>;
+    type AnswerReceiver = oneshot::Receiver<Result<TicketOutcome, Error>>;
 
     /// A time so late that the maximum delay of a bundle never ends in a test.
     const LATER: Instant = Instant(u64::MAX / 2);
@@ -756,12 +762,12 @@ mod tests {
             [send(&mut driver, Request::Submit).await, send(&mut driver, Request::Submit).await];
         assert_eq!(sent_to_primary(&driver), 1, "the others wait");
         deliver_replies(&mut driver, 1).await;
-        assert!(matches!(first.try_recv(), Ok(Ok(Outcome::Done(_)))));
+        assert!(matches!(first.try_recv(), Ok(Ok(TicketOutcome::Done(_)))));
         assert_eq!(sent_to_primary(&driver), 2, "the others form one bundle");
         deliver_replies(&mut driver, 2).await;
         deliver_replies(&mut driver, 3).await;
         others.iter_mut().for_each(|other| {
-            assert!(matches!(other.try_recv(), Ok(Ok(Outcome::Done(_)))));
+            assert!(matches!(other.try_recv(), Ok(Ok(TicketOutcome::Done(_)))));
         });
         assert_eq!(driver.deadline(), None);
     }

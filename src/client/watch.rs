@@ -4,7 +4,7 @@ use super::KeyValueClient;
 use super::error::Error;
 use futures_core::Stream;
 use quorate_core::wire::Blob;
-use quorate_kv::{Event, KvOperation, KvRefusal, KvResult, Outcome, Watch as Question};
+use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, KvResult, Watch as Question};
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -138,7 +138,7 @@ impl Watch {
                 self.answers = MAX_SINGLE;
                 Ok(())
             }
-            Some(KvResult::Done { outcome: Outcome::Events { events, through }, .. }) => {
+            Some(KvResult::Done { outcome: KvOutcome::Events { events, through }, .. }) => {
                 self.answers += 1;
                 // The last events may belong to a revision that has more of them.
                 let rest = events.iter().filter(|event| event.revision > through).count();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOperation,
-    Outcome, Put, Range, Relation, Sort, Target,
+    KvOutcome, Put, Range, Relation, Sort, Target,
 };
 use quorate_state::KeyRange;
 use tonic::Status;
@@ -208,10 +208,10 @@ pub(super) fn transaction_response(
     Responses { outcomes, before, has_changed: false }.block(0)
 }
 
-fn is_change(outcome: &Outcome) -> bool {
+fn is_change(outcome: &KvOutcome) -> bool {
     match outcome {
-        Outcome::Put { .. } => true,
-        Outcome::Deleted { count, .. } => *count > 0,
+        KvOutcome::Put { .. } => true,
+        KvOutcome::Deleted { count, .. } => *count > 0,
         _ => false,
     }
 }
@@ -227,24 +227,24 @@ impl Responses {
             let header =
                 Some(pb::ResponseHeader { revision: signed(revision), ..Default::default() });
             let response = match outcome {
-                Outcome::Nested(nested) => {
+                KvOutcome::Nested(nested) => {
                     let response = self.block(nested as usize)?;
                     Response::ResponseTxn(pb::TxnResponse {
                         header: Some(Default::default()),
                         ..response
                     })
                 }
-                Outcome::Put { previous } => {
+                KvOutcome::Put { previous } => {
                     let prev_kv = previous.map(key_value);
                     Response::ResponsePut(pb::PutResponse { header, prev_kv })
                 }
-                Outcome::Deleted { count, previous } => {
+                KvOutcome::Deleted { count, previous } => {
                     let prev_kvs = previous.into_iter().map(key_value).collect();
                     let deleted = signed(count);
                     let response = pb::DeleteRangeResponse { header, deleted, prev_kvs };
                     Response::ResponseDeleteRange(response)
                 }
-                Outcome::Range { items, count, next } => {
+                KvOutcome::Range { items, count, next } => {
                     let kvs = items.into_iter().map(key_value).collect();
                     let (more, count) = (next.is_some(), signed(count));
                     Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })

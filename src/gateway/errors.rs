@@ -72,8 +72,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// Repeats a request that the cluster refuses because of the client's rate. etcd slows clients down, and
 /// refuses nothing.
-pub(super) async fn patiently<T, Answer: Future<Output = Result<T, Error>>>(
-    mut request: impl FnMut() -> Answer,
+pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
+    mut request: impl FnMut() -> Attempt,
 ) -> Result<T, Error> {
     let mut waited = Duration::ZERO;
     loop {

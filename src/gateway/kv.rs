@@ -9,7 +9,7 @@ use quorate_client::ListResult;
 use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    Action, Content, Field, Item, KvOperation, MAX_OPERATION_BYTES, Outcome, Range, Sort,
+    Action, Content, Field, Item, KvOperation, KvOutcome, MAX_OPERATION_BYTES, Range, Sort,
 };
 use quorate_state::KeyRange;
 use std::pin::Pin;
@@ -197,7 +197,7 @@ impl Gateway {
     }
 
     /// Executes an operation. Returns its result, and the revision after it.
-    pub(super) async fn execute(&self, operation: KvOperation) -> Result<(u64, Outcome), Status> {
+    pub(super) async fn execute(&self, operation: KvOperation) -> Result<(u64, KvOutcome), Status> {
         let done = errors::patiently(|| self.0.client.execute(operation.clone())).await;
         let (at, outcome) = done.map_err(|error| errors::of(&error))?;
         Ok((at.revision, outcome))
@@ -247,7 +247,7 @@ impl Kv for Gateway {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let put = Action::Put(convert::put(request.get_ref())?);
-        let (revision, Outcome::Put { previous }) = self.execute(KvOperation::Do(put)).await?
+        let (revision, KvOutcome::Put { previous }) = self.execute(KvOperation::Do(put)).await?
         else {
             return Err(unexpected());
         };
@@ -261,7 +261,7 @@ impl Kv for Gateway {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let delete = Action::Delete(convert::delete(request.get_ref())?);
         let (revision, outcome) = self.execute(KvOperation::Do(delete)).await?;
-        let Outcome::Deleted { count, previous } = outcome else { return Err(unexpected()) };
+        let KvOutcome::Deleted { count, previous } = outcome else { return Err(unexpected()) };
         let prev_kvs = previous.into_iter().map(convert::key_value).collect();
         let (header, deleted) = (self.header(revision), signed(count));
         Ok(Response::new(pb::DeleteRangeResponse { header, deleted, prev_kvs }))
@@ -272,7 +272,7 @@ impl Kv for Gateway {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let operation = convert::transaction(request.get_ref())?;
-        let (revision, Outcome::Txn(blocks)) = self.execute(operation).await? else {
+        let (revision, KvOutcome::Txn(blocks)) = self.execute(operation).await? else {
             return Err(unexpected());
         };
         let response = convert::transaction_response(blocks.0, revision)?;

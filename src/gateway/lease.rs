@@ -8,7 +8,7 @@ use super::{Gateway, errors};
 use quorate_client::Error;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_kv::{KvOperation, KvRefusal, LeaseOperation, Outcome};
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal, LeaseOperation};
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,7 +39,7 @@ impl Gateway {
     async fn lease(&self, operation: LeaseOperation) -> Result<LeaseState, Error> {
         let execute = || self.0.client.execute(KvOperation::Lease(operation));
         match errors::patiently(execute).await? {
-            (at, Outcome::Lease { ttl, remaining, keys }) => {
+            (at, KvOutcome::Lease { ttl, remaining, keys }) => {
                 Ok((at.revision, ttl, remaining, keys.0))
             }
             _ => Err(Error::Unreadable),
@@ -151,7 +151,7 @@ impl Lease for Gateway {
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let all = self.execute(KvOperation::Lease(LeaseOperation::List)).await?;
-        let (revision, Outcome::Leases(all)) = all else { return Err(unexpected()) };
+        let (revision, KvOutcome::Leases(all)) = all else { return Err(unexpected()) };
         let leases = all.into_iter().map(|id| pb::LeaseStatus { id: id.cast_signed() }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(revision), leases }))
     }

@@ -14,7 +14,7 @@ use quorate_client::Entry;
 use quorate_client::Error;
 use quorate_core::types::Span;
 use quorate_kv::{
-    Action, Compare, Item, KvOperation, LeaseOperation, Outcome, Put, Range, Relation, Target,
+    Action, Compare, Item, KvOperation, KvOutcome, LeaseOperation, Put, Range, Relation, Target,
 };
 use quorate_session::lease::{Place, is_in_queue, queue};
 use quorate_state::KeyRange;
@@ -222,7 +222,7 @@ impl Gateway {
         // Other keys may have the same beginning.
         for range in [first, queue(name)] {
             let found = self.0.client.execute(KvOperation::Do(Action::Range(range))).await?;
-            let (at, Outcome::Range { items, .. }) = found else { return Err(Error::Unreadable) };
+            let (at, KvOutcome::Range { items, .. }) = found else { return Err(Error::Unreadable) };
             let is_empty = items.is_empty();
             let leader = items.into_iter().find(|item| is_in_queue(name, item));
             if leader.is_some() || is_empty {

@@ -11,7 +11,7 @@ use super::convert::signed;
 use super::kv::AnswerStream;
 use super::server::Authority;
 use super::{ETCD_VERSION, Gateway, errors};
-use quorate_kv::{KvOperation, KvResult, Outcome};
+use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
@@ -83,7 +83,7 @@ impl Maintenance for Gateway {
             let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
                 return None;
             };
-            let Outcome::Size { data_bytes, history_bytes, .. } = outcome else { return None };
+            let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else { return None };
             Some((revision, data_bytes, history_bytes))
         });
         let sizes: Vec<(u64, u64, u64)> = sizes.collect();

@@ -10,7 +10,7 @@ use super::feed::{Change, Feed, Found, MAX_ANSWER_BYTES, Missing, PAUSE};
 use super::kv::AnswerStream;
 use super::{Gateway, errors};
 use quorate_client::{Error, Watch as History};
-use quorate_kv::{KvOperation, KvRefusal, Outcome};
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -427,7 +427,7 @@ impl Gateway {
     /// The lowest revision that can be read.
     async fn first_revision(&self) -> Result<u64, Status> {
         match self.execute(KvOperation::Size).await? {
-            (_, Outcome::Size { first, .. }) => Ok(first),
+            (_, KvOutcome::Size { first, .. }) => Ok(first),
             _ => Err(super::kv::unexpected()),
         }
     }

@@ -3,8 +3,8 @@
 use super::history::{self, Stop};
 use super::lease;
 use super::operation::{
-    Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvRefusal,
-    MAX_PAGE_BYTES, MAX_VALUE_BYTES, Outcome, Put, Range, Relation, Sort, Target,
+    Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
+    KvRefusal, MAX_PAGE_BYTES, MAX_VALUE_BYTES, Put, Range, Relation, Sort, Target,
 };
 use super::records::{self, Record, Summary};
 use quorate_core::types::ClientId;
@@ -86,7 +86,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Executes an action that is not a nested transaction.
-    pub(super) fn act(&mut self, action: &Action) -> Result<Outcome, KvRefusal> {
+    pub(super) fn act(&mut self, action: &Action) -> Result<KvOutcome, KvRefusal> {
         self.returned_bytes += OUTCOME_BYTES;
         match action {
             Action::Range(range) => self.range(range),
@@ -97,10 +97,10 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Executes a transaction.
-    pub(super) fn transaction(&mut self, blocks: &[Block]) -> Result<Outcome, KvRefusal> {
+    pub(super) fn transaction(&mut self, blocks: &[Block]) -> Result<KvOutcome, KvRefusal> {
         let mut outcomes = Vec::new();
         self.block(blocks, 0, &mut outcomes)?;
-        Ok(Outcome::Txn(outcomes.into()))
+        Ok(KvOutcome::Txn(outcomes.into()))
     }
 
     /// Executes a block and those nested in it. Returns the index of its outcome.
@@ -122,7 +122,7 @@ impl<'a> Evaluation<'a> {
             outcomes.push(match action {
                 Action::Nested(nested) => {
                     let nested = usize::try_from(*nested).unwrap_or(usize::MAX);
-                    Outcome::Nested(self.block(blocks, nested, all)?)
+                    KvOutcome::Nested(self.block(blocks, nested, all)?)
                 }
                 action => self.act(action)?,
             });
@@ -158,7 +158,7 @@ impl<'a> Evaluation<'a> {
 
     // Reading.
 
-    fn range(&mut self, range: &Range) -> Result<Outcome, KvRefusal> {
+    fn range(&mut self, range: &Range) -> Result<KvOutcome, KvRefusal> {
         let view = self.view;
         if range.revision > 0 {
             Summary::of(view).require(range.revision)?;
@@ -192,7 +192,7 @@ impl<'a> Evaluation<'a> {
         &mut self,
         range: &Range,
         records: impl Iterator<Item = Result<(&'r [u8], Record<'r>), Stop<'r>>>,
-    ) -> Result<Outcome, KvRefusal> {
+    ) -> Result<KvOutcome, KvRefusal> {
         let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         let mut page = Page { items: Vec::new(), bytes: 0, next: None };
         let (mut count, mut sorted, mut sorted_bytes) = (0, Vec::new(), 0);
@@ -259,7 +259,7 @@ impl<'a> Evaluation<'a> {
         if self.returned_bytes > MAX_RETURNED_BYTES {
             return Err(KvRefusal::TooMuch);
         }
-        Ok(Outcome::Range { items: page.items.into(), count, next: page.next })
+        Ok(KvOutcome::Range { items: page.items.into(), count, next: page.next })
     }
 
     /// Returns a previous item, if the action asks for it.
@@ -273,7 +273,7 @@ impl<'a> Evaluation<'a> {
 
     // Changes.
 
-    fn put(&mut self, put: &Put) -> Result<Outcome, KvRefusal> {
+    fn put(&mut self, put: &Put) -> Result<KvOutcome, KvRefusal> {
         let Put { key, value, lease, returns_previous } = put;
         let before = history::latest(self.view, key);
         if let Some(lease) = lease.filter(|lease| *lease > 0) {
@@ -303,10 +303,10 @@ impl<'a> Evaluation<'a> {
         self.change(key, before.as_ref(), &record)?;
         let previous = before.filter(|_| *returns_previous);
         let previous = previous.map(|before| self.previous(key, &before)).transpose()?;
-        Ok(Outcome::Put { previous })
+        Ok(KvOutcome::Put { previous })
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<Outcome, KvRefusal> {
+    fn delete(&mut self, delete: &Delete) -> Result<KvOutcome, KvRefusal> {
         let (view, mut count, mut previous) = (self.view, 0, Vec::new());
         for (key, before) in history::latest_in(view, &delete.keys) {
             // An earlier action of the same transaction may have deleted it.
@@ -320,7 +320,7 @@ impl<'a> Evaluation<'a> {
                 previous.push(self.previous(key, &before)?);
             }
         }
-        Ok(Outcome::Deleted { count, previous: previous.into() })
+        Ok(KvOutcome::Deleted { count, previous: previous.into() })
     }
 
     /// The record of a deleted key, with the place of the next change.
@@ -456,7 +456,7 @@ impl Sort {
 }
 
 /// The range that proves the answer to a query, if it is cut at a limit: up to the next key.
-pub(super) fn proved_keys(range: &Range, outcome: Outcome) -> KeyRange {
-    let Outcome::Range { next: Some(next), .. } = outcome else { return range.keys.clone() };
+pub(super) fn proved_keys(range: &Range, outcome: KvOutcome) -> KeyRange {
+    let KvOutcome::Range { next: Some(next), .. } = outcome else { return range.keys.clone() };
     KeyRange { from: range.keys.from.clone(), until: KeyRange::single(&next).until }
 }

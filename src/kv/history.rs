@@ -14,7 +14,7 @@
 //! the records of a key form a chain, from the latest to the oldest.
 
 use super::lease;
-use super::operation::{Event, Item, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Outcome, Watch};
+use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Watch};
 use super::records::{Record, SUMMARY, Summary, add_usage};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
@@ -251,7 +251,7 @@ pub(super) fn events(
     view: &Snapshot<'_>,
     watch: &Watch,
     max_work: u64,
-) -> Result<Outcome, KvRefusal> {
+) -> Result<KvOutcome, KvRefusal> {
     let summary = Summary::of(view);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
@@ -295,14 +295,14 @@ pub(super) fn events(
 type Change<'a> = (u64, &'a [u8], Option<Record<'a>>, Option<Record<'a>>);
 
 /// As many events as fit into an answer, and at least one.
-fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> Outcome {
+fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> KvOutcome {
     let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
     for (revision, key, after, before) in changes {
         let size = |record: &Option<Record<'_>>| record.map_or(0, |record| record.value.len());
         let has_previous = size(&after) + size(&before) <= MAX_PAGE_BYTES;
         bytes += 200 + 3 * key.len() + size(&after) + if has_previous { size(&before) } else { 0 };
         if bytes > MAX_PAGE_BYTES && !events.is_empty() {
-            return Outcome::Events { events: events.into(), through: revision - 1 };
+            return KvOutcome::Events { events: events.into(), through: revision - 1 };
         }
         let item = after.map(|after| after.item(key, true));
         let previous = before.map(|before| {
@@ -311,7 +311,7 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
         });
         events.push(Event { revision, key: key.into(), item, previous });
     }
-    Outcome::Events { events: events.into(), through }
+    KvOutcome::Events { events: events.into(), through }
 }
 
 /// The record of a key at an earlier revision.

@@ -7,7 +7,7 @@
 //!
 //! A lease is an agreed timer with the same number.
 
-use super::operation::{KvRefusal, LeaseOperation, MAX_PAGE_BYTES, Outcome};
+use super::operation::{KvOutcome, KvRefusal, LeaseOperation, MAX_PAGE_BYTES};
 use super::records::{self, Record, Summary};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
@@ -178,7 +178,7 @@ pub(super) fn execute(
     summary: &mut Summary,
     context: &Context,
     data: &mut Data<'_>,
-) -> Result<Outcome, KvRefusal> {
+) -> Result<KvOutcome, KvRefusal> {
     let (id, lease) = match *operation {
         LeaseOperation::Grant(id, ttl) => {
             if !context.may_write {
@@ -210,7 +210,7 @@ pub(super) fn execute(
             let Lease { ttl, renewed, .. } = require_visible(&view, id, context)?;
             let age = context.time.0.saturating_sub(renewed.0);
             let remaining = Span(ttl.0.saturating_sub(age));
-            return Ok(Outcome::Lease { ttl, remaining, keys: first_keys_of(&view, id).into() });
+            return Ok(KvOutcome::Lease { ttl, remaining, keys: first_keys_of(&view, id).into() });
         }
         LeaseOperation::List => {
             let view = data.snapshot();
@@ -221,10 +221,10 @@ pub(super) fn execute(
             });
             let ids =
                 visible.filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes));
-            return Ok(Outcome::Leases(ids.collect()));
+            return Ok(KvOutcome::Leases(ids.collect()));
         }
     };
     store(data, id, &lease);
     data.start_timer(id, lease.ttl);
-    Ok(Outcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
+    Ok(KvOutcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
 }

@@ -32,8 +32,8 @@ pub use history::entry_key;
 pub use lease::MIN_TTL;
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
-    KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES, MAX_LIST,
-    MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_SKIPPED, MAX_VALUE_BYTES, Outcome, Put, Range,
+    KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES,
+    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_SKIPPED, MAX_VALUE_BYTES, Put, Range,
     Relation, Sort, Target, Watch,
 };
 pub use records::Summary;
@@ -151,7 +151,7 @@ fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
 }
 
 /// Answers a query, with the latest revision if it asks for that.
-fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, Outcome), KvRefusal> {
+fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome), KvRefusal> {
     if !operation.is_read() {
         return Err(KvRefusal::WriteAsQuery);
     }
@@ -173,7 +173,7 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, Outcome),
             let summary = Summary::of(data);
             data.ignore_changes();
             let is_size = *operation == KvOperation::Size;
-            let outcome = if is_size { summary.size() } else { Outcome::Revision };
+            let outcome = if is_size { summary.size() } else { KvOutcome::Revision };
             return Ok((summary.revision, outcome));
         }
         KvOperation::Compact(_) | KvOperation::Lease(_) => Err(KvRefusal::WriteAsQuery),
@@ -233,12 +233,12 @@ fn evaluate(
     summary: &mut Summary,
     context: &Context,
     view: &Snapshot<'_>,
-) -> Result<(Outcome, Changes), KvRefusal> {
+) -> Result<(KvOutcome, Changes), KvRefusal> {
     let mut evaluation = Evaluation::new(view, Some(context), summary.revision + 1);
     let outcome = match operation {
         KvOperation::Do(action) => evaluation.act(action)?,
         KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
-        KvOperation::Revision | KvOperation::Lease(_) => Outcome::Revision,
+        KvOperation::Revision | KvOperation::Lease(_) => KvOutcome::Revision,
         KvOperation::Size => summary.size(),
         KvOperation::Watch(watch) => history::events(view, watch, history::MAX_WORK)?,
         KvOperation::Compact(revision) => {
@@ -247,7 +247,7 @@ fn evaluate(
             }
             summary.require(*revision)?;
             summary.first = *revision;
-            Outcome::Revision
+            KvOutcome::Revision
         }
     };
     Ok((outcome, evaluation.finish(summary, context)?))

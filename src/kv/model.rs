@@ -7,7 +7,8 @@ mod retention;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
-    KvRefusal, KvResult, LeaseOperation, MAX_SKIPPED, Outcome, Put, Range, Relation, Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_SKIPPED, Put, Range, Relation, Target,
+    Watch,
 };
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{Blob, List};
@@ -116,8 +117,8 @@ impl Store {
         let mut after = self.draft(&before, seq);
         let outcome = match checked(operation) {
             Err(refusal) => return KvResult::Refused(refusal),
-            Ok(KvOperation::Revision) => Ok(Outcome::Revision),
-            Ok(KvOperation::Size) => Ok(Outcome::Size {
+            Ok(KvOperation::Revision) => Ok(KvOutcome::Revision),
+            Ok(KvOperation::Size) => Ok(KvOutcome::Size {
                 first: after.first,
                 data_bytes: before.values().map(present_bytes).sum(),
                 history_bytes: self.retention.bytes(),
@@ -130,7 +131,7 @@ impl Store {
             Ok(KvOperation::Compact(to)) if to > self.latest() => Err(KvRefusal::Future),
             Ok(KvOperation::Compact(to)) => {
                 self.retention.first = to;
-                Ok(Outcome::Revision)
+                Ok(KvOutcome::Revision)
             }
             Ok(operation) => self.run(&operation, &before, &mut after),
         };
@@ -177,9 +178,9 @@ impl Store {
         after: &mut Draft,
         time: u64,
         seq: u64,
-    ) -> Result<Outcome, KvRefusal> {
+    ) -> Result<KvOutcome, KvRefusal> {
         let missing = |lease| KvRefusal::NoLease { lease };
-        let outcome = |ttl, remaining, keys: List<Blob>| Outcome::Lease {
+        let outcome = |ttl, remaining, keys: List<Blob>| KvOutcome::Lease {
             ttl: Span(ttl),
             remaining: Span(remaining),
             keys,
@@ -220,7 +221,7 @@ impl Store {
             }
             LeaseOperation::List => {
                 let is_visible = |lease: &u64| self.require_lease(*lease, false).is_ok();
-                Ok(Outcome::Leases(self.leases.keys().copied().filter(is_visible).collect()))
+                Ok(KvOutcome::Leases(self.leases.keys().copied().filter(is_visible).collect()))
             }
         }
     }
@@ -285,7 +286,7 @@ impl Store {
             Err(refusal) => return KvResult::Refused(refusal),
             Ok(KvOperation::Revision) => {
                 let revision = self.revision_at(seq);
-                return KvResult::Done { revision, outcome: Outcome::Revision };
+                return KvResult::Done { revision, outcome: KvOutcome::Revision };
             }
             Ok(operation) if operation.is_read() => operation,
             Ok(_) => return KvResult::Refused(KvRefusal::WriteAsQuery),
@@ -310,24 +311,24 @@ impl Store {
         operation: &KvOperation,
         before: &Keys,
         now: &mut Draft,
-    ) -> Result<Outcome, KvRefusal> {
+    ) -> Result<KvOutcome, KvRefusal> {
         match operation {
             KvOperation::Do(action) => self.act(action, now),
             KvOperation::Txn(blocks) => {
                 let mut outcomes = Vec::new();
                 self.block(blocks, 0, before, now, &mut outcomes)?;
-                Ok(Outcome::Txn(outcomes.into()))
+                Ok(KvOutcome::Txn(outcomes.into()))
             }
             KvOperation::Watch(watch) => self.watch(watch, now),
             KvOperation::Compact(_)
             | KvOperation::Revision
             | KvOperation::Size
-            | KvOperation::Lease(_) => Ok(Outcome::Revision),
+            | KvOperation::Lease(_) => Ok(KvOutcome::Revision),
         }
     }
 
     /// Finds the changes after a revision, or says that there are none yet.
-    fn watch(&self, watch: &Watch, now: &Draft) -> Result<Outcome, KvRefusal> {
+    fn watch(&self, watch: &Watch, now: &Draft) -> Result<KvOutcome, KvRefusal> {
         let Watch { keys, after, until, skip } = watch;
         let Draft { first, latest, .. } = *now;
         if after + 1 < first {
@@ -352,13 +353,13 @@ impl Store {
                 events.extend(changed.into_iter().skip(std::mem::take(&mut known)));
             }
             if waits && !events.is_empty() {
-                return Ok(Outcome::Events { events: events.into(), through: revision });
+                return Ok(KvOutcome::Events { events: events.into(), through: revision });
             }
         }
         if end > latest {
             return Err(KvRefusal::Future);
         }
-        Ok(Outcome::Events { events: events.into(), through: end })
+        Ok(KvOutcome::Events { events: events.into(), through: end })
     }
 
     fn block(
@@ -377,7 +378,7 @@ impl Store {
             let outcome = match action {
                 Action::Nested(nested) => {
                     let nested = self.block(blocks, *nested as usize, before, now, all)?;
-                    Outcome::Nested(u32::try_from(nested).unwrap_or(0))
+                    KvOutcome::Nested(u32::try_from(nested).unwrap_or(0))
                 }
                 action => self.act(action, now)?,
             };
@@ -386,7 +387,7 @@ impl Store {
         Ok(place)
     }
 
-    fn act(&self, action: &Action, now: &mut Draft) -> Result<Outcome, KvRefusal> {
+    fn act(&self, action: &Action, now: &mut Draft) -> Result<KvOutcome, KvRefusal> {
         let modified = self.latest() + 1;
         match action {
             Action::Range(range) if range.revision == 0 => Ok(read(range, &now.keys)),
@@ -413,13 +414,13 @@ impl Store {
                 let item = Item { key: key.clone(), value, created, modified, version, lease };
                 now.keys.insert(key.clone(), item);
                 now.order.push(key.clone());
-                Ok(Outcome::Put { previous: previous.filter(|_| *returns_previous) })
+                Ok(KvOutcome::Put { previous: previous.filter(|_| *returns_previous) })
             }
             Action::Delete(Delete { keys, returns_previous }) => {
                 let gone = now.delete(|item| is_within(keys, &item.key));
                 let count = gone.len() as u64;
                 let previous = if *returns_previous { gone } else { Vec::new() };
-                Ok(Outcome::Deleted { count, previous: previous.into() })
+                Ok(KvOutcome::Deleted { count, previous: previous.into() })
             }
             Action::Nested(_) => Err(KvRefusal::Nesting),
         }
@@ -459,7 +460,7 @@ fn is_true(compare: &Compare, keys: &Keys) -> bool {
     found.iter().all(|item| relate(of(item).cmp(&number)))
 }
 
-fn read(range: &Range, keys: &Keys) -> Outcome {
+fn read(range: &Range, keys: &Keys) -> KvOutcome {
     let is_wanted = |item: &&Item| {
         is_within(&range.keys, &item.key)
             && range.filter.is_none_or(|filter| {
@@ -484,7 +485,7 @@ fn read(range: &Range, keys: &Keys) -> Outcome {
     }
     let total = if range.counts_all { in_range } else { found.len() as u64 };
     if range.content == Content::Count {
-        return Outcome::Range { items: List::default(), count: total, next: None };
+        return KvOutcome::Range { items: List::default(), count: total, next: None };
     }
     let limit = if range.limit == 0 { found.len() } else { found.len().min(range.limit as usize) };
     let next = found.get(limit).map(|item| item.key.clone());
@@ -494,5 +495,5 @@ fn read(range: &Range, keys: &Keys) -> Outcome {
     }
     let counts_all = range.counts_all || range.sort.is_some();
     let count = if counts_all { total } else { limit as u64 };
-    Outcome::Range { items: found.into(), count, next }
+    KvOutcome::Range { items: found.into(), count, next }
 }

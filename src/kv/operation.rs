@@ -270,7 +270,7 @@ pub enum KvResult {
         /// The latest revision after the operation. It is 0 in answers to queries that do not ask for it.
         revision: u64,
         /// The outcome.
-        outcome: Outcome,
+        outcome: KvOutcome,
     },
     /// The operation was refused and had no effect.
     Refused(KvRefusal),
@@ -278,7 +278,7 @@ pub enum KvResult {
 
 /// The outcome of an action or of a whole operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Outcome {
+pub enum KvOutcome {
     /// The keys of a range.
     Range {
         /// The items.
@@ -345,7 +345,7 @@ pub struct BlockOutcome {
     /// Whether all comparisons were successful.
     pub has_matched: bool,
     /// The outcomes of the executed actions.
-    pub outcomes: List<Outcome>,
+    pub outcomes: List<KvOutcome>,
 }
 
 /// Why an operation was refused.
@@ -653,7 +653,7 @@ impl KvResult {
     /// The items that a range has found. Other operations have none.
     pub fn items(&self) -> &[Item] {
         match self {
-            KvResult::Done { outcome: Outcome::Range { items, .. }, .. } => items,
+            KvResult::Done { outcome: KvOutcome::Range { items, .. }, .. } => items,
             _ => &[],
         }
     }

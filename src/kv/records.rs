@@ -1,6 +1,6 @@
 //! Entries of the state that both the history and the leases use. `history` lists their keys.
 
-use super::operation::{Item, KvRefusal, Outcome};
+use super::operation::{Item, KvOutcome, KvRefusal};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
@@ -48,9 +48,9 @@ impl Summary {
     }
 
     /// The size of the store, for its users.
-    pub(super) fn size(&self) -> Outcome {
+    pub(super) fn size(&self) -> KvOutcome {
         let Summary { first, data_bytes, history_bytes, leases, .. } = *self;
-        Outcome::Size { first, data_bytes, history_bytes, leases }
+        KvOutcome::Size { first, data_bytes, history_bytes, leases }
     }
 
     /// Requires that a revision exists, and that its history was not deleted.

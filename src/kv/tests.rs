@@ -125,8 +125,10 @@ fn nested_comparison_and_range_at_revision_see_no_pending_changes() {
     let outer = always(&[Action::put(b"a", b"1"), Action::Nested(1)]);
     let nested = Block { compares, ..always(&[all_at(1)]) };
     let result = Solo::new().run(&KvOperation::Txn(vec![outer, nested].into()));
-    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
-    assert!(matches!(blocks[1].outcomes[..], [Outcome::Range { count: 0, .. }]), "{blocks:?}");
+    let KvResult::Done { outcome: KvOutcome::Txn(blocks), .. } = result else {
+        panic!("{result:?}")
+    };
+    assert!(matches!(blocks[1].outcomes[..], [KvOutcome::Range { count: 0, .. }]), "{blocks:?}");
 }
 
 #[test]
@@ -239,7 +241,7 @@ fn long_range_is_read_in_pages() {
     let (mut keys, mut pages) = (KeyRange::prefix(b"a"), 0);
     loop {
         let read = store.query(&KvOperation::Do(Action::Range(Range::of(keys.clone()))));
-        let KvResult::Done { outcome: Outcome::Range { items, next, .. }, .. } = read else {
+        let KvResult::Done { outcome: KvOutcome::Range { items, next, .. }, .. } = read else {
             panic!("{read:?}")
         };
         pages += items.len().min(1);
@@ -263,8 +265,10 @@ fn filtered_range_ends_its_page_at_the_read_limit() {
         store.query(&KvOperation::Txn(vec![always(&actions)].into()))
     };
     let result = read(false);
-    let KvResult::Done { outcome: Outcome::Txn(blocks), .. } = result else { panic!("{result:?}") };
-    let page = Outcome::Range { items: List::default(), count: 0, next: Some("100".into()) };
+    let KvResult::Done { outcome: KvOutcome::Txn(blocks), .. } = result else {
+        panic!("{result:?}")
+    };
+    let page = KvOutcome::Range { items: List::default(), count: 0, next: Some("100".into()) };
     assert_eq!(blocks[0].outcomes.last(), Some(&page));
     assert_eq!(read(true), refused(KvRefusal::TooMuch), "a total count cannot be paged");
 }
@@ -297,7 +301,7 @@ fn result_has_room_for_keys_of_large_lease() {
     }
     let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
     assert!(revoked.to_bytes().len() <= MAX_PAGE_BYTES + 100);
-    let KvResult::Done { outcome: Outcome::Lease { keys, .. }, .. } = revoked else {
+    let KvResult::Done { outcome: KvOutcome::Lease { keys, .. }, .. } = revoked else {
         panic!("{revoked:?}")
     };
     assert!(keys.len() > 1_000);
@@ -319,7 +323,7 @@ fn watch_returns_each_change_of_large_transactions_once() {
         let watch = Watch { keys: KeyRange::all(), after, until: 4, skip };
         let answer = store.query(&KvOperation::Watch(watch));
         assert!(answer.to_bytes().len() <= 1 << 21, "at most two large values");
-        let KvResult::Done { outcome: Outcome::Events { events, through }, .. } = answer else {
+        let KvResult::Done { outcome: KvOutcome::Events { events, through }, .. } = answer else {
             panic!("{answer:?}")
         };
         let rest = events.iter().filter(|event| event.revision > through).count();
@@ -338,7 +342,7 @@ fn watch_knows_changes_of_one_revision_at_most() {
     (0..3).for_each(|_| drop(store.put("a", "x")));
     let watch = Watch { keys: KeyRange::all(), after: 1, until: 0, skip: 9 };
     let answer = store.query(&KvOperation::Watch(watch));
-    let KvResult::Done { outcome: Outcome::Events { through, .. }, .. } = answer else {
+    let KvResult::Done { outcome: KvOutcome::Events { through, .. }, .. } = answer else {
         panic!("{answer:?}")
     };
     assert_eq!(through, 3);
@@ -447,7 +451,7 @@ fn encoding_matches_documentation() {
         &[1, 0, 0, 0, 0, 0, 0, 0, 0, 0],
     ];
     assert_eq!(put.to_bytes(), bytes.concat());
-    let result = KvResult::Done { revision: 2, outcome: Outcome::Put { previous: None } };
+    let result = KvResult::Done { revision: 2, outcome: KvOutcome::Put { previous: None } };
     assert_eq!(result.to_bytes(), [0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0]);
 }
 
@@ -639,7 +643,7 @@ fn limited_client_lists_only_its_own_leases() {
         let listed = store.run(&KvOperation::Lease(LeaseOperation::List));
         assert_eq!(
             listed,
-            KvResult::Done { revision: 1, outcome: Outcome::Leases(expected.into()) }
+            KvResult::Done { revision: 1, outcome: KvOutcome::Leases(expected.into()) }
         );
     }
 }

@@ -20,7 +20,7 @@
 //! # Retries and unknown outcomes
 //!
 //! A request goes to the primary first (NC-1), then to all replicas at growing intervals. At
-//! the caller's deadline its outcome becomes [`Outcome::Unknown`], never a failure: it may
+//! the caller's deadline its outcome becomes [`TicketOutcome::Unknown`], never a failure: it may
 //! still be executed. The session keeps asking at its slowest interval. It reports a later
 //! outcome under the same ticket, until the caller [abandons](Session::abandon) the ticket.
 //!
@@ -38,7 +38,7 @@
 //!   in several pieces, in order, perhaps with other operations in between.
 //! - *Number used by another session* (CL-2, CL-3): if other sessions used all numbers of a
 //!   bundle, the session submits it again under new numbers. If they used only some, the caller
-//!   gets [`Outcome::Superseded`] with the outcome of each operation.
+//!   gets [`TicketOutcome::Superseded`] with the outcome of each operation.
 //! - *Client not listed*: the outcome is unknown, because the operation may have been executed
 //!   before the client was removed. The wait ends at once. So it does when `Q` replicas send
 //!   the same [refusal](quorate_message::ToClient::Refused); fewer may be behind or faulty.
@@ -88,8 +88,8 @@ mod views;
 mod tests;
 
 pub use outcome::{
-    Answer, Answers, Done, Freshness, OperationOutcome, Outcome, ReadFailure, ReadSource,
-    ReceiptFailure, Recipient, SubmitError, Ticket,
+    Done, Freshness, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReceiptFailure,
+    Recipient, ReplicaResponses, SubmitError, Ticket, TicketOutcome,
 };
 pub use output::MAX_OUTGOING;
 pub use proved::{InvalidProof, ProvedAnswer, SavedProof};

@@ -28,10 +28,10 @@ pub enum Recipient {
 
 /// The outcome of a ticket.
 ///
-/// Each ticket gets one outcome. Only [`Outcome::Unknown`] may be followed by another, if the
+/// Each ticket gets one outcome. Only [`TicketOutcome::Unknown`] may be followed by another, if the
 /// replies arrive later.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Outcome {
+pub enum TicketOutcome {
     /// All operations were executed, in order.
     Done(Vec<Done>),
     /// All operations were executed, in order, and receipts were requested.
@@ -70,9 +70,9 @@ pub enum Outcome {
     /// be executed.
     NotSent,
     /// The answer to a read.
-    Read(Answer),
+    Read(ReadResponse),
     /// The different answers of a quorum.
-    Each(Answers),
+    Each(ReplicaResponses),
     /// The read failed.
     ReadFailure(ReadFailure),
 }
@@ -134,7 +134,7 @@ pub enum OperationOutcome {
 
 /// The answer to a read.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Answer {
+pub struct ReadResponse {
     /// The result, in the service's encoding.
     pub result: Blob,
     /// How it was read, and how recent it is.
@@ -143,7 +143,7 @@ pub struct Answer {
 
 /// The answers of a quorum or more, each of one replica (RD-10).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answers {
+pub struct ReplicaResponses {
     /// The results, in the service's encoding.
     pub results: Vec<Blob>,
     /// Minimum number of these replicas that are correct and had executed every write that was acknowledged
@@ -153,7 +153,7 @@ pub struct Answers {
     pub(super) weak_quorum: usize,
 }
 
-impl Answers {
+impl ReplicaResponses {
     /// The latest value of a number that only grows, from the number in each answer. At least one correct
     /// replica has reached it, and it includes every write that was acknowledged before the read began.
     /// None if the answers do not tell.

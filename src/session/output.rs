@@ -1,6 +1,6 @@
 //! The output of a session.
 
-use super::outcome::{Outcome, Recipient, Ticket};
+use super::outcome::{Recipient, Ticket, TicketOutcome};
 use quorate_message::ClientMessage;
 
 /// Maximum messages that the caller has not taken. Further ones are dropped, as a network may do,
@@ -11,7 +11,7 @@ pub const MAX_OUTGOING: usize = 8_192;
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) outgoing: Vec<(Recipient, ClientMessage)>,
-    pub(super) outcomes: Vec<(Ticket, Outcome)>,
+    pub(super) outcomes: Vec<(Ticket, TicketOutcome)>,
 }
 
 impl Output {
@@ -21,7 +21,7 @@ impl Output {
         }
     }
 
-    pub(super) fn report(&mut self, ticket: Ticket, outcome: Outcome) {
+    pub(super) fn report(&mut self, ticket: Ticket, outcome: TicketOutcome) {
         self.outcomes.push((ticket, outcome));
     }
 }

@@ -1,7 +1,8 @@
 //! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
 
 use super::outcome::{
-    Answer, Answers, Freshness, Outcome, ReadFailure, ReadSource, Recipient, Ticket,
+    Freshness, ReadFailure, ReadResponse, ReadSource, Recipient, ReplicaResponses, Ticket,
+    TicketOutcome,
 };
 use super::output::Output;
 use super::proved::{InvalidProof, ProvedAnswer};
@@ -336,8 +337,8 @@ impl Reads {
                 self.slow.extend(silent.map(|replica| (*replica, now.plus(SLOW_FOR))));
             }
             self.by_quorum.remove(&number);
-            let answer = Answer { result, how: ReadSource::Quorum { changed } };
-            out.report(Ticket::Read(number), Outcome::Read(answer));
+            let answer = ReadResponse { result, how: ReadSource::Quorum { changed } };
+            out.report(Ticket::Read(number), TicketOutcome::Read(answer));
             return Ok(());
         }
         self.ask_others_if_needed(number, out);
@@ -349,18 +350,18 @@ impl Reads {
     fn end_read_of_all(&mut self, number: RequestNumber, out: &mut Output) {
         let Some(QuorumRead { results, .. }) = self.by_quorum.remove(&number) else { return };
         if results.len() < self.committee.quorum() {
-            let failure = Outcome::ReadFailure(ReadFailure::TimedOut);
+            let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
             return out.report(Ticket::Read(number), failure);
         }
         // A quorum has committed to each acknowledged write. Some of its members may be faulty, and some may
         // not have answered.
         let missing = self.committee.size() - results.len();
-        let answers = Answers {
+        let answers = ReplicaResponses {
             results,
             knowing: self.committee.quorum() - self.committee.faults() - missing,
             weak_quorum: self.committee.weak_quorum(),
         };
-        out.report(Ticket::Read(number), Outcome::Each(answers));
+        out.report(Ticket::Read(number), TicketOutcome::Each(answers));
     }
 
     /// Handles the message that a replica cannot answer a read now.
@@ -469,8 +470,8 @@ impl Reads {
                 if seq >= read.freshness.seq && time >= read.freshness.time {
                     self.with_proof.remove(&number);
                     let result = proved.result.clone();
-                    let answer = Answer { result, how: ReadSource::Proved(Box::new(proved)) };
-                    out.report(Ticket::Proof(number), Outcome::Read(answer));
+                    let answer = ReadResponse { result, how: ReadSource::Proved(Box::new(proved)) };
+                    out.report(Ticket::Proof(number), TicketOutcome::Read(answer));
                     return Ok(());
                 }
                 read.too_old = read.too_old.max(Some((seq, time)));
@@ -515,7 +516,7 @@ impl Reads {
                 None => ReadFailure::NoProof,
             };
             self.with_proof.remove(&number);
-            out.report(Ticket::Proof(number), Outcome::ReadFailure(failure));
+            out.report(Ticket::Proof(number), TicketOutcome::ReadFailure(failure));
             return;
         };
         read.asked.push(next);
@@ -540,7 +541,7 @@ impl Reads {
             match self.by_quorum.get(&number).map(|read| read.query) {
                 Some(Query::Change) => {
                     self.by_quorum.remove(&number);
-                    let failure = Outcome::ReadFailure(ReadFailure::TimedOut);
+                    let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
                     out.report(Ticket::Read(number), failure);
                 }
                 Some(Query::Each) => self.end_read_of_all(number, out),
@@ -556,7 +557,7 @@ impl Reads {
             std::mem::take(&mut self.to_order).into_iter().partition(|read| is_late(read.deadline));
         self.to_order = open;
         for read in late {
-            out.report(read.ticket, Outcome::ReadFailure(ReadFailure::TimedOut));
+            out.report(read.ticket, TicketOutcome::ReadFailure(ReadFailure::TimedOut));
         }
     }
 

@@ -7,7 +7,7 @@
 //! After a change of the epoch, all replicas are asked again.
 
 use super::epochs::Epochs;
-use super::outcome::{Done, Outcome, ReceiptFailure, Recipient, Ticket};
+use super::outcome::{Done, ReceiptFailure, Recipient, Ticket, TicketOutcome};
 use super::output::Output;
 use super::receipt;
 use super::settings::Settings;
@@ -198,7 +198,7 @@ impl ReceiptCollector {
             let pending = self.close(first).expect("the bundle was found above");
             let receipts = Ok(pending.receipts(self.committee, epochs.links_to(self.epoch)));
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
-            out.report(ticket, Outcome::Receipted { done, receipts });
+            out.report(ticket, TicketOutcome::Receipted { done, receipts });
         }
     }
 
@@ -230,7 +230,7 @@ impl ReceiptCollector {
             let signed = signed.min().unwrap_or(0);
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             let receipts = Err(ReceiptFailure::TimedOut { signed, needed });
-            out.report(ticket, Outcome::Receipted { done, receipts });
+            out.report(ticket, TicketOutcome::Receipted { done, receipts });
         }
         for (first, pending) in self.pending.iter_mut().filter(|(_, pending)| pending.due() <= now)
         {

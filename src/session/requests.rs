@@ -1,8 +1,8 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 
 use super::outcome::{
-    Answer, Done, OperationOutcome, Outcome, ReadFailure, ReadSource, ReceiptFailure, Recipient,
-    SubmitError, Ticket,
+    Done, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient,
+    SubmitError, Ticket, TicketOutcome,
 };
 use super::output::Output;
 use super::receipt_collection::ExecutedBundle;
@@ -650,7 +650,7 @@ impl Requests {
                 return;
             }
             match outcome_of(bundle.ticket, outcomes) {
-                Outcome::Done(done) => self.on_done(first, bundle, done, out),
+                TicketOutcome::Done(done) => self.on_done(first, bundle, done, out),
                 other => out.report(bundle.ticket, other),
             }
         }
@@ -674,9 +674,9 @@ impl Requests {
     fn on_done(&mut self, first: RequestNumber, bundle: Bundle, done: Vec<Done>, out: &mut Output) {
         let Bundle { ticket, deadline, sent, receipts, .. } = bundle;
         match receipts {
-            Receipts::NotRequested => out.report(ticket, Outcome::Done(done)),
+            Receipts::NotRequested => out.report(ticket, TicketOutcome::Done(done)),
             Receipts::Failed(failure) => {
-                out.report(ticket, Outcome::Receipted { done, receipts: Err(failure) });
+                out.report(ticket, TicketOutcome::Receipted { done, receipts: Err(failure) });
             }
             Receipts::Requested => {
                 let request = sent.expect("replies to unsent requests are rejected").request;
@@ -697,17 +697,17 @@ impl Requests {
             Ticket::Submitted(..) if bundle.sent.is_some() => {
                 bundle.caller = Caller::WasToldUnknown;
                 self.give_up_receipts(first, ReceiptFailure::TooLate);
-                out.report(ticket, Outcome::Unknown { declined });
+                out.report(ticket, TicketOutcome::Unknown { declined });
             }
             Ticket::Submitted(..) => {
                 self.remove(first);
-                out.report(ticket, Outcome::NotSent);
+                out.report(ticket, TicketOutcome::NotSent);
             }
             // A read has no effect, so its outcome does not matter any more.
             Ticket::Read(_) | Ticket::Proof(_) => {
                 self.remove(first);
                 let failure = declined.map_or(ReadFailure::TimedOut, ReadFailure::Declined);
-                out.report(ticket, Outcome::ReadFailure(failure));
+                out.report(ticket, TicketOutcome::ReadFailure(failure));
             }
         }
     }
@@ -794,39 +794,39 @@ fn sign(
 }
 
 /// Combines the outcomes of operations into that of their bundle or read.
-fn outcome_of(ticket: Ticket, outcomes: Vec<OperationOutcome>) -> Outcome {
+fn outcome_of(ticket: Ticket, outcomes: Vec<OperationOutcome>) -> TicketOutcome {
     match ticket {
         Ticket::Submitted(..) => outcome_of_bundle(outcomes),
         Ticket::Read(_) | Ticket::Proof(_) => match outcomes.into_iter().next() {
             Some(OperationOutcome::Done(Done { seq, result })) => {
-                Outcome::Read(Answer { result, how: ReadSource::Ordered { seq } })
+                TicketOutcome::Read(ReadResponse { result, how: ReadSource::Ordered { seq } })
             }
             Some(OperationOutcome::Refused(refusal)) => {
-                Outcome::ReadFailure(ReadFailure::Refused(refusal))
+                TicketOutcome::ReadFailure(ReadFailure::Refused(refusal))
             }
             // With a free number, the read would have been submitted again.
             Some(OperationOutcome::Superseded { .. }) | None => {
-                Outcome::ReadFailure(ReadFailure::NumbersEnd)
+                TicketOutcome::ReadFailure(ReadFailure::NumbersEnd)
             }
         },
     }
 }
 
 /// Combines the outcomes of operations into that of their bundle.
-pub fn outcome_of_bundle(outcomes: Vec<OperationOutcome>) -> Outcome {
+pub fn outcome_of_bundle(outcomes: Vec<OperationOutcome>) -> TicketOutcome {
     if outcomes.iter().any(OperationOutcome::is_superseded) {
-        return Outcome::Superseded { outcomes };
+        return TicketOutcome::Superseded { outcomes };
     }
     let refused = outcomes.iter().find_map(|outcome| match outcome {
         OperationOutcome::Refused(refusal) => Some(*refusal),
         OperationOutcome::Done(_) | OperationOutcome::Superseded { .. } => None,
     });
     if let Some(reason) = refused {
-        return Outcome::Refused { reason, outcomes };
+        return TicketOutcome::Refused { reason, outcomes };
     }
     let done = outcomes.into_iter().filter_map(|outcome| match outcome {
         OperationOutcome::Done(done) => Some(done),
         OperationOutcome::Refused(_) | OperationOutcome::Superseded { .. } => None,
     });
-    Outcome::Done(done.collect())
+    TicketOutcome::Done(done.collect())
 }

@@ -2,7 +2,7 @@
 
 use super::confirmation::Confirmation;
 use super::epochs::Epochs;
-use super::outcome::{Freshness, Outcome, ReadFailure, Recipient, SubmitError, Ticket};
+use super::outcome::{Freshness, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
 use super::proved::SavedProof;
 use super::reads::{MAX_READS, Query, Reads};
@@ -224,7 +224,7 @@ impl<S: Scheme> Session<S> {
 
     /// Submits a bundle, and requests a receipt for each operation (CL-11).
     ///
-    /// If the bundle is executed, its outcome is [`Outcome::Receipted`]. It comes when the
+    /// If the bundle is executed, its outcome is [`TicketOutcome::Receipted`]. It comes when the
     /// receipts are complete, or at the deadline without them.
     pub fn submit_with_receipts(
         &mut self,
@@ -463,7 +463,7 @@ impl<S: Scheme> Session<S> {
     }
 
     /// Takes the outcomes since the last call, in order.
-    pub fn take_outcomes(&mut self) -> Vec<(Ticket, Outcome)> {
+    pub fn take_outcomes(&mut self) -> Vec<(Ticket, TicketOutcome)> {
         std::mem::take(&mut self.out.outcomes)
     }
 
@@ -616,7 +616,7 @@ impl<S: Scheme> Session<S> {
             let ticket = read.ticket;
             let queued = self.requests.enqueue(vec![read.operation], Some(ticket), read.deadline);
             if queued.is_err() {
-                self.out.report(ticket, Outcome::ReadFailure(ReadFailure::NumbersEnd));
+                self.out.report(ticket, TicketOutcome::ReadFailure(ReadFailure::NumbersEnd));
             }
         }
         self.requests.send_queued(now, self.views.primary(self.committee), &mut self.out);

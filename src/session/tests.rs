@@ -151,11 +151,11 @@ impl TestClient {
         span
     }
 
-    fn outcomes(&mut self) -> Vec<(Ticket, Outcome)> {
+    fn outcomes(&mut self) -> Vec<(Ticket, TicketOutcome)> {
         self.session.take_outcomes()
     }
 
-    fn only_outcome(&mut self) -> (Ticket, Outcome) {
+    fn only_outcome(&mut self) -> (Ticket, TicketOutcome) {
         let mut outcomes = self.outcomes();
         assert_eq!(outcomes.len(), 1, "{outcomes:?}");
         outcomes.remove(0)

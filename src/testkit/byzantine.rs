@@ -6,7 +6,7 @@
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, View};
-use quorate_kv::{KvResult, Outcome};
+use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
     ActiveEpoch, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome, ToClient,
     VerifiedPeerMessage, ViewChange,
@@ -243,23 +243,23 @@ fn describe_result(result: &[u8]) -> String {
     match result {
         KvResult::Refused(refusal) => format!("refused: {refusal}"),
         KvResult::Done { outcome, .. } => match outcome {
-            Outcome::Range { items, .. } => match &items[..] {
+            KvOutcome::Range { items, .. } => match &items[..] {
                 [] => "not found".to_owned(),
                 [item] => format!("the value \"{}\"", shortened(&item.value)),
                 items => format!("a list of {} entries", items.len()),
             },
-            Outcome::Put { .. } => "written".to_owned(),
-            Outcome::Deleted { .. } => "deleted".to_owned(),
-            Outcome::Txn(blocks) if blocks.first().is_some_and(|block| block.has_matched) => {
+            KvOutcome::Put { .. } => "written".to_owned(),
+            KvOutcome::Deleted { .. } => "deleted".to_owned(),
+            KvOutcome::Txn(blocks) if blocks.first().is_some_and(|block| block.has_matched) => {
                 "compared and executed".to_owned()
             }
-            Outcome::Txn(_) => "compared and not executed".to_owned(),
-            Outcome::Nested(_)
-            | Outcome::Revision
-            | Outcome::Size { .. }
-            | Outcome::Lease { .. }
-            | Outcome::Leases(_)
-            | Outcome::Events { .. } => "done".to_owned(),
+            KvOutcome::Txn(_) => "compared and not executed".to_owned(),
+            KvOutcome::Nested(_)
+            | KvOutcome::Revision
+            | KvOutcome::Size { .. }
+            | KvOutcome::Lease { .. }
+            | KvOutcome::Leases(_)
+            | KvOutcome::Events { .. } => "done".to_owned(),
         },
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of agreed timers and leases (TM).
 
 use quorate_core::types::{ClientId, ReplicaId, Seq, Span};
-use quorate_kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome, Put};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseOperation, Put};
 use quorate_message::{Batch, Item, PeerMessage};
 use quorate_replica::{Notice, ViewChangeReason};
 use world::World;
@@ -151,7 +151,10 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     world.pass(Span::seconds(1));
     let kept = world.replica(1).state().kept(ClientId(0), quorate_core::types::RequestNumber(4));
     let result = KvResult::from_bytes(&kept.expect("executed").result).expect("a result");
-    assert!(!matches!(result, KvResult::Done { outcome: Outcome::Lease { .. }, .. }), "{result:?}");
+    assert!(
+        !matches!(result, KvResult::Done { outcome: KvOutcome::Lease { .. }, .. }),
+        "{result:?}"
+    );
 }
 
 /// VC-1, EP-16: a faulty primary withholds the key of replica 2 for the next epoch.

@@ -12,7 +12,7 @@ use quorate_message::{
     Parameters, Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
 };
 use quorate_session as client;
-use quorate_session::{Outcome, Session, Setup, Start};
+use quorate_session::{Session, Setup, Start, TicketOutcome};
 use std::sync::Arc;
 use world::solo::{Solo, get, put};
 use world::{Cluster, Node, World, client_key, parameters, replica_key};
@@ -191,7 +191,7 @@ fn client_accepts_results_that_new_parameters_allow() {
         let _ = session.on_message(now, ReplicaId(by), reply(1, 1, b"a"));
     }
     let outcomes = session.take_outcomes();
-    assert!(matches!(outcomes[..], [(_, Outcome::Done(_))]), "{outcomes:?}");
+    assert!(matches!(outcomes[..], [(_, TicketOutcome::Done(_))]), "{outcomes:?}");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn rubbish_is_not_kept_by_idle_client() {
         assert_eq!(session.on_message(now, ReplicaId(by), message), Ok(()));
     }
     let outcomes = session.take_outcomes();
-    assert!(matches!(outcomes[..], [(_, Outcome::Done(_))]), "{outcomes:?}");
+    assert!(matches!(outcomes[..], [(_, TicketOutcome::Done(_))]), "{outcomes:?}");
 }
 
 /// Otherwise, all members that it knows could be replaced before it learns of the first change.

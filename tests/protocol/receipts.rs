@@ -9,7 +9,7 @@ use quorate_message::{
 };
 use quorate_replica::Settings;
 use quorate_session as client;
-use quorate_session::{Outcome, Recipient, Session, Setup, Start, receipt};
+use quorate_session::{Recipient, Session, Setup, Start, TicketOutcome, receipt};
 use std::sync::Arc;
 use world::solo::{Behind, Out, SESSION, Solo, put};
 use world::{World, client_key, parameters};
@@ -190,7 +190,9 @@ fn receipts_prove_execution_to_others() {
             session.take_outcomes().pop()
         });
         match outcome {
-            Some((_, Outcome::Receipted { receipts: Ok(receipts), .. })) => saved.push(receipts),
+            Some((_, TicketOutcome::Receipted { receipts: Ok(receipts), .. })) => {
+                saved.push(receipts)
+            }
             other => panic!("round {round}: {other:?}"),
         }
     }

@@ -6,7 +6,7 @@ use quorate_kv::{KeyValue, KvResult};
 use quorate_message::{ClientMessage, Parameters};
 use quorate_replica::Settings;
 use quorate_session as client;
-use quorate_session::{Outcome, ReadSource, Recipient, Session, Setup, Start};
+use quorate_session::{ReadSource, Recipient, Session, Setup, Start, TicketOutcome};
 use std::sync::Arc;
 use world::solo::{get, put};
 use world::{World, client_key, parameters};
@@ -117,7 +117,7 @@ impl Caller {
     }
 
     /// Runs until the last operation has an outcome.
-    fn outcome(&mut self, world: &mut World) -> Outcome {
+    fn outcome(&mut self, world: &mut World) -> TicketOutcome {
         for _ in 0..1_000 {
             self.exchange_messages(world);
             if let Some((_, outcome)) = self.session.take_outcomes().pop() {
@@ -133,7 +133,7 @@ impl Caller {
     fn put(&mut self, world: &mut World, value: &str) -> Seq {
         self.session.submit(world.now, vec![put("k", value).into()]).expect("the session is ready");
         match self.outcome(world) {
-            Outcome::Done(done) => done[0].seq,
+            TicketOutcome::Done(done) => done[0].seq,
             other => panic!("{other:?}"),
         }
     }
@@ -141,7 +141,7 @@ impl Caller {
     /// Reads the value by a quorum read.
     fn read(&mut self, world: &mut World) -> String {
         self.session.read(world.now, get("k").into()).expect("the session is ready");
-        let Outcome::Read(answer) = self.outcome(world) else { panic!("not a read") };
+        let TicketOutcome::Read(answer) = self.outcome(world) else { panic!("not a read") };
         assert!(matches!(answer.how, ReadSource::Quorum { .. }));
         let found = KvResult::from_bytes(&answer.result).expect("a result");
         String::from_utf8_lossy(&found.items()[0].value).into_owned()

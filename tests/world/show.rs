@@ -5,7 +5,7 @@
 use crate::World;
 use quorate_core::types::{Digest, Epoch, Seq, View};
 use quorate_core::wire::Blob;
-use quorate_kv::{Action, KvOperation, KvResult, Outcome, Put};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, Put};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::{
     Batch, Evidence, Fetch, Item, PeerMessage, PreparedCertificate, ReplyOutcome, ToClient,
@@ -123,10 +123,10 @@ pub fn batch(batch: &Batch) -> String {
 /// A result of the key-value service.
 pub fn result(bytes: &Blob) -> String {
     match KvResult::from_bytes(bytes) {
-        Ok(KvResult::Done { outcome: Outcome::Put { .. }, revision }) => {
+        Ok(KvResult::Done { outcome: KvOutcome::Put { .. }, revision }) => {
             format!("put at revision {revision}")
         }
-        Ok(KvResult::Done { outcome: Outcome::Range { items, .. }, .. }) => match items.first() {
+        Ok(KvResult::Done { outcome: KvOutcome::Range { items, .. }, .. }) => match items.first() {
             None => "nothing".to_string(),
             Some(item) => format!("{} of revision {}", text(&item.value), item.modified),
         },

@@ -8,7 +8,7 @@ use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
-    KvRefusal, KvResult, LeaseOperation, Outcome, Put, Range, Relation, Sort, Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseOperation, Put, Range, Relation, Sort, Target, Watch,
 };
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
@@ -199,35 +199,35 @@ impl Describe for Event {
 fn describe_outcome(
     operation: &KvOperation,
     action: Option<&Action>,
-    outcome: &Outcome,
+    outcome: &KvOutcome,
 ) -> Option<Fields> {
     let action = if let KvOperation::Do(action) = operation { Some(action) } else { action };
     Some(match outcome {
-        Outcome::Range { items, count, next } => {
+        KvOutcome::Range { items, count, next } => {
             let Action::Range(range) = action? else { return None };
             describe_page(range, items, *count, next)
         }
-        Outcome::Put { previous } => {
+        KvOutcome::Put { previous } => {
             let Action::Put(put) = action? else { return None };
             let previous = or_else(previous, "the key did not exist");
             fields! { type: "written" }.and_if(put.returns_previous, fields! { previous })
         }
-        Outcome::Deleted { count, previous } => {
+        KvOutcome::Deleted { count, previous } => {
             let Action::Delete(delete) = action? else { return None };
             fields! { type: "deleted", count }.and_if(delete.returns_previous, fields! { previous })
         }
-        Outcome::Txn(outcomes) => {
+        KvOutcome::Txn(outcomes) => {
             let (KvOperation::Txn(blocks), None) = (operation, action) else { return None };
             fields! { type: "txn", executed_blocks: describe_blocks(operation, blocks, outcomes)? }
         }
         // The place of the outcome is an internal detail. The executed block has the same number as in
         // the operation.
-        Outcome::Nested(_place) => {
+        KvOutcome::Nested(_place) => {
             let Action::Nested(block) = action? else { return None };
             fields! { type: "nested txn", block }
         }
-        Outcome::Revision => fields! { type: "done" },
-        Outcome::Lease { ttl, remaining, keys } => {
+        KvOutcome::Revision => fields! { type: "done" },
+        KvOutcome::Lease { ttl, remaining, keys } => {
             let KvOperation::Lease(operation) = operation else { return None };
             let (kind, lists_keys) = match operation {
                 LeaseOperation::Grant(_lease, _ttl) => ("lease granted", false),
@@ -240,11 +240,11 @@ fn describe_outcome(
             let keys = Value::from_iter(keys.iter().map(|key| fields! { key }));
             fields! { type: kind, ttl, remaining }.and_if(lists_keys, fields! { first_keys: keys })
         }
-        Outcome::Leases(leases) => {
+        KvOutcome::Leases(leases) => {
             let leases = Value::from_iter(leases.iter().copied().map(Value::Lease));
             fields! { type: "leases", visible_to_client: leases }
         }
-        Outcome::Events { events, through } => {
+        KvOutcome::Events { events, through } => {
             let KvOperation::Watch(watch) = operation else { return None };
             let rest = match watch.skip {
                 0 => fields! { complete_through_revision: through },
@@ -254,7 +254,7 @@ fn describe_outcome(
             };
             fields! { type: "events", events }.and(rest)
         }
-        Outcome::Size { first, data_bytes, history_bytes, leases } => {
+        KvOutcome::Size { first, data_bytes, history_bytes, leases } => {
             let compacted_before_revision = unless_zero(*first, "none");
             fields! { type: "size", compacted_before_revision, data_bytes, history_bytes, leases }
         }
@@ -297,7 +297,7 @@ fn describe_blocks(
             if *has_matched { ("then", &block.then) } else { ("else", &block.otherwise) };
         let results = outcomes.iter().enumerate().map(|(index, outcome)| {
             let action = actions.get(index)?;
-            if let (Action::Nested(block), Outcome::Nested(place)) = (action, outcome) {
+            if let (Action::Nested(block), KvOutcome::Nested(place)) = (action, outcome) {
                 block_at.insert(*place, *block);
             }
             describe_outcome(operation, Some(action), outcome)

@@ -133,7 +133,10 @@ fn refusals_of_two_epochs_do_not_count_together() {
         assert_eq!(client.outcomes(), []);
         assert_eq!(client.deliver(by, refusal(1)), Ok(()));
     }
-    assert_eq!(client.only_outcome().1, Outcome::Unknown { declined: Some(Refusal::Unlisted) });
+    assert_eq!(
+        client.only_outcome().1,
+        TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) }
+    );
 }
 
 #[test]
@@ -179,7 +182,8 @@ fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(client.deliver(FIRST, links_message(&links)), Ok(()));
     assert_eq!(asked(&mut client), [FIRST], "the question is repeated");
     assert_eq!(client.deliver(FIRST, answer), Ok(()));
-    let Outcome::Read(Answer { how: ReadSource::Proved(proved), result }) = client.only_outcome().1
+    let TicketOutcome::Read(ReadResponse { how: ReadSource::Proved(proved), result }) =
+        client.only_outcome().1
     else {
         panic!("the read failed")
     };

@@ -105,7 +105,7 @@ fn request_that_never_fit_the_window_is_reported_as_not_sent() {
     client.wait(SETTINGS.timeout);
     let outcomes = client.outcomes();
     assert_eq!(outcomes.len() as u64, WINDOW + 1);
-    assert_eq!(outcomes.last(), Some(&(ticket, Outcome::NotSent)));
+    assert_eq!(outcomes.last(), Some(&(ticket, TicketOutcome::NotSent)));
     for number in 1..=WINDOW {
         client.deliver_replies(0..3, &executed(number, 1, "a", ""));
     }
@@ -141,7 +141,7 @@ fn asks_for_new_numbers_after_too_many_unknown_outcomes() {
     }
     client.session.take_outgoing();
     let ticket = client.submit(&["b"]);
-    assert_eq!(client.outcomes(), [(ticket, Outcome::NotSent)]);
+    assert_eq!(client.outcomes(), [(ticket, TicketOutcome::NotSent)]);
     let sent = client.session.take_outgoing();
     assert!(sent.iter().any(|(_, message)| matches!(message, ClientMessage::Session(_))));
     assert!(!client.session.is_ready());
@@ -199,7 +199,10 @@ fn ordered_read_without_free_number_fails() {
     let mut client = TestClient::with_replicas(4, Start::Continue { used, executed: used });
     let ticket = client.read("a");
     client.wait(SETTINGS.first_answer_timeout());
-    assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(ReadFailure::NumbersEnd)));
+    assert_eq!(
+        client.only_outcome(),
+        (ticket, TicketOutcome::ReadFailure(ReadFailure::NumbersEnd))
+    );
 }
 
 #[test]
@@ -371,8 +374,8 @@ fn only_ordered_reads_wait_for_lost_numbers() {
     let (_, request) = client.requests().remove(0);
     assert_eq!(request.first, RequestNumber(WINDOW + 1));
     client.deliver_replies(0..3, &executed(WINDOW + 1, 4, "get", "x"));
-    let answer = Answer { result: "x".into(), how: ReadSource::Ordered { seq: Seq(4) } };
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(answer)));
+    let answer = ReadResponse { result: "x".into(), how: ReadSource::Ordered { seq: Seq(4) } };
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(answer)));
 }
 
 #[test]
@@ -381,7 +384,7 @@ fn ordered_read_fails_at_deadline_if_numbers_stay_unknown() {
     let ticket = client.read("get");
     client.wait(SETTINGS.first_answer_timeout());
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(ReadFailure::TimedOut)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(ReadFailure::TimedOut)));
 }
 
 /// K2, K3: another session with the same key acknowledged the open numbers (CL-10).
@@ -398,7 +401,7 @@ fn asks_for_new_numbers_if_quorum_says_they_were_acknowledged() {
     assert!(client.session.is_ready(), "two replicas may be faulty or behind");
     assert_eq!(client.deliver(2, refusal(1)), Ok(()));
     let declined = Some(Refusal::Acknowledged);
-    let unknown = || Outcome::Unknown { declined };
+    let unknown = || TicketOutcome::Unknown { declined };
     assert_eq!(client.outcomes(), [(first, unknown()), (second, unknown())]);
     assert_eq!(client.try_submit(&["d"]), Err(SubmitError::Resuming));
     let nonce = Nonce(NONCE.0.wrapping_add(1));
@@ -423,7 +426,7 @@ fn asks_for_new_numbers_if_own_ones_are_too_high_for_the_state() {
     let ticket = client.submit(&["a"]);
     let refusal = Refusal::AcknowledgesTooFar { limit: RequestNumber(WINDOW) };
     client.deliver_replies(0..3, &refused(101, 9, "a", refusal));
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: Some(refusal) }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Unknown { declined: Some(refusal) }));
     assert!(!client.session.is_ready());
     assert_eq!(client.session.resume_point(), Start::Lost);
 }
@@ -471,6 +474,6 @@ fn asks_for_new_numbers_if_it_cannot_acknowledge_more() {
     client.session.take_outgoing();
     let number = WINDOW + 3;
     client.deliver_replies(0..3, &refused(number, 1, "b", NO_ROOM));
-    assert_eq!(client.only_outcome(), (open, Outcome::Unknown { declined: Some(NO_ROOM) }));
+    assert_eq!(client.only_outcome(), (open, TicketOutcome::Unknown { declined: Some(NO_ROOM) }));
     assert!(!client.session.is_ready());
 }

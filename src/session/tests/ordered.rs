@@ -11,7 +11,7 @@ fn accepts_result_of_weak_quorum_and_not_of_fewer() {
         client.deliver_replies(0..faults, &executed(1, 9, "a", "fine"));
         assert_eq!(client.outcomes(), []);
         client.deliver_replies([faults], &executed(1, 9, "a", "fine"));
-        assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(9, "fine")])));
+        assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(vec![done(9, "fine")])));
     }
 }
 
@@ -23,7 +23,7 @@ fn replies_with_different_views_match() {
         let reply = Reply { view: View(view), ..executed(1, 9, "a", "fine") };
         client.deliver_replies([u16::try_from(view).expect("small")], &reply);
     }
-    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+    assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
 }
 
 /// K1
@@ -43,7 +43,7 @@ fn replies_with_any_other_difference_do_not_match() {
         client.deliver_replies([2], &other);
         assert_eq!(client.outcomes(), [], "{other:?}");
         client.deliver_replies([3], &good);
-        assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+        assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
     }
 }
 
@@ -56,7 +56,7 @@ fn rejects_result_of_colluding_faulty_replicas() {
         client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
         client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
         client.deliver_replies(faults..replicas, &executed(1, 9, "a", "fine"));
-        assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+        assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
     }
 }
 
@@ -81,7 +81,7 @@ fn changed_reply_replaces_earlier_one() {
     client.deliver_replies([2], &executed(1, 9, "a", "fine"));
     assert_eq!(client.outcomes(), [], "the changed reply no longer counts");
     client.deliver_replies([3], &executed(1, 9, "a", "fine"));
-    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+    assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn bundle_is_done_when_all_operations_are() {
     assert_eq!(client.session.acknowledged(), RequestNumber(0));
     client.deliver_replies(1..4, &executed(1, 9, "a", "first"));
     let both = vec![done(9, "first"), done(9, "second")];
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(both)));
     assert_eq!(client.session.acknowledged(), RequestNumber(2));
 }
 
@@ -260,14 +260,14 @@ fn outcome_is_unknown_after_timeout_until_replies_arrive() {
     let ticket = client.submit(&["a"]);
     client.deliver_replies([0], &executed(1, 9, "a", "fine"));
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: None }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Unknown { declined: None }));
     assert_eq!(client.session.acknowledged(), RequestNumber(0), "the number is still open");
     client.requests();
     client.wait(SETTINGS.max_retry_interval);
     assert_eq!(client.requests().len(), 1, "the request is still repeated");
     assert_eq!(client.outcomes(), [], "the unknown outcome is reported once");
     client.deliver_replies([3], &executed(1, 9, "a", "fine"));
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(9, "fine")])));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(vec![done(9, "fine")])));
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
 }
 
@@ -311,7 +311,7 @@ fn bundle_gets_new_numbers_if_other_session_used_all_of_its_own() {
     client.deliver_replies(0..3, &executed(3, 9, "a", "first"));
     client.deliver_replies(0..3, &executed(4, 9, "b", "second"));
     let both = vec![done(9, "first"), done(9, "second")];
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(both)));
 }
 
 /// CL-3: replicas treat a request that acknowledges its own number as forged.
@@ -347,8 +347,8 @@ fn ordered_read_gets_new_number_if_other_session_used_its_own() {
     client.wait(SETTINGS.first_answer_timeout());
     client.deliver_replies(0..3, &executed_for_other_session(1, 7, "get"));
     client.deliver_replies(0..3, &executed(2, 9, "get", "x"));
-    let answer = Answer { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(answer)));
+    let answer = ReadResponse { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(answer)));
 }
 
 /// Executing the rest later would change the order of the bundle.
@@ -363,7 +363,7 @@ fn partly_executed_bundle_is_not_renumbered() {
     let executed = SessionId(3).digest_of(b"a");
     let superseded = OperationOutcome::Superseded { number, executed, done: done(7, "other") };
     let outcomes = vec![superseded, OperationOutcome::Done(done(9, "fine"))];
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Superseded { outcomes }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Superseded { outcomes }));
     client.wait(SETTINGS.max_retry_interval);
     assert_eq!(client.requests(), []);
 }
@@ -374,10 +374,10 @@ fn request_is_not_renumbered_after_deadline() {
     let mut client = TestClient::new();
     let ticket = client.submit(&["a"]);
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: None }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Unknown { declined: None }));
     client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
     assert!(
-        matches!(client.only_outcome(), (reported, Outcome::Superseded { .. }) if reported == ticket)
+        matches!(client.only_outcome(), (reported, TicketOutcome::Superseded { .. }) if reported == ticket)
     );
     client.requests();
     client.wait(SETTINGS.max_retry_interval);
@@ -393,7 +393,7 @@ fn faulty_replica_cannot_claim_that_number_was_used() {
     client.deliver_replies([2], &executed(1, 9, "a", "fine"));
     assert_eq!(client.outcomes(), []);
     client.deliver_replies([3], &executed(1, 9, "a", "fine"));
-    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(9, "fine")]));
+    assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn final_refusal_is_reported_with_reason() {
     assert_eq!(client.outcomes(), []);
     client.deliver_replies(0..3, &refused(2, 9, "b", reason));
     let outcomes = vec![OperationOutcome::Refused(reason); 2];
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Refused { reason, outcomes }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Refused { reason, outcomes }));
 }
 
 /// K3
@@ -436,7 +436,7 @@ fn operation_refused_for_lack_of_room_is_signed_again_under_same_number() {
     assert_eq!(again.operations, List(vec![Blob::from("c")]));
     client.deliver_replies(0..3, &executed(3, 8, "c", "third"));
     let both = vec![done(5, "second"), done(8, "third")];
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(both)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(both)));
 }
 
 /// K9
@@ -446,7 +446,7 @@ fn unknown_outcome_reports_lack_of_room() {
     client.submit(&["a"]);
     client.deliver_replies(0..3, &refused(1, 5, "a", NO_ROOM));
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome().1, Outcome::Unknown { declined: Some(NO_ROOM) });
+    assert_eq!(client.only_outcome().1, TicketOutcome::Unknown { declined: Some(NO_ROOM) });
 }
 
 /// The refusal of a repeated request may arrive before the reply to the first one.
@@ -461,7 +461,7 @@ fn later_refusal_does_not_replace_execution() {
             assert_eq!(client.deliver(replica, late), Err(Reject::Duplicate));
         }
     }
-    assert_eq!(client.only_outcome().1, Outcome::Done(vec![done(5, "fine")]));
+    assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(5, "fine")]));
 }
 
 /// K7, K9
@@ -470,10 +470,10 @@ fn unlisted_client_gets_unknown_outcome_at_once() {
     let mut client = TestClient::new();
     let ticket = client.submit(&["a"]);
     client.deliver_replies(0..3, &refused(1, 9, "a", Refusal::Unlisted));
-    let unknown = Outcome::Unknown { declined: Some(Refusal::Unlisted) };
+    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) };
     assert_eq!(client.only_outcome(), (ticket, unknown));
     client.deliver_replies(0..3, &executed(1, 5, "a", "fine"));
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Done(vec![done(5, "fine")])));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(vec![done(5, "fine")])));
 }
 
 /// K7
@@ -490,7 +490,7 @@ fn refusal_to_queue_ends_wait_only_from_quorum() {
     assert_eq!(client.deliver(2, ToClient::Refused(Epoch::FIRST, RequestNumber(1), other)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(2, refusal), Ok(()));
-    let unknown = Outcome::Unknown { declined: Some(Refusal::Unlisted) };
+    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) };
     assert_eq!(client.only_outcome().1, unknown);
 }
 

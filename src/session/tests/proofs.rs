@@ -103,7 +103,7 @@ fn one_replica_can_prove_a_value() {
     let ticket = read_proved(&mut client, "key", freshness);
     assert_eq!(asked(&mut client), [FIRST]);
     assert_eq!(client.deliver(FIRST, message(proof_of(&state("value"), "key"))), Ok(()));
-    let (reported, Outcome::Read(answer)) = client.only_outcome() else {
+    let (reported, TicketOutcome::Read(answer)) = client.only_outcome() else {
         panic!("the read failed")
     };
     assert_eq!((reported, values(&answer.result)), (ticket, vec!["value".into()]));
@@ -117,7 +117,7 @@ fn one_replica_can_prove_absence() {
     let mut client = TestClient::new();
     read_proved(&mut client, "nothing", Freshness::default());
     assert_eq!(client.deliver(FIRST, message(proof_of(&state("value"), "nothing"))), Ok(()));
-    let Outcome::Read(answer) = client.only_outcome().1 else { panic!("the read failed") };
+    let TicketOutcome::Read(answer) = client.only_outcome().1 else { panic!("the read failed") };
     assert_eq!(values(&answer.result), []);
 }
 
@@ -150,7 +150,7 @@ fn forged_proof_is_rejected_and_next_replica_asked() {
         assert_eq!(client.outcomes(), [], "{what}");
         assert_eq!(asked(&mut client), [0], "{what}");
         assert_eq!(client.deliver(0, message(valid())), Ok(()), "{what}");
-        assert!(matches!(client.only_outcome().1, Outcome::Read(_)), "{what}");
+        assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)), "{what}");
     }
 }
 
@@ -179,7 +179,7 @@ fn proofs_older_than_requested_fail_after_all_replicas_were_asked() {
             assert_eq!(client.deliver(replica, answer), Err(Reject::OldCertificate));
         }
         let failure = ReadFailure::TooOld { seq: CHECKPOINT, time: TIME };
-        assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(failure)));
+        assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
     }
 }
 
@@ -196,7 +196,7 @@ fn read_moves_on_from_silent_and_unready_replicas() {
     assert_eq!(client.deliver(1, ToClient::NotReady(READ)), Ok(()));
     assert_eq!(asked(&mut client), [2]);
     client.wait(SETTINGS.proof_timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(ReadFailure::NoProof)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(ReadFailure::NoProof)));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn late_answer_does_not_end_wait_for_current_replica() {
     assert_eq!(client.deliver(3, ToClient::NotReady(READ)), Ok(()));
     assert_eq!(asked(&mut client), [0; 0], "replica 0 still has time to answer");
     assert_eq!(client.deliver(0, message(proof_of(&state("value"), "key"))), Ok(()));
-    assert!(matches!(client.only_outcome().1, Outcome::Read(_)));
+    assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
 }
 
 #[test]

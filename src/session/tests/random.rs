@@ -93,7 +93,7 @@ fn check_outcomes(
     for (ticket, outcome) in client.outcomes() {
         let Ticket::Submitted(first, last) = ticket else { panic!("a ticket of a read") };
         match outcome {
-            Outcome::Done(all) => {
+            TicketOutcome::Done(all) => {
                 let number = |index: usize| first.0 + index as u64;
                 for (index, done) in all.iter().enumerate() {
                     let reply = truth(number(index));
@@ -106,7 +106,7 @@ fn check_outcomes(
                 prop_assert!(!reported.contains(&ticket), "an outcome was reported twice");
                 reported.push(ticket);
             }
-            Outcome::Unknown { declined } => {
+            TicketOutcome::Unknown { declined } => {
                 prop_assert!(
                     declined.is_none_or(|refusal| refusal == NO_ROOM),
                     "no quorum refused the request"
@@ -197,7 +197,7 @@ proptest! {
             }
         }
         for (_, outcome) in client.outcomes() {
-            let Outcome::Read(Answer { result, how: ReadSource::Quorum { changed } }) = outcome else {
+            let TicketOutcome::Read(ReadResponse { result, how: ReadSource::Quorum { changed } }) = outcome else {
                 panic!("unexpected outcome: {outcome:?}");
             };
             let matching = correct.iter().filter(|(_, (answer, at))| {

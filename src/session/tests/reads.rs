@@ -31,8 +31,8 @@ fn read_accepts_matching_answers_of_quorum() {
     }
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(3, answer("x", 7)), Ok(()));
-    let read = Answer { result: "x".into(), how: ReadSource::Quorum { changed: Seq(7) } };
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(read)));
+    let read = ReadResponse { result: "x".into(), how: ReadSource::Quorum { changed: Seq(7) } };
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(read)));
     assert_eq!(client.deliver(2, answer("x", 7)), Err(Reject::Unrequested));
     assert_eq!(client.session.next_deadline(), None);
 }
@@ -74,7 +74,7 @@ fn earlier_data_is_read_from_few_replicas() {
     for later in [1, 2] {
         client.deliver(later, answer("x", 0)).expect("asked");
     }
-    assert!(matches!(client.only_outcome().1, Outcome::Read(_)));
+    assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
     client.session.take_outgoing();
     client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
     let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
@@ -88,7 +88,7 @@ fn earlier_data_is_read_from_few_replicas() {
         client.wait_for_deadline();
         assert_eq!(client.session.take_outgoing(), [one(1), one(2)]);
         client.deliver(second, answer("x", 0)).expect("asked");
-        assert!(matches!(client.only_outcome().1, Outcome::Read(_)));
+        assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
         client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
         let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
         assert_eq!(asked.collect::<Vec<_>>(), asked_next.map(|id| Recipient::One(ReplicaId(id))));
@@ -106,7 +106,7 @@ fn one_replica_can_neither_answer_nor_end_a_watch() {
         assert_eq!(client.outcomes(), []);
         client.deliver(2, answer("x", 0)).expect("asked");
         assert!(
-            matches!(client.only_outcome().1, Outcome::Read(read) if read.result == "x".into())
+            matches!(client.only_outcome().1, TicketOutcome::Read(read) if read.result == "x".into())
         );
     }
 }
@@ -162,8 +162,8 @@ fn equal_results_with_different_change_numbers_do_not_match() {
     assert_eq!(client.outcomes(), []);
     assert!(is_ordered(&mut client));
     client.deliver_replies(0..3, &executed(1, 9, "get", "x"));
-    let read = Answer { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Read(read)));
+    let read = ReadResponse { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(read)));
 }
 
 /// K8
@@ -209,7 +209,7 @@ fn unanswered_read_fails_and_frees_its_number() {
     let ticket = client.read("get");
     client.wait(SETTINGS.first_answer_timeout());
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(ReadFailure::TimedOut)));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(ReadFailure::TimedOut)));
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
 }
 
@@ -225,7 +225,7 @@ fn refused_ordered_read_reports_reason() {
         let ticket = client.read("get");
         client.wait(SETTINGS.first_answer_timeout());
         client.deliver_replies(0..3, &reply);
-        assert_eq!(client.only_outcome(), (ticket, Outcome::ReadFailure(failure)));
+        assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
     }
 }
 

@@ -82,7 +82,7 @@ impl TestClient {
         &mut self,
     ) -> (Ticket, Vec<Done>, Result<Vec<Receipt>, ReceiptFailure>) {
         match self.only_outcome() {
-            (ticket, Outcome::Receipted { done, receipts }) => (ticket, done, receipts),
+            (ticket, TicketOutcome::Receipted { done, receipts }) => (ticket, done, receipts),
             other => panic!("an outcome without receipts: {other:?}"),
         }
     }
@@ -221,7 +221,7 @@ fn outcome_after_deadline_has_no_receipts() {
     let mut client = TestClient::new();
     let ticket = client.submit_with_receipts(&["a"]);
     client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, Outcome::Unknown { declined: None }));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Unknown { declined: None }));
     client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
     let missing = Err(ReceiptFailure::TooLate);
     assert_eq!(client.only_receipts(), (ticket, vec![done(9, "fine")], missing));
@@ -235,7 +235,7 @@ fn refused_operation_has_no_receipt() {
     client.deliver_replies(0..3, &refused(1, 9, "a", Refusal::NumbersEnd));
     let (reported, outcome) = client.only_outcome();
     assert_eq!(reported, ticket);
-    assert!(matches!(outcome, Outcome::Refused { .. }));
+    assert!(matches!(outcome, TicketOutcome::Refused { .. }));
     assert_eq!(client.questions(), []);
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
 }

@@ -14,7 +14,8 @@ use quorate_message::{Receipt, ReplyOutcome, Signed, ToClient, VerifiedClientMes
 use quorate_replica::{Participation, Replica};
 use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
-    Answer, Answers, Done, OperationOutcome, Outcome, ReadFailure, ReadSource, Ticket,
+    Done, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket,
+    TicketOutcome,
 };
 use quorate_state::{KeyRange, RawService, Refusal, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -318,11 +319,11 @@ impl Checker {
     }
 
     /// Checks the outcome that a client accepted.
-    pub fn check_outcome(&mut self, client: ClientId, ticket: Ticket, outcome: &Outcome) {
+    pub fn check_outcome(&mut self, client: ClientId, ticket: Ticket, outcome: &TicketOutcome) {
         let submission = self.tickets.get(&(client, ticket)).cloned().unwrap_or_default();
         let Submission { operations, known, is_second } = submission;
         match (ticket, outcome) {
-            (Ticket::Submitted(..), Outcome::Done(done)) => {
+            (Ticket::Submitted(..), TicketOutcome::Done(done)) => {
                 self.check_confirmation(client);
                 if let Some(last) = done.last() {
                     let sessions = self.sessions.entry(client).or_default();
@@ -332,7 +333,7 @@ impl Checker {
                     self.check_result(client, operation, known, done);
                 }
             }
-            (Ticket::Submitted(..), Outcome::Receipted { done, receipts }) => {
+            (Ticket::Submitted(..), TicketOutcome::Receipted { done, receipts }) => {
                 let mut receipts = receipts.iter().flatten();
                 for (operation, done) in operations.iter().zip(done) {
                     let numbers = self.check_result(client, operation, known, done);
@@ -341,7 +342,7 @@ impl Checker {
                     }
                 }
             }
-            (Ticket::Submitted(..), Outcome::Superseded { outcomes }) => {
+            (Ticket::Submitted(..), TicketOutcome::Superseded { outcomes }) => {
                 for (operation, fate) in operations.iter().zip(outcomes) {
                     match fate {
                         OperationOutcome::Done(done) => {
@@ -354,15 +355,15 @@ impl Checker {
                     }
                 }
             }
-            (_, Outcome::Unknown { declined: Some(refusal) })
-            | (_, Outcome::Refused { reason: refusal, .. })
-            | (_, Outcome::ReadFailure(ReadFailure::Declined(refusal))) => {
+            (_, TicketOutcome::Unknown { declined: Some(refusal) })
+            | (_, TicketOutcome::Refused { reason: refusal, .. })
+            | (_, TicketOutcome::ReadFailure(ReadFailure::Declined(refusal))) => {
                 self.check_refusals(client, *refusal);
             }
-            (Ticket::Read(number), Outcome::Each(answers)) => {
+            (Ticket::Read(number), TicketOutcome::Each(answers)) => {
                 self.check_revision(client, number, known, answers)
             }
-            (Ticket::Read(_) | Ticket::Proof(_), Outcome::Read(answer)) => {
+            (Ticket::Read(_) | Ticket::Proof(_), TicketOutcome::Read(answer)) => {
                 if let Some(operation) = operations.first() {
                     if let Ticket::Read(number) = ticket {
                         self.check_confirmation(client);
@@ -386,7 +387,7 @@ impl Checker {
         client: ClientId,
         number: RequestNumber,
         known: u64,
-        answers: &Answers,
+        answers: &ReplicaResponses,
     ) {
         let revision = |result: &[u8]| match KvResult::from_bytes(result) {
             Ok(KvResult::Done { revision, .. }) => Some(revision),
@@ -408,7 +409,13 @@ impl Checker {
     ///
     /// It must match the state at the number that the answer names. If it names none, any state
     /// since the submission will do.
-    fn check_read(&mut self, client: ClientId, operation: &Blob, known: u64, answer: &Answer) {
+    fn check_read(
+        &mut self,
+        client: ClientId,
+        operation: &Blob,
+        known: u64,
+        answer: &ReadResponse,
+    ) {
         let is_correct = match &answer.how {
             ReadSource::Proved(proved) => {
                 let seq = proved.seq().0;

@@ -8,7 +8,7 @@ use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::model::{Model, ModelSigner};
 use quorate_core::types::{Instant, Nonce, RequestNumber, SessionId, View};
 use quorate_core::wire::List;
-use quorate_kv::{KvOperation, KvResult, Outcome as Found};
+use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_message::{
     Admins, Change, Checkpoint, CheckpointCertificate, Command, CommandRefusal, Commit,
     Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, Reply, ReplyOutcome,
@@ -16,7 +16,7 @@ use quorate_message::{
 };
 use quorate_replica::Record;
 use quorate_replica::To;
-use quorate_session::{Done, Outcome};
+use quorate_session::{Done, TicketOutcome};
 use quorate_state::Tree;
 
 const A: Digest = Digest([1; 32]);
@@ -178,12 +178,12 @@ fn reply(result: &str) -> ToClient {
 }
 
 fn put_result() -> KvResult {
-    KvResult::Done { revision: 2, outcome: Found::Put { previous: None } }
+    KvResult::Done { revision: 2, outcome: KvOutcome::Put { previous: None } }
 }
 
 /// The answer to a query that finds nothing.
 fn nothing() -> KvResult {
-    let outcome = Found::Range { items: List::default(), count: 0, next: None };
+    let outcome = KvOutcome::Range { items: List::default(), count: 0, next: None };
     KvResult::Done { revision: 0, outcome }
 }
 
@@ -205,7 +205,7 @@ fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
     checker.record_submission(ClientId(0), ticket, put(1).body.operations.to_vec());
     let result = put_result().to_bytes().into();
     let done = vec![Done { seq: Seq(1), result }];
-    checker.check_outcome(ClientId(0), ticket, &Outcome::Done(done));
+    checker.check_outcome(ClientId(0), ticket, &TicketOutcome::Done(done));
 }
 
 fn evidence(by: u16, other: Digest) -> Evidence {
@@ -669,7 +669,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         let operations = put(1).body.operations.to_vec();
         checker.record_submission(ClientId(0), ticket, operations);
         let done = Done { seq: Seq(1), result: Blob::from("a lie") };
-        checker.check_outcome(ClientId(0), ticket, &Outcome::Done(vec![done]));
+        checker.check_outcome(ClientId(0), ticket, &TicketOutcome::Done(vec![done]));
     }),
     ("a history that is not linearizable", Invariant::Clients, |checker| {
         let seen = Action::Get(Some(Some(Blob::from("never written"))));

@@ -9,14 +9,14 @@ use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
-    Action as Read, KeyValue, KvOperation, KvRefusal, KvResult, LeaseOperation, Outcome as Found,
-    Range, Watch,
+    Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseOperation, Range,
+    Watch,
 };
 use quorate_message::{ClientMessage, TimerReport, ToClient};
 use quorate_session as client;
 use quorate_session::{
-    Done, Freshness, OperationOutcome, Outcome, Query, ReadFailure, ReadSource, Recipient, Session,
-    Start, Ticket,
+    Done, Freshness, OperationOutcome, Query, ReadFailure, ReadSource, Recipient, Session, Start,
+    Ticket, TicketOutcome,
 };
 use quorate_state::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -378,14 +378,14 @@ impl World {
         }
     }
 
-    fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: Outcome) {
+    fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: TicketOutcome) {
         let Some(pending) = self.clients[index].pending.remove(&ticket) else { return };
         self.clients[index].answered += 1;
         let id = self.client_id(index);
         self.checker.check_outcome(id, ticket, &outcome);
         let results: Vec<Option<Blob>> = match outcome {
-            Outcome::Done(done) => self.collect_results(index, done),
-            Outcome::Superseded { outcomes } if self.clients[index].is_irregular => {
+            TicketOutcome::Done(done) => self.collect_results(index, done),
+            TicketOutcome::Superseded { outcomes } if self.clients[index].is_irregular => {
                 self.coverage.count("bundle executed in part");
                 let results = outcomes.into_iter().map(|fate| match fate {
                     OperationOutcome::Done(done) => {
@@ -395,12 +395,12 @@ impl World {
                 });
                 results.collect()
             }
-            Outcome::Receipted { done, receipts } => {
+            TicketOutcome::Receipted { done, receipts } => {
                 let event = if receipts.is_ok() { "receipts" } else { "no receipts" };
                 self.coverage.count(event);
                 self.collect_results(index, done)
             }
-            Outcome::Each(answers) => {
+            TicketOutcome::Each(answers) => {
                 let revisions = answers.results.iter().filter_map(|result| {
                     let result = KvResult::from_bytes(result).ok()?;
                     if let KvResult::Done { revision, .. } = result { Some(revision) } else { None }
@@ -410,14 +410,14 @@ impl World {
                 };
                 return self.read_at(index, latest, pending);
             }
-            Outcome::ReadFailure(ReadFailure::TimedOut) if pending.asks_revision => {
+            TicketOutcome::ReadFailure(ReadFailure::TimedOut) if pending.asks_revision => {
                 return self.coverage.count("latest revision unknown");
             }
-            Outcome::Read(answer) if is_compacted(&answer.result) => {
+            TicketOutcome::Read(answer) if is_compacted(&answer.result) => {
                 self.clients[index].watched = self.clients[index].revision;
                 return self.coverage.count("read of a deleted revision");
             }
-            Outcome::Read(answer) => {
+            TicketOutcome::Read(answer) => {
                 if let Some(through) = end_of_changes(&answer.result) {
                     self.clients[index].watched = through;
                     return self.coverage.count("changes watched");
@@ -436,24 +436,24 @@ impl World {
                 self.coverage.count(how);
                 vec![Some(answer.result)]
             }
-            Outcome::ReadFailure(
+            TicketOutcome::ReadFailure(
                 ReadFailure::NoProof | ReadFailure::TimedOut | ReadFailure::TooOld { .. },
             ) if pending.steps.is_empty() => {
                 return self.coverage.count("read not proved");
             }
             // Late requests of the former session used the numbers, or the client gave up too many
             // requests. So it must learn its numbers again.
-            Outcome::Unknown { declined: Some(_) }
-            | Outcome::ReadFailure(ReadFailure::Declined(_))
-            | Outcome::NotSent
+            TicketOutcome::Unknown { declined: Some(_) }
+            | TicketOutcome::ReadFailure(ReadFailure::Declined(_))
+            | TicketOutcome::NotSent
                 if self.clients[index].is_irregular =>
             {
                 self.coverage.count("session restarted");
                 return self.record_unanswered(pending);
             }
-            Outcome::Unknown { .. }
-            | Outcome::NotSent
-            | Outcome::ReadFailure(ReadFailure::TimedOut | ReadFailure::Declined(_))
+            TicketOutcome::Unknown { .. }
+            | TicketOutcome::NotSent
+            | TicketOutcome::ReadFailure(ReadFailure::TimedOut | ReadFailure::Declined(_))
                 if self.now >= pending.submitted.plus(self.plan.timeout) =>
             {
                 return self.time_out(index, ticket, pending);
@@ -608,7 +608,7 @@ fn is_compacted(result: &[u8]) -> bool {
 /// The revision up to which an answer has all changes; none if it answers no watch.
 fn end_of_changes(result: &[u8]) -> Option<u64> {
     match KvResult::from_bytes(result) {
-        Ok(KvResult::Done { outcome: Found::Events { through, .. }, .. }) => Some(through),
+        Ok(KvResult::Done { outcome: KvOutcome::Events { through, .. }, .. }) => Some(through),
         _ => None,
     }
 }
@@ -619,15 +619,15 @@ fn completed(action: Action, result: Option<KvResult>) -> Result<Action, String>
         return Err(format!("{action:?} has the impossible result {result:?}"));
     };
     match (action, outcome) {
-        (Action::Get(_), Found::Range { items, .. }) => {
+        (Action::Get(_), KvOutcome::Range { items, .. }) => {
             Ok(Action::Get(Some(items.first().map(|item| item.value.clone()))))
         }
-        (Action::CompareAndSet(expected, value, _), Found::Txn(blocks)) => {
+        (Action::CompareAndSet(expected, value, _), KvOutcome::Txn(blocks)) => {
             let has_matched = blocks.first().map(|block| block.has_matched);
             Ok(Action::CompareAndSet(expected, value, has_matched))
         }
-        (put @ Action::Put(_), Found::Put { .. }) => Ok(put),
-        (Action::Delete, Found::Deleted { .. }) => Ok(Action::Delete),
+        (put @ Action::Put(_), KvOutcome::Put { .. }) => Ok(put),
+        (Action::Delete, KvOutcome::Deleted { .. }) => Ok(Action::Delete),
         (action, outcome) => Err(format!("{action:?} has the impossible outcome {outcome:?}")),
     }
 }

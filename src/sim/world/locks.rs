@@ -8,7 +8,7 @@ use super::{Purpose, Task, World};
 use crate::plan::Fault;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{Action, KvOperation, KvResult, LeaseOperation, Outcome};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseOperation};
 use quorate_session::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
 
 const NAME: &[u8] = b"lock";
@@ -96,7 +96,7 @@ impl World {
         let decode = |result: &Option<Blob>| KvResult::from_bytes(result.as_ref()?).ok();
         let results: Vec<KvResult> = results.iter().filter_map(decode).collect();
         let [
-            KvResult::Done { outcome: Outcome::Lease { ttl, .. }, .. },
+            KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. },
             ..,
             last @ KvResult::Done { revision, .. },
         ] = &results[..]

@@ -3,7 +3,7 @@
 use super::{Behaviour, ByzantineReplica, forgery};
 use quorate_core::types::{ClientId, RequestNumber, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{KvRefusal, KvResult, Outcome};
+use quorate_kv::{KvOutcome, KvRefusal, KvResult};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
 use quorate_state::Refusal;
 use quorate_state::tree::Proof;
@@ -92,7 +92,7 @@ impl Behaviour for FalseResults {
 
 fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
     let KvResult::Done { mut revision, mut outcome } = correct else {
-        return KvResult::Done { revision: 1, outcome: Outcome::Revision };
+        return KvResult::Done { revision: 1, outcome: KvOutcome::Revision };
     };
     match sender.random.below(8) {
         0 => return KvResult::Refused(KvRefusal::Compacted),
@@ -104,19 +104,19 @@ fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
     KvResult::Done { revision, outcome }
 }
 
-fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
+fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
     let is_short = sender.random.below(2) == 0;
     match outcome {
-        Outcome::Range { items, count, next } => match items.0.first_mut() {
+        KvOutcome::Range { items, count, next } => match items.0.first_mut() {
             Some(item) if !is_short => item.value = "false".into(),
             _ => (*next, *count) = (None, items.0.pop().map_or(*count + 1, |_| *count)),
         },
-        Outcome::Put { previous } => *previous = None,
-        Outcome::Deleted { count, previous } => {
+        KvOutcome::Put { previous } => *previous = None,
+        KvOutcome::Deleted { count, previous } => {
             *count += 1;
             previous.0.clear();
         }
-        Outcome::Txn(blocks) => {
+        KvOutcome::Txn(blocks) => {
             for block in &mut blocks.0 {
                 match block.outcomes.0.first_mut() {
                     Some(outcome) if !is_short => falsify(sender, outcome),
@@ -124,12 +124,12 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
                 }
             }
         }
-        Outcome::Lease { remaining, keys, .. } => {
+        KvOutcome::Lease { remaining, keys, .. } => {
             *remaining = Span::ZERO;
             keys.0.clear();
         }
-        Outcome::Leases(all) => all.0.clear(),
-        Outcome::Events { events, through } => match events.0.first_mut() {
+        KvOutcome::Leases(all) => all.0.clear(),
+        KvOutcome::Events { events, through } => match events.0.first_mut() {
             Some(event) if !is_short => match sender.random.below(3) {
                 0 => event.item = None,
                 1 => events.0.extend_from_within(..1),
@@ -140,8 +140,8 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut Outcome) {
                 *through += 1;
             }
         },
-        Outcome::Size { first, data_bytes, .. } => (*first, *data_bytes) = (*first + 1, 0),
-        Outcome::Nested(_) | Outcome::Revision => {}
+        KvOutcome::Size { first, data_bytes, .. } => (*first, *data_bytes) = (*first + 1, 0),
+        KvOutcome::Nested(_) | KvOutcome::Revision => {}
     }
 }
 
