@@ -3,10 +3,12 @@
 use super::duration::span;
 use super::{Exit, Failure, binary_name, files};
 use clap::{Args, ValueEnum};
-use quorate_client::ClientConfig;
-use quorate_client::{Access, Client, ConnectError, Error, KeyValueClient, ReadMode};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{
+    Client, ClientBuilder, ConnectError, Error, KeyValueClient, ReadMode, Receipted, Written,
+};
 use quorate_core::types::{Span, Timestamp};
-use quorate_kv::Item;
+use quorate_kv::{Item, KvOperation, KvOutcome};
 use quorate_net::status::hex;
 use quorate_net::status::unhex;
 use quorate_session::Freshness;
@@ -185,6 +187,9 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Whether a requested receipt or proof was saved.
+pub type Saved = Result<(), Failure>;
+
 /// Time to save the session file at exit. A stalled disk must not delay the report of a lost lock.
 const MAX_CLOSE: Duration = Duration::from_secs(1);
 
@@ -199,9 +204,9 @@ impl CommonArgs {
         &self,
         work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let access = self.access()?;
+        let builder = self.client_builder()?;
         on_runtime(async {
-            let client = Client::connect(access).await.map_err(failure_to_connect)?;
+            let client = builder.connect().await.map_err(failure_to_connect)?;
             let result = work(&client).await;
             // After a timeout, the next session skips some request numbers, which does no harm.
             let _ = tokio::time::timeout(MAX_CLOSE, client.close()).await;
@@ -220,27 +225,24 @@ impl CommonArgs {
         })
     }
 
-    /// Runs one request and saves its receipt to a new file, if one is named.
+    /// Executes one operation and saves its receipt to a new file, if one is named.
     ///
-    /// The answer is returned even if the receipt fails: the operation was executed.
+    /// The outcome is returned even if the receipt fails: the operation was executed.
     /// A refusal by the service has a receipt, too.
-    pub fn run_with_receipt<T>(
+    pub fn execute(
         &self,
-        file: Option<&Path>,
-        request: impl AsyncFnOnce(&KeyValueClient) -> Result<T, Error>,
-    ) -> Result<(T, Result<(), Failure>), Failure> {
-        let Some(file) = file else { return Ok((self.run(request)?, Ok(()))) };
-        files::require_new(file)?;
-        let with_receipt = async |client: &KeyValueClient| {
-            let client = client.clone().with_receipts();
-            let answer = request(&client).await;
-            Ok((answer, client.take_receipts().pop()))
+        operation: KvOperation,
+        receipt_file: Option<&Path>,
+    ) -> Result<((Written, KvOutcome), Saved), Failure> {
+        let Some(file) = receipt_file else {
+            return Ok((self.run(async |client| client.execute(operation).await)?, Ok(())));
         };
-        let (answer, receipt) = self.run(with_receipt)?;
+        files::require_new(file)?;
+        let Receipted { result: answer, receipt } =
+            self.run(async |client| client.execute_with_receipt(operation).await)?;
         let saved = match receipt {
-            Some(Ok(receipt)) => files::write_new(file, &receipt.to_bytes()),
-            Some(Err(error)) => Err(Failure::new(Exit::NoQuorum, error)),
-            None => Ok(()),
+            Ok(receipt) => files::write_new(file, &receipt.to_bytes()),
+            Err(error) => Err(Failure::new(Exit::NoQuorum, error)),
         };
         if let (Err(_), Err(unsaved)) = (&answer, &saved) {
             note!("quorate: no receipt was saved: {}", unsaved.message);
@@ -254,16 +256,12 @@ impl CommonArgs {
     }
 
     /// Loads the client's configuration and keys, and applies the options.
-    pub fn access(&self) -> Result<Access, Failure> {
-        let config = self.config()?;
-        let mut access = Access::load(&config).map_err(Failure::local)?;
-        access.settings.retry_interval = access.settings.retry_interval.min(RETRY);
-        if let Some(timeout) = self.timeout {
-            let micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
-            access.settings.timeout = Span(micros.max(1));
-        }
-        access.lock_timeout = Duration::from_micros(access.settings.timeout.0);
-        Ok(access)
+    pub fn client_builder(&self) -> Result<ClientBuilder, Failure> {
+        let mut config = self.config()?;
+        config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
+        let timeout = self.timeout.unwrap_or(Duration::from_micros(config.settings.timeout.0));
+        let builder = ClientBuilder::from_config(&config).map_err(Failure::local)?;
+        Ok(builder.timeout(timeout).session_lock_timeout(timeout))
     }
 
     /// The `--timeout` option.

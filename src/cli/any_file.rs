@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use quorate_client::ClientConfig;
+use quorate_client::internal::ClientConfig;
 use quorate_config::parse::Kind;
 use quorate_config::{ClusterFile, ConfigError, read};
 use quorate_node::internal::ReplicaConfig;

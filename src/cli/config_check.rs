@@ -4,7 +4,7 @@ use super::Failure;
 use super::access::{OUTPUT_HELP, Output};
 use crate::cli::any_file::AnyFile;
 use clap::Args;
-use quorate_client::ClientConfig;
+use quorate_client::internal::ClientConfig;
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Committee;

@@ -1,9 +1,10 @@
 //! `quorate del`: deletes a key.
 
 use super::Failure;
-use super::access::{CommonArgs, Key};
+use super::access::{CommonArgs, Key, failure};
 use clap::Args;
-use quorate_client::KeyValueClient;
+use quorate_client::Error;
+use quorate_kv::{KvOperation, KvOutcome};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -30,10 +31,12 @@ pub struct Del {
 impl Del {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
-        let key = self.key.bytes();
-        let request = async |client: &KeyValueClient| client.delete(&key).await;
-        let ((at, has_existed), saved) =
-            self.common.run_with_receipt(self.receipt.as_deref(), request)?;
+        let operation = KvOperation::delete(&self.key.bytes());
+        let ((at, outcome), saved) = self.common.execute(operation, self.receipt.as_deref())?;
+        let KvOutcome::Deleted { count, .. } = outcome else {
+            return Err(failure(Error::Unreadable));
+        };
+        let has_existed = count > 0;
         let text = if has_existed {
             format!("deleted at revision {}\n", at.revision)
         } else {

@@ -6,7 +6,7 @@ use super::access::{CommonArgs, OUTPUT_HELP, Output, on_runtime, print, print_js
 use super::{Exit, Failure};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_client::{NoResponse, Responses, Survey, is_refused};
+use quorate_client::internal::{NoResponse, Responses, Survey, is_refused};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, Digest, ReplicaId};
@@ -153,11 +153,11 @@ impl Collection {
 }
 
 fn collect(common: &CommonArgs) -> Result<Collection, Failure> {
-    let access = common.access()?;
-    let genesis = Arc::clone(access.directory.genesis());
+    let builder = common.client_builder()?;
+    let genesis = Arc::clone(builder.directory().genesis());
     let committee = genesis.committee();
     let verifier = Verifier::new(genesis, Ed25519);
-    let survey = Survey::new(access, common.timeout().unwrap_or(DEFAULT_TIMEOUT));
+    let survey = Survey::new(builder, common.timeout().unwrap_or(DEFAULT_TIMEOUT));
     let survey = survey.map_err(Failure::local)?;
     let answers = on_runtime(async { Ok(survey.evidence().await) })?;
     let errors = answers.values().filter_map(|answer| answer.as_ref().err());

@@ -5,8 +5,7 @@ use super::serve::{raise_file_limit, start_logging};
 use super::signals::Stops;
 use super::{Exit, Failure};
 use clap::Args;
-use quorate_client::ClientConfig;
-use quorate_client::{Access, Client, KeyValueClient};
+use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_gateway::{Gateway, Options, Security, ServeError};
 use quorate_node::internal::Log;
 use std::net::SocketAddr;
@@ -52,8 +51,7 @@ impl Serve {
     pub fn run(&self) -> Result<(), Failure> {
         start_logging(&Log::default())?;
         raise_file_limit();
-        let config = ClientConfig::load(&self.config).map_err(Failure::local)?;
-        let access = Access::load(&config).map_err(Failure::local)?;
+        let builder = ClientBuilder::from_file(&self.config).map_err(Failure::local)?;
         let security = match (&self.tls_cert, &self.tls_key, &self.tls_client_ca) {
             (Some(cert), Some(key), Some(authority)) => {
                 Security::load(cert, key, authority).map_err(Failure::local)?
@@ -73,8 +71,8 @@ impl Serve {
                 ))
             })?;
             let address = listener.local_addr().map_err(Failure::local)?;
-            let cluster = access.directory.cluster();
-            let client = Client::connect(access).await.map_err(failure_to_connect)?;
+            let cluster = builder.directory().cluster();
+            let client = builder.connect().await.map_err(failure_to_connect)?;
             let options = Options { advertise: self.advertise.clone(), has_json: self.json };
             let client = KeyValueClient::new(client);
             let gateway = Gateway::new(client.clone(), cluster, options);
@@ -83,7 +81,7 @@ impl Serve {
                 served = gateway.serve(listener, security) => served.map_err(failure),
                 () = stops.next() => Ok(()),
             };
-            client.into_client().close().await;
+            client.close().await;
             served
         });
         runtime.shutdown_background();

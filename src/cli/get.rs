@@ -1,16 +1,15 @@
 //! `quorate get`: reads the value of a key.
 
 use super::access::{
-    Age, CommonArgs, Key, Output, ReadFrom, json_bytes, json_how, print_age, print_json,
-    print_value,
+    Age, CommonArgs, Key, Output, ReadFrom, Saved, failure, json_bytes, json_how, print_age,
+    print_json, print_value,
 };
 use super::list::List;
 use super::{Exit, Failure, files};
 use clap::Args;
-use quorate_client::{GetResult, KeyValueClient, ReadResult};
-use quorate_kv::{KvOperation, Range};
+use quorate_client::{Error, GetResult, ReadMode, ReadResult};
+use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;
-use quorate_session::proved::SavedProof;
 use quorate_state::KeyRange;
 use serde_json::json;
 use std::path::PathBuf;
@@ -101,30 +100,36 @@ impl Get {
     }
 
     /// Reads the value, and saves the receipt or proof if requested.
-    fn read(&self, key: &[u8]) -> Result<(GetResult, Result<(), Failure>), Failure> {
+    fn read(&self, key: &[u8]) -> Result<(GetResult, Saved), Failure> {
         let default = if self.receipt.is_some() { ReadFrom::Ordered } else { ReadFrom::Quorum };
         let from = self.read.unwrap_or(default);
-        let how = self.age.how(from)?;
-        let request = async |client: &KeyValueClient| {
-            let range = Range { revision: self.revision, ..Range::of(KeyRange::single(key)) };
-            let read = client.range(range, how).await?;
-            Ok(ReadResult { found: read.found.items.into_iter().next(), how: read.how })
-        };
-        match (from, &self.receipt) {
-            (ReadFrom::Quorum, Some(_)) => Err(Failure::new(
+        let range = Range { revision: self.revision, ..Range::of(KeyRange::single(key)) };
+        let first = |items: Vec<Item>, how| ReadResult { found: items.into_iter().next(), how };
+        match (self.age.how(from)?, &self.receipt) {
+            (how, None) => {
+                let read = self.common.run(async |client| client.range(range, how).await)?;
+                Ok((first(read.found.items, read.how), Ok(())))
+            }
+            (ReadMode::Quorum, Some(_)) => Err(Failure::new(
                 Exit::Usage,
                 "a quorum read has no receipt: add --read ordered or --read proved",
             )),
-            (ReadFrom::Proved, Some(file)) => {
+            (ReadMode::Proved(freshness), Some(file)) => {
                 files::require_new(file)?;
-                let client = self.common.access()?.client;
-                let got = self.common.run(request)?;
-                let ReadSource::Proved(proved) = &got.how else { return Ok((got, Ok(()))) };
-                let operation = KvOperation::get(key).to_bytes();
-                let bytes = SavedProof::new(client, operation.into(), proved).to_bytes();
-                Ok((got, files::write_new(file, &bytes).map_err(Failure::beside_answer)))
+                let (read, proof) = self
+                    .common
+                    .run(async |client| client.range_with_proof(range, freshness).await)?;
+                let saved = files::write_new(file, &proof.to_bytes());
+                Ok((first(read.found.items, read.how), saved.map_err(Failure::beside_answer)))
             }
-            (_, file) => self.common.run_with_receipt(file.as_deref(), request),
+            (ReadMode::Ordered, Some(file)) => {
+                let operation = KvOperation::Do(Action::Range(range));
+                let ((at, outcome), saved) = self.common.execute(operation, Some(file))?;
+                let KvOutcome::Range { items, .. } = outcome else {
+                    return Err(failure(Error::Unreadable));
+                };
+                Ok((first(items.0, ReadSource::Ordered { seq: at.seq }), saved))
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use super::Failure;
 use super::access::{CommonArgs, KeyAndValue, read_value};
 use super::watch::parse_lease;
 use clap::Args;
-use quorate_client::KeyValueClient;
+use quorate_kv::{Action, KvOperation};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -41,11 +41,10 @@ impl Put {
     pub fn run(&self) -> Result<(), Failure> {
         let (key, argument) = self.target.parts()?;
         let value = read_value(argument)?;
-        let request = async |client: &KeyValueClient| {
-            let lease = self.lease.unwrap_or(0);
-            client.put_with_lease(&key, &value, lease).await
-        };
-        let (written, saved) = self.common.run_with_receipt(self.receipt.as_deref(), request)?;
+        let (key, value, lease) = (key.into(), Some(value.into()), Some(self.lease.unwrap_or(0)));
+        let put = Action::Put(quorate_kv::Put { key, value, lease, returns_previous: false });
+        let ((written, _), saved) =
+            self.common.execute(KvOperation::Do(put), self.receipt.as_deref())?;
         let text = format!("written at revision {}\n", written.revision);
         let json = json!({ "revision": written.revision, "seq": written.seq.0 });
         self.common.output().print(&text, &json).map_err(Failure::though_done)?;

@@ -1,10 +1,12 @@
 //! `quorate txn` and `quorate compact`: transactions, and the end of old history.
 
-use super::access::{CommonArgs, json_item, quote_truncated};
+use super::access::{CommonArgs, failure, json_item, quote_truncated};
 use super::{Exit, Failure, files};
 use clap::Args;
 use quorate_client::{KeyValueClient, TxnResult};
-use quorate_kv::{Action, Block, Compare, Delete, Item, KvOutcome, Range, Relation, Target};
+use quorate_kv::{
+    Action, Block, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation, Target,
+};
 use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -84,8 +86,9 @@ impl Txn {
             }
         };
         let block = parse(&lines).map_err(|problem| Failure::new(Exit::Usage, problem))?;
-        let request = async |client: &KeyValueClient| client.txn().with(block).commit().await;
-        let (result, saved) = self.common.run_with_receipt(self.receipt.as_deref(), request)?;
+        let operation = KvOperation::Txn(vec![block].into());
+        let (outcome, saved) = self.common.execute(operation, self.receipt.as_deref())?;
+        let result = TxnResult::from_outcome(outcome).map_err(failure)?;
         let json = json!({
             "succeeded": result.has_matched,
             "revision": result.at.revision,

@@ -5,10 +5,11 @@
 //! ends. They wait a few milliseconds at most, because a slow network would otherwise delay them
 //! a lot, and not at all once they fill a bundle. A caller alone never waits.
 
-use super::callers::{AnswerSender, Caller, Callers};
+use super::callers::{Caller, Callers, ReplyTo};
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_message::Parameters;
+use quorate_session::Done;
 use quorate_session::requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 use std::collections::VecDeque;
 
@@ -28,7 +29,7 @@ struct Write {
     /// When the write began to wait for the next bundle.
     since: Instant,
     deadline: Instant,
-    answer: AnswerSender,
+    reply: ReplyTo<Vec<Done>>,
 }
 
 /// Operations that wait for the next bundle (see the module's documentation).
@@ -48,7 +49,7 @@ impl Write {
     /// Whether the caller has gone, and the write has waited for long, as in an outage. Then it would surprise
     /// everyone. A write that was submitted just before its process ended is sent.
     fn is_abandoned(&self, now: Instant) -> bool {
-        self.answer.is_closed() && self.submitted.plus(MAX_ABANDONED) <= now
+        self.reply.is_closed() && self.submitted.plus(MAX_ABANDONED) <= now
     }
 
     fn count(&self) -> u64 {
@@ -84,9 +85,9 @@ impl Bundler {
         now: Instant,
         operations: Vec<Blob>,
         deadline: Instant,
-        answer: AnswerSender,
+        reply: ReplyTo<Vec<Done>>,
     ) {
-        let write = Write { operations, submitted: now, since: now, deadline, answer };
+        let write = Write { operations, submitted: now, since: now, deadline, reply };
         self.add_size(&write);
         self.writes.push_back(write);
     }
@@ -104,9 +105,9 @@ impl Bundler {
     }
 
     /// Removes the first caller, if its deadline has passed.
-    pub(super) fn take_late(&mut self, now: Instant) -> Option<AnswerSender> {
+    pub(super) fn take_late(&mut self, now: Instant) -> Option<ReplyTo<Vec<Done>>> {
         let late = self.pop_if(|first| first.deadline <= now)?;
-        Some(late.answer)
+        Some(late.reply)
     }
 
     fn pop_if(&mut self, condition: impl FnOnce(&Write) -> bool) -> Option<Write> {
@@ -140,17 +141,17 @@ impl Bundler {
 
     /// Puts callers back to the front, in their order.
     pub(super) fn put_back(&mut self, now: Instant, callers: Callers) {
-        for Caller { answer, operations, submitted, deadline } in callers.into_iter().rev() {
-            let write = Write { operations, submitted, since: now, deadline, answer };
+        for Caller { reply, operations, submitted, deadline } in callers.into_iter().rev() {
+            let write = Write { operations, submitted, since: now, deadline, reply };
             self.add_size(&write);
             self.writes.push_front(write);
         }
     }
 
     /// Removes all callers. Their operations will not be sent.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = AnswerSender> + use<> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = ReplyTo<Vec<Done>>> + use<> {
         (self.operations, self.bytes) = (0, 0);
-        std::mem::take(&mut self.writes).into_iter().map(|write| write.answer)
+        std::mem::take(&mut self.writes).into_iter().map(|write| write.reply)
     }
 
     /// Whether enough operations wait to fill about one bundle.
@@ -171,9 +172,9 @@ impl Bundler {
                 continue;
             }
             bytes += next.bytes();
-            let Write { operations, submitted, deadline, answer, .. } = next;
+            let Write { operations, submitted, deadline, reply, .. } = next;
             all.extend_from_slice(&operations);
-            callers.push(Caller { answer, operations, submitted, deadline });
+            callers.push(Caller { reply, operations, submitted, deadline });
         }
         (all, callers)
     }
@@ -183,7 +184,6 @@ impl Bundler {
 mod tests {
     use super::*;
     use crate::Error;
-    use quorate_session::TicketOutcome;
     use tokio::sync::oneshot;
 
     const DEADLINE: Instant = Instant(1_000_000);
@@ -205,10 +205,10 @@ mod tests {
         bundler: &mut Bundler,
         now: Instant,
         operations: &[&str],
-    ) -> oneshot::Receiver<Result<TicketOutcome, Error>> {
-        let (answer, receiver) = oneshot::channel();
+    ) -> oneshot::Receiver<Result<Vec<Done>, Error>> {
+        let (reply, receiver) = oneshot::channel();
         let operations = operations.iter().map(|operation| Blob::from(*operation)).collect();
-        bundler.push(now, operations, DEADLINE, answer);
+        bundler.push(now, operations, DEADLINE, reply);
         receiver
     }
 

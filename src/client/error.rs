@@ -66,7 +66,7 @@ pub enum Error {
     Refused(Refusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
     ///
-    /// See [the module's documentation](crate) for how to find out.
+    /// See [the crate's documentation](crate) for how to find out.
     #[error(
         "the outcome is unknown: {}; the operation may have been executed, or may still be; to \
          find out, send two ordered reads, one after the other (a quorum read can be too early)",
@@ -134,6 +134,16 @@ impl Error {
             Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),
             Error::NotSent { .. } | Error::NoQuorum { .. } => true,
             _ => false,
+        }
+    }
+
+    /// Replaces an unknown outcome by a plain failure, because a read has no effect.
+    pub(super) fn of_read(self) -> Error {
+        match self {
+            Error::Unknown { missing, .. } | Error::NotSent { missing } => {
+                Error::NoQuorum { missing }
+            }
+            other => other,
         }
     }
 }

@@ -16,14 +16,14 @@ type Part = Result<(u64, ListResult), Error>;
 
 /// The keys of a range with their values, in order and at one revision. See [`KeyValueClient::items`].
 ///
-/// It ends with its first error. [`KvRefusal::Compacted`](quorate_kv::KvRefusal::Compacted) means that
+/// It ends with its first error. [`KvRefusal::Compacted`](crate::KvRefusal::Compacted) means that
 /// the revision was deleted meanwhile.
 ///
 /// This is also a [`Stream`], for use with crates such as `futures`.
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut users = client.items(quorate_state::KeyRange::prefix(b"users/"));
+/// let mut users = client.items(quorate_client::KeyRange::prefix(b"users/"));
 /// while let Some(user) = users.next().await? {
 ///     println!("{:?}: {:?}", user.key, user.value);
 /// }

@@ -2,7 +2,7 @@
 
 use super::Client;
 use super::error::Error;
-use super::{Items, Lease, Lock, Watch};
+use super::{Items, Lease, Lock, Proof, Watch};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{
@@ -14,7 +14,6 @@ use quorate_session::outcome::{
 };
 use quorate_session::receipt::Receipt;
 use quorate_state::KeyRange;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Time in which watches usually learn of a change.
@@ -24,8 +23,7 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// use quorate_session::Freshness;
-/// use quorate_client::ReadMode;
+/// use quorate_client::{Freshness, ReadMode};
 ///
 /// let latest = client.get_as(b"motd", ReadMode::Quorum).await?;
 /// let recent = client.get_as(b"motd", ReadMode::Proved(Freshness::default())).await?;
@@ -97,6 +95,17 @@ pub struct TxnResult {
     pub at: Written,
 }
 
+impl TxnResult {
+    /// Converts the outcome of a transaction without nested ones.
+    #[doc(hidden)]
+    pub fn from_outcome((at, outcome): (Written, KvOutcome)) -> Result<TxnResult, Error> {
+        let KvOutcome::Txn(blocks) = outcome else { return Err(Error::Unreadable) };
+        let first = blocks.into_iter().next().ok_or(Error::Unreadable)?;
+        let outcomes = first.outcomes.into_iter().collect();
+        Ok(TxnResult { has_matched: first.has_matched, outcomes, at })
+    }
+}
+
 /// The result of a read.
 ///
 /// ```no_run
@@ -142,8 +151,16 @@ pub struct ListResult {
     pub next: Option<Blob>,
 }
 
-/// A receipt, or why there is none.
-type MaybeReceipt = Result<Receipt, ReceiptFailure>;
+/// The result of an ordered operation, with the receipt that proves it to others.
+///
+/// [`Txn::commit_with_receipt`] has an example.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Receipted<T> {
+    /// The result, or the store's refusal. A refusal has a receipt, too.
+    pub result: Result<T, Error>,
+    /// The receipt, or why there is none. The result holds either way.
+    pub receipt: Result<Receipt, ReceiptFailure>,
+}
 
 /// A client of a cluster that replicates the key-value service.
 ///
@@ -162,36 +179,24 @@ type MaybeReceipt = Result<Receipt, ReceiptFailure>;
 #[derive(Clone)]
 pub struct KeyValueClient {
     client: Client,
-    receipts: Option<Arc<Mutex<Vec<MaybeReceipt>>>>,
 }
 
 impl KeyValueClient {
     /// Wraps a connected client.
     pub fn new(client: Client) -> KeyValueClient {
-        KeyValueClient { client, receipts: None }
-    }
-
-    /// Collects a receipt for each later write and ordered read.
-    /// [`KeyValueClient::take_receipts`] returns them.
-    pub fn with_receipts(self) -> KeyValueClient {
-        KeyValueClient { receipts: Some(Arc::default()), ..self }
-    }
-
-    /// Takes the receipts since the last call, in order. An error means that the operation was
-    /// executed without a receipt.
-    pub fn take_receipts(&self) -> Vec<Result<Receipt, ReceiptFailure>> {
-        let taken = self.receipts.as_ref().map(|receipts| std::mem::take(&mut *locked(receipts)));
-        taken.unwrap_or_default()
+        KeyValueClient { client }
     }
 
     /// The wrapped client.
+    #[doc(hidden)]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Returns the wrapped client, for example to close it.
-    pub fn into_client(self) -> Client {
-        self.client
+    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
+    /// progress fail with [`Error::Closed`].
+    pub async fn close(self) {
+        self.client.close().await;
     }
 
     /// Writes a value, whether or not the key has one.
@@ -200,6 +205,7 @@ impl KeyValueClient {
     }
 
     /// Writes a value, and attaches the key to a lease; 0 for none.
+    #[doc(hidden)]
     pub async fn put_with_lease(
         &self,
         key: &[u8],
@@ -240,8 +246,7 @@ impl KeyValueClient {
     /// Builds a transaction: several actions that take effect together, or not at all.
     ///
     /// ```no_run
-    /// use quorate_client::{Error, KeyValueClient};
-    /// use quorate_kv::{Action, Compare};
+    /// use quorate_client::{Action, Compare, Error, KeyValueClient};
     ///
     /// /// Moves a task from one queue to another, unless another client was faster.
     /// async fn take(client: &KeyValueClient) -> Result<bool, Error> {
@@ -267,8 +272,7 @@ impl KeyValueClient {
     /// Watches keys: returns each change after a revision, also those of the past.
     ///
     /// ```no_run
-    /// use quorate_client::{Error, KeyValueClient};
-    /// use quorate_state::KeyRange;
+    /// use quorate_client::{Error, KeyRange, KeyValueClient};
     ///
     /// /// Prints all settings, and then each change of them.
     /// async fn follow(client: &KeyValueClient) -> Result<(), Error> {
@@ -315,6 +319,7 @@ impl KeyValueClient {
     }
 
     /// Executes an operation on leases. Returns the time to live, the remaining time and the keys.
+    #[doc(hidden)]
     pub async fn lease(&self, operation: LeaseOperation) -> Result<(Span, Span, Vec<Blob>), Error> {
         match self.execute(KvOperation::Lease(operation)).await? {
             (_, KvOutcome::Lease { ttl, remaining, keys }) => {
@@ -325,6 +330,7 @@ impl KeyValueClient {
     }
 
     /// The numbers of this client's leases, or of all leases if it has all rights.
+    #[doc(hidden)]
     pub async fn leases(&self) -> Result<Vec<u64>, Error> {
         match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
             (_, KvOutcome::Leases(all)) => Ok(all.into_iter().collect()),
@@ -419,35 +425,49 @@ impl KeyValueClient {
         }
     }
 
+    /// Reads a range at a recent checkpoint, with a proof that others can verify offline.
+    ///
+    /// Save [`Proof::to_bytes`] to a file. `quorate receipt verify` and the crate `quorate-session`
+    /// verify that file.
+    pub async fn range_with_proof(
+        &self,
+        range: Range,
+        freshness: Freshness,
+    ) -> Result<(ReadResult<ListResult>, Proof), Error> {
+        let operation = KvOperation::Do(Action::Range(range.clone())).to_bytes();
+        let read = self.range(range, ReadMode::Proved(freshness)).await?;
+        let ReadSource::Proved(proved) = &read.how else { return Err(Error::Unreadable) };
+        let proof = Proof::new(self.client.id, operation.into(), proved);
+        Ok((read, proof))
+    }
+
     /// Executes any operation. Returns its outcome, and when it was executed.
+    #[doc(hidden)]
     pub async fn execute(&self, operation: KvOperation) -> Result<(Written, KvOutcome), Error> {
         operation.check().map_err(Error::Service)?;
-        let Done { seq, result } = self.order(operation.to_bytes().into()).await?;
-        let (revision, outcome) = decode(&result)?;
-        Ok((Written { revision, seq }, outcome))
+        decode_done(&self.client.submit_one(operation.to_bytes().into()).await?)
+    }
+
+    /// Executes any operation, and requests its receipt.
+    #[doc(hidden)]
+    pub async fn execute_with_receipt(
+        &self,
+        operation: KvOperation,
+    ) -> Result<Receipted<(Written, KvOutcome)>, Error> {
+        operation.check().map_err(Error::Service)?;
+        let mut submitted =
+            self.client.submit_with_receipts(vec![operation.to_bytes().into()]).await;
+        if matches!(operation, KvOperation::Do(Action::Range(_))) {
+            submitted = submitted.map_err(Error::of_read);
+        }
+        let (done, receipts) = submitted?;
+        let receipt = receipts.map(|mut receipts| receipts.pop()).transpose();
+        let (done, receipt) = done.first().zip(receipt).ok_or(Error::Unreadable)?;
+        Ok(Receipted { result: decode_done(done), receipt })
     }
 
     async fn transaction(&self, operation: KvOperation) -> Result<TxnResult, Error> {
-        let (at, KvOutcome::Txn(blocks)) = self.execute(operation).await? else {
-            return Err(Error::Unreadable);
-        };
-        let first = blocks.into_iter().next().ok_or(Error::Unreadable)?;
-        let outcomes = first.outcomes.into_iter().collect();
-        Ok(TxnResult { has_matched: first.has_matched, outcomes, at })
-    }
-
-    /// Submits one operation, and collects its receipt if receipts are enabled.
-    async fn order(&self, operation: Blob) -> Result<Done, Error> {
-        let Some(collected) = &self.receipts else {
-            return self.client.read_ordered(operation).await;
-        };
-        let (done, receipts) = self.client.submit_with_receipts(vec![operation]).await?;
-        let mut collected = locked(collected);
-        match receipts {
-            Ok(receipts) => collected.extend(receipts.into_iter().map(Ok)),
-            Err(failure) => collected.push(Err(failure)),
-        }
-        done.into_iter().next().ok_or(Error::Unreadable)
+        self.execute(operation).await.and_then(TxnResult::from_outcome)
     }
 
     /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may repeat that.
@@ -472,26 +492,15 @@ impl KeyValueClient {
             ReadMode::Quorum if is_past => self.read_past(bytes).await?,
             ReadMode::Quorum => self.client.read(bytes).await?,
             ReadMode::Proved(freshness) => self.client.read_proved(bytes, freshness).await?,
-            ReadMode::Ordered => {
-                let ordered = self.order(bytes).await.map_err(error_of_read);
-                let Done { seq, result } = ordered?;
-                return Ok((ReadSource::Ordered { seq }, decode(&result)?.1));
-            }
+            ReadMode::Ordered => self.client.read_ordered(bytes).await?,
         };
         Ok((answer.how, decode(&answer.result)?.1))
     }
 }
 
-/// Replaces an unknown outcome by a plain failure, because a read has no effect.
-fn error_of_read(error: Error) -> Error {
-    match error {
-        Error::Unknown { missing, .. } | Error::NotSent { missing } => Error::NoQuorum { missing },
-        other => other,
-    }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn decode_done(Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
+    let (revision, outcome) = decode(result)?;
+    Ok((Written { revision, seq: *seq }, outcome))
 }
 
 /// The revision and the outcome in a result.
@@ -506,7 +515,7 @@ fn decode(result: &[u8]) -> Result<(u64, KvOutcome), Error> {
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// use quorate_kv::{Action, Compare};
+/// use quorate_client::{Action, Compare};
 ///
 /// let create = client.txn().when(Compare::absent(b"owner")).then(Action::put(b"owner", b"mary"));
 /// let result = create.otherwise(Action::get(b"owner")).commit().await?;
@@ -520,11 +529,6 @@ pub struct Txn<'a> {
 }
 
 impl Txn<'_> {
-    /// Replaces the comparisons and actions.
-    pub fn with(self, block: Block) -> Self {
-        Txn { block, ..self }
-    }
-
     /// Adds a comparison. All of them must be successful.
     pub fn when(mut self, compare: Compare) -> Self {
         self.block.compares.0.push(compare);
@@ -546,5 +550,24 @@ impl Txn<'_> {
     /// Executes the transaction.
     pub async fn commit(self) -> Result<TxnResult, Error> {
         self.client.transaction(KvOperation::Txn(vec![self.block].into())).await
+    }
+
+    /// Executes the transaction, and requests a receipt that others can verify offline.
+    ///
+    /// `quorate receipt verify` and the crate `quorate-session` verify a saved receipt.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Action, KeyValueClient};
+    ///
+    /// # async fn example(client: KeyValueClient) -> Result<(), Box<dyn std::error::Error>> {
+    /// let paid = client.txn().then(Action::put(b"invoice/7", b"paid")).commit_with_receipt().await?;
+    /// println!("written at revision {}", paid.result?.at.revision);
+    /// std::fs::write("invoice-7.receipt", paid.receipt?.to_bytes())?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn commit_with_receipt(self) -> Result<Receipted<TxnResult>, Error> {
+        let operation = KvOperation::Txn(vec![self.block].into());
+        let Receipted { result, receipt } = self.client.execute_with_receipt(operation).await?;
+        Ok(Receipted { result: result.and_then(TxnResult::from_outcome), receipt })
     }
 }

@@ -3,9 +3,7 @@
 use super::error::Error;
 use super::{KeyValueClient, ReadMode, Written};
 use quorate_core::types::{Instant, Span};
-use quorate_kv::{
-    Action, Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseOperation, Put, Range,
-};
+use quorate_kv::{Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseOperation, Put, Range};
 use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
 };
@@ -96,8 +94,7 @@ impl Lease {
 
     /// Writes a key that is deleted when the lease ends.
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        let put = Action::Put(self.attached(key, value));
-        self.client.execute(KvOperation::Do(put)).await.map(|_| ())
+        self.client.put_with_lease(key, value, self.id).await.map(|_| ())
     }
 
     /// A write that attaches a key to the lease, for a transaction.
@@ -180,6 +177,7 @@ impl KeyValueClient {
     }
 
     /// Puts the key of a lease into the queue under a name.
+    #[doc(hidden)]
     pub async fn enter_queue(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<Entry, Error> {
         let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
         let KvOutcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
@@ -188,6 +186,7 @@ impl KeyValueClient {
     }
 
     /// Tells where a key stands among those under its name: the one that was created first leads.
+    #[doc(hidden)]
     pub async fn place_in_queue(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
         loop {
             match self.read_place(name, entry).await {
@@ -261,6 +260,7 @@ impl KeyValueClient {
 
 /// A key in a queue, as one call has written it.
 pub struct Entry {
+    /// The key.
     pub key: Vec<u8>,
     /// The revision of that write.
     pub revision: u64,
@@ -269,6 +269,8 @@ pub struct Entry {
 }
 
 impl Lock {
+    /// Waits for the lock of this name, with an existing lease.
+    #[doc(hidden)]
     pub async fn acquire(lease: Lease, name: &[u8], value: &[u8]) -> Result<Lock, Error> {
         let client = lease.client.clone();
         let acquired = tokio::select! {

@@ -4,7 +4,7 @@
 //! replicas, does not disturb other processes with the same client identity, and uses no request
 //! numbers. Each response is the claim of a single replica.
 
-use super::Access;
+use super::ClientBuilder;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::{ActiveEpoch, Member, Verifier};
@@ -13,7 +13,7 @@ use quorate_net::endpoint::BadEndpoint;
 use quorate_net::peer_connection::link_state_after;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::Status;
-use quorate_net::{Connection, ConnectionState, Endpoint};
+use quorate_net::{Connection, ConnectionState, Endpoint, Limits};
 use quorate_session::links::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -60,11 +60,12 @@ pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
 /// Asks every replica for its status or its evidence.
 ///
 /// ```no_run
-/// use quorate_client::{Access, Survey};
+/// use quorate_client::ClientBuilder;
+/// use quorate_client::internal::Survey;
 /// use std::time::Duration;
 ///
-/// # async fn example(access: Access) -> Result<(), Box<dyn std::error::Error>> {
-/// let survey = Survey::new(access, Duration::from_secs(2))?;
+/// # async fn example(builder: ClientBuilder) -> Result<(), Box<dyn std::error::Error>> {
+/// let survey = Survey::new(builder, Duration::from_secs(2))?;
 /// for (replica, response) in survey.statuses().await {
 ///     match response {
 ///         Ok(_) => println!("replica {replica} responds"),
@@ -83,10 +84,10 @@ pub struct Survey {
 
 impl Survey {
     /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
-    pub fn new(access: Access, timeout: Duration) -> Result<Survey, BadEndpoint> {
-        let first = Verifier::new(Arc::clone(access.directory.genesis()), Ed25519);
+    pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
+        let first = Verifier::new(Arc::clone(builder.directory.genesis()), Ed25519);
         let epoch = Mutex::new(Arc::clone(first.epoch()));
-        let endpoint = Endpoint::new(access.directory, access.identity, access.limits)?;
+        let endpoint = Endpoint::new(builder.directory, builder.keys.identity, Limits::default())?;
         Ok(Survey { endpoint, first, epoch, timeout })
     }
 

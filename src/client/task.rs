@@ -1,20 +1,19 @@
 //! The task that drives a session: passes it the time, messages and requests, and sends what it
 //! returns. The session alone decides which answers to accept.
 
+use super::builder::MessageObserver;
 use super::bundling::Bundler;
-use super::callers::{AnswerSender, Caller, Callers, answer_each};
+use super::callers::{Call, Pending, ReplyTo, error_of_outcomes, share_outcomes, share_results};
+use super::client::micros;
 use super::error::{DisconnectedReplicas, Error};
 use super::session_file::SessionFile;
-use super::{AnswerObserver, micros};
 use bytes::Bytes;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, Member, ToClient, VerifiedGenesis};
 use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections, Received};
-use quorate_session::outcome::{
-    Freshness, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome,
-};
+use quorate_session::outcome::{Done, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
 use quorate_session::{Query, Session};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,26 +38,17 @@ fn clock_offset(began: tokio::time::Instant) -> i128 {
 /// Maximum commands or frames handled before other events get a turn.
 const MAX_AT_ONCE: usize = 256;
 
-/// A request of a caller.
-#[derive(Clone)]
-pub(super) enum Request {
-    Submit(Vec<Blob>),
-    SubmitWithReceipts(Vec<Blob>),
-    Read(Query, Blob),
-    ReadProved(Blob, Freshness),
-}
-
 /// A message from a [`Client`](super::Client) to its driver.
 pub(super) enum Command {
-    Send { request: Request, deadline: Instant, answer: AnswerSender },
+    Submit { operations: Vec<Blob>, deadline: Instant, reply: ReplyTo<Vec<Done>> },
+    Call { call: Call, deadline: Instant },
     Close(oneshot::Sender<()>),
 }
 
-/// A request that the session has no room for yet.
+/// A call that the session has no room for yet.
 struct Waiting {
-    request: Request,
+    call: Call,
     deadline: Instant,
-    answer: AnswerSender,
 }
 
 /// The connections of a client to the replicas.
@@ -90,10 +80,10 @@ pub(super) struct Driver {
     followed: (Epoch, bool),
     began: tokio::time::Instant,
     clock_offset: i128,
-    observer: Option<AnswerObserver>,
+    observer: Option<MessageObserver>,
     waiting: VecDeque<Waiting>,
     bundler: Bundler,
-    in_progress: BTreeMap<Ticket, Callers>,
+    in_progress: BTreeMap<Ticket, Pending>,
     /// The tickets in progress that came from the bundler.
     bundles: BTreeSet<Ticket>,
     /// The tickets in progress of which no message has left yet.
@@ -108,7 +98,7 @@ impl Driver {
         connections: Connections,
         genesis: &VerifiedGenesis,
         began: tokio::time::Instant,
-        observer: Option<AnswerObserver>,
+        observer: Option<MessageObserver>,
     ) -> Driver {
         Driver {
             session,
@@ -143,8 +133,11 @@ impl Driver {
                 count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room() => {
                     for command in taken.drain(..) {
                         match command {
-                            Command::Send { request, deadline, answer } => {
-                                self.enqueue(request, deadline, answer);
+                            Command::Submit { operations, deadline, reply } => {
+                                self.bundler.push(self.now(), operations, deadline, reply);
+                            }
+                            Command::Call { call, deadline } => {
+                                self.waiting.push_back(Waiting { call, deadline });
                             }
                             Command::Close(done) => {
                                 closed = Some(done);
@@ -199,15 +192,6 @@ impl Driver {
     /// Whether the driver accepts more requests.
     fn has_room(&self) -> bool {
         self.waiting.is_empty() && self.bundler.has_room()
-    }
-
-    fn enqueue(&mut self, request: Request, deadline: Instant, answer: AnswerSender) {
-        match request {
-            Request::Submit(operations) => {
-                self.bundler.push(self.now(), operations, deadline, answer);
-            }
-            request => self.waiting.push_back(Waiting { request, deadline, answer }),
-        }
     }
 
     fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
@@ -296,61 +280,57 @@ impl Driver {
 
     fn submit_waiting(&mut self) {
         let now = self.now();
-        while let Some(Waiting { request, deadline, answer }) = self.waiting.pop_front() {
+        while let Some(Waiting { call, deadline }) = self.waiting.pop_front() {
             if deadline <= now {
-                let _ = answer.send(Err(match request {
-                    Request::Submit(_) | Request::SubmitWithReceipts(_) => self.error_of_unsent(),
-                    Request::Read(..) | Request::ReadProved(..) => self.error_of_unanswered_read(),
-                }));
+                let is_read = call.is_read();
+                call.fail(if is_read {
+                    self.error_of_unanswered_read()
+                } else {
+                    self.error_of_unsent()
+                });
                 continue;
             }
-            let mut submitted = self.submit_request(now, request.clone());
+            let mut submitted = self.submit_call(now, &call);
             if matches!(submitted, Err(SubmitError::TooManyWatches(_))) {
                 self.forget_abandoned_reads(now);
-                submitted = self.submit_request(now, request.clone());
+                submitted = self.submit_call(now, &call);
             }
             if submitted.is_err_and(is_temporary) {
-                self.waiting.push_front(Waiting { request, deadline, answer });
+                self.waiting.push_front(Waiting { call, deadline });
                 break;
             }
-            // Only callers of a common bundle need their operations.
-            let operations = Vec::new();
-            self.on_submitted(
-                submitted,
-                vec![Caller { answer, operations, submitted: now, deadline }],
-            );
+            self.on_submitted(submitted, Pending::Call(call));
         }
         self.submit_bundles(now);
     }
 
-    fn submit_request(&mut self, now: Instant, request: Request) -> Result<Ticket, SubmitError> {
-        match request {
-            Request::Submit(operations) => self.session.submit(now, operations),
-            Request::SubmitWithReceipts(operations) => {
-                self.session.submit_with_receipts(now, operations)
+    fn submit_call(&mut self, now: Instant, call: &Call) -> Result<Ticket, SubmitError> {
+        match call {
+            Call::SubmitWithReceipts(operations, _) => {
+                self.session.submit_with_receipts(now, operations.clone())
             }
-            Request::Read(query, operation) => self.session.ask(now, query, operation),
-            Request::ReadProved(operation, freshness) => {
-                self.session.read_proved(now, operation, freshness)
+            Call::Read(query, operation, _) => self.session.ask(now, *query, operation.clone()),
+            Call::ReadEach(operation, _) => self.session.ask(now, Query::Each, operation.clone()),
+            Call::ReadProved(operation, freshness, _) => {
+                self.session.read_proved(now, operation.clone(), *freshness)
             }
         }
     }
 
     /// Ends the reads whose callers no longer wait, to make room for others.
     fn forget_abandoned_reads(&mut self, now: Instant) {
-        let is_abandoned = |callers: &Callers| callers.iter().all(|it| it.answer.is_closed());
-        let reads = self.in_progress.iter().filter(|(ticket, _)| matches!(ticket, Ticket::Read(_)));
-        let abandoned = reads.filter(|(_, callers)| is_abandoned(callers));
-        let abandoned: Vec<Ticket> = abandoned.map(|(ticket, _)| *ticket).collect();
-        for ticket in abandoned {
-            self.in_progress.remove(&ticket);
-            self.session.abandon(now, ticket);
-        }
+        self.in_progress.retain(|ticket, pending| match (ticket, pending) {
+            (Ticket::Read(_), Pending::Call(call)) if call.is_abandoned() => {
+                self.session.abandon(now, *ticket);
+                false
+            }
+            _ => true,
+        });
     }
 
     fn submit_bundles(&mut self, now: Instant) {
-        while let Some(answer) = self.bundler.take_late(now) {
-            let _ = answer.send(Err(self.error_of_unsent()));
+        while let Some(reply) = self.bundler.take_late(now) {
+            let _ = reply.send(Err(self.error_of_unsent()));
         }
         while let Some((operations, callers)) = self.bundler.take_bundle(now, self.bundles.len()) {
             let submitted = self.session.submit(now, operations);
@@ -359,49 +339,69 @@ impl Driver {
                 return;
             }
             self.bundles.extend(submitted);
-            self.on_submitted(submitted, callers);
+            self.on_submitted(submitted, Pending::Bundle(callers));
         }
     }
 
     /// Remembers the callers of an accepted request, or sends them the error.
-    fn on_submitted(&mut self, submitted: Result<Ticket, SubmitError>, callers: Callers) {
+    fn on_submitted(&mut self, submitted: Result<Ticket, SubmitError>, pending: Pending) {
         match submitted {
             Ok(ticket) => {
-                self.in_progress.insert(ticket, callers);
+                self.in_progress.insert(ticket, pending);
                 self.unsent.insert(ticket);
             }
-            Err(error) => {
-                let error = || Err(Error::InvalidRequest(error));
-                callers.into_iter().for_each(|caller| caller.answer(error()));
-            }
+            Err(error) => pending.fail(Error::InvalidRequest(error)),
         }
     }
 
     /// Removes a finished request, and returns its callers.
-    fn take_callers(&mut self, ticket: Ticket) -> Option<Callers> {
+    fn take_pending(&mut self, ticket: Ticket) -> Option<Pending> {
         self.bundles.remove(&ticket);
         self.in_progress.remove(&ticket)
     }
 
     fn on_outcome(&mut self, ticket: Ticket, outcome: TicketOutcome) {
-        let answer = match outcome {
-            TicketOutcome::Unknown { declined } => {
-                let now = self.now();
-                self.session.abandon(now, ticket);
-                Err(self.error_of_unknown(declined))
+        if matches!(outcome, TicketOutcome::Unknown { .. }) {
+            self.session.abandon(self.now(), ticket);
+        }
+        let Some(pending) = self.take_pending(ticket) else { return };
+        match (outcome, pending) {
+            (TicketOutcome::Done(done), Pending::Bundle(callers)) => share_results(callers, done),
+            (
+                TicketOutcome::Refused { outcomes, .. } | TicketOutcome::Superseded { outcomes },
+                Pending::Bundle(callers),
+            ) => self.bundler.put_back(self.now(), share_outcomes(callers, outcomes)),
+            (
+                TicketOutcome::Receipted { done, receipts },
+                Pending::Call(Call::SubmitWithReceipts(_, reply)),
+            ) => drop(reply.send(Ok((done, receipts)))),
+            (
+                TicketOutcome::Read(response),
+                Pending::Call(Call::Read(.., reply) | Call::ReadProved(.., reply)),
+            ) => drop(reply.send(Ok(response))),
+            (TicketOutcome::Each(responses), Pending::Call(Call::ReadEach(_, reply))) => {
+                drop(reply.send(Ok(responses)));
             }
-            TicketOutcome::NotSent => Err(self.error_of_unsent()),
-            TicketOutcome::ReadFailure(ReadFailure::TimedOut) => {
-                Err(self.error_of_unanswered_read())
+            (failure, pending) => pending.fail(self.error_of(failure)),
+        }
+    }
+
+    /// The error for an outcome that is not the result that its caller waits for.
+    fn error_of(&mut self, outcome: TicketOutcome) -> Error {
+        match outcome {
+            TicketOutcome::Unknown { declined } => self.error_of_unknown(declined),
+            TicketOutcome::NotSent => self.error_of_unsent(),
+            TicketOutcome::Refused { outcomes, .. } | TicketOutcome::Superseded { outcomes } => {
+                error_of_outcomes(outcomes)
             }
-            TicketOutcome::ReadFailure(ReadFailure::Declined(refusal)) => {
-                Err(error_of_refusal(refusal))
-            }
-            other => Ok(other),
-        };
-        if let Some(callers) = self.take_callers(ticket) {
-            let resubmit = answer_each(callers, answer);
-            self.bundler.put_back(self.now(), resubmit);
+            TicketOutcome::ReadFailure(ReadFailure::TimedOut) => self.error_of_unanswered_read(),
+            TicketOutcome::ReadFailure(ReadFailure::Declined(refusal)) => error_of_refusal(refusal),
+            TicketOutcome::ReadFailure(ReadFailure::Refused(refusal)) => Error::Refused(refusal),
+            TicketOutcome::ReadFailure(failure) => Error::ReadFailure(failure),
+            TicketOutcome::Done(_)
+            | TicketOutcome::Receipted { .. }
+            | TicketOutcome::Read(_)
+            | TicketOutcome::Each(_) => Error::Unreadable,
         }
     }
 
@@ -505,13 +505,13 @@ impl Driver {
         let now = self.now();
         for ticket in std::mem::take(&mut self.unsent) {
             self.session.abandon(now, ticket);
-            if let Some(callers) = self.take_callers(ticket) {
-                answer_each(callers, Err(error.clone()));
+            if let Some(pending) = self.take_pending(ticket) {
+                pending.fail(error.clone());
             }
         }
-        let waiting = std::mem::take(&mut self.waiting).into_iter().map(|waiting| waiting.answer);
-        for answer in waiting.chain(self.bundler.take_all()) {
-            let _ = answer.send(Err(error.clone()));
+        self.waiting.drain(..).for_each(|waiting| waiting.call.fail(error.clone()));
+        for reply in self.bundler.take_all() {
+            let _ = reply.send(Err(error.clone()));
         }
         // The session repeats messages of the requests that stay in progress.
         drop(self.session.take_outgoing());
@@ -589,6 +589,7 @@ fn error_of_refusal(refusal: Refusal) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::callers::Receipts;
     use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
     use quorate_core::types::{ClientId, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View};
     use quorate_core::wire::List;
@@ -660,7 +661,7 @@ mod tests {
     #[tokio::test]
     async fn request_reported_as_not_sent_is_never_sent() {
         let mut driver = driver(None, connections());
-        let mut answer = send(&mut driver, Request::Submit).await;
+        let mut answer = submit(&mut driver).await;
         driver.session.on_tick(Instant(60_000_000));
         driver.advance().await;
         let received = answer.try_recv();
@@ -710,25 +711,28 @@ mod tests {
     /// Whether a request fails at once, with so many links in each state.
     async fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
         let mut driver = driver(None, connections());
-        let mut answer = send(&mut driver, Request::Submit).await;
+        let mut answer = submit(&mut driver).await;
         driver.connections.links = links_in_states(refused, unreachable, dialing);
         driver.check_refusals(driver.now());
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
 
-    type AnswerReceiver = oneshot::Receiver<Result<TicketOutcome, Error>>;
+    type Receiver<T> = oneshot::Receiver<Result<T, Error>>;
 
     /// A time so late that the maximum delay of a bundle never ends in a test.
     const LATER: Instant = Instant(u64::MAX / 2);
 
-    async fn send(driver: &mut Driver, request: fn(Vec<Blob>) -> Request) -> AnswerReceiver {
-        let (answer, receiver) = oneshot::channel();
-        match request(vec![Blob::from("x")]) {
-            Request::Submit(operations) => {
-                driver.bundler.push(LATER, operations, Instant(u64::MAX), answer);
-            }
-            request => driver.enqueue(request, Instant(u64::MAX), answer),
-        }
+    async fn submit(driver: &mut Driver) -> Receiver<Vec<Done>> {
+        let (reply, receiver) = oneshot::channel();
+        driver.bundler.push(LATER, vec![Blob::from("x")], Instant(u64::MAX), reply);
+        driver.advance().await;
+        receiver
+    }
+
+    async fn submit_with_receipts(driver: &mut Driver) -> Receiver<(Vec<Done>, Receipts)> {
+        let (reply, receiver) = oneshot::channel();
+        let call = Call::SubmitWithReceipts(vec![Blob::from("x")], reply);
+        driver.waiting.push_back(Waiting { call, deadline: Instant(u64::MAX) });
         driver.advance().await;
         receiver
     }
@@ -757,17 +761,16 @@ mod tests {
     #[tokio::test]
     async fn waiting_operations_are_sent_when_the_bundle_in_progress_ends() {
         let mut driver = connected_driver(None);
-        let mut first = send(&mut driver, Request::Submit).await;
-        let mut others =
-            [send(&mut driver, Request::Submit).await, send(&mut driver, Request::Submit).await];
+        let mut first = submit(&mut driver).await;
+        let mut others = [submit(&mut driver).await, submit(&mut driver).await];
         assert_eq!(sent_to_primary(&driver), 1, "the others wait");
         deliver_replies(&mut driver, 1).await;
-        assert!(matches!(first.try_recv(), Ok(Ok(TicketOutcome::Done(_)))));
+        assert!(matches!(first.try_recv(), Ok(Ok(_))));
         assert_eq!(sent_to_primary(&driver), 2, "the others form one bundle");
         deliver_replies(&mut driver, 2).await;
         deliver_replies(&mut driver, 3).await;
         others.iter_mut().for_each(|other| {
-            assert!(matches!(other.try_recv(), Ok(Ok(TicketOutcome::Done(_)))));
+            assert!(matches!(other.try_recv(), Ok(Ok(_))));
         });
         assert_eq!(driver.deadline(), None);
     }
@@ -776,10 +779,10 @@ mod tests {
     async fn requests_with_receipts_are_not_bundled_and_delay_no_others() {
         let mut driver = connected_driver(None);
         for _ in 0..8 {
-            drop(send(&mut driver, Request::SubmitWithReceipts).await);
+            drop(submit_with_receipts(&mut driver).await);
         }
         assert_eq!(sent_to_primary(&driver), 8);
-        drop(send(&mut driver, Request::Submit).await);
+        drop(submit(&mut driver).await);
         assert_eq!(sent_to_primary(&driver), 9);
     }
 
@@ -804,7 +807,7 @@ mod tests {
             let (resume, stalled) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || stalled.recv());
 
-            let mut sending = std::pin::pin!(send(&mut driver, Request::Submit));
+            let mut sending = std::pin::pin!(submit(&mut driver));
             let waited = tokio::time::timeout(Duration::from_millis(1), &mut sending).await;
             assert!(waited.is_err(), "the file was written on the thread of the timers");
             assert_eq!(link.outbox().depth().0, 0, "the number is not on disk yet");
@@ -820,10 +823,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let mut driver = driver_with_file(folder.path());
 
-        let mut sent = send(&mut driver, Request::Submit).await;
+        let mut sent = submit(&mut driver).await;
         assert_eq!(sent_to_primary(&driver), 1);
         driver.file.as_mut().expect("the driver has a file").make_read_only();
-        let mut unsent = send(&mut driver, Request::SubmitWithReceipts).await;
+        let mut unsent = submit_with_receipts(&mut driver).await;
         assert!(matches!(unsent.try_recv(), Ok(Err(Error::SessionFile(_)))));
         assert!(sent.try_recv().is_err(), "the first request is still in progress");
         assert_eq!(sent_to_primary(&driver), 1, "the second request was not sent");

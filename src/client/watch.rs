@@ -27,7 +27,7 @@ type Fetched = Result<(u64, Option<KvResult>), Error>;
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut changes = client.watch(quorate_state::KeyRange::prefix(b"users/")).await?;
+/// let mut changes = client.watch(quorate_client::KeyRange::prefix(b"users/")).await?;
 /// loop {
 ///     let event = changes.next().await?;
 ///     println!("{:?} is now {:?}", event.key, event.item);
@@ -93,6 +93,7 @@ impl Watch {
 
     /// Waits for the next changes. Returns all changes of one or more revisions, in order, and the last
     /// revision that they cover. There may be none: then the watch has only learned that.
+    #[doc(hidden)]
     pub async fn next_revisions(&mut self) -> Result<(Vec<Event>, u64), Error> {
         let known = self.through;
         loop {
@@ -197,6 +198,6 @@ async fn ask(
         return Ok((until, Some(result)));
     }
     // A replica that lags may not know the present rights yet, and a faulty one could say the same.
-    let ordered = client.client().read_ordered(question).await?;
+    let ordered = client.client().submit_one(question).await?;
     Ok((until, Some(decoded(&ordered.result)?)))
 }

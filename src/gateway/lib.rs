@@ -87,14 +87,13 @@ pub struct Options {
 /// An etcd server that keeps its data in a cluster. It is cheap to clone.
 ///
 /// ```no_run
-/// use quorate_client::{Access, Client, KeyValueClient};
-/// use quorate_client::ClientConfig;
+/// use quorate_client::{ClientBuilder, KeyValueClient};
 /// use quorate_gateway::{Gateway, Options, Security};
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let access = Access::load(&ClientConfig::load("client-0.toml".as_ref())?)?;
-/// let cluster = access.directory.cluster();
-/// let client = KeyValueClient::new(Client::connect(access).await?);
+/// let builder = ClientBuilder::from_file("client-0.toml")?;
+/// let cluster = builder.directory().cluster();
+/// let client = KeyValueClient::new(builder.connect().await?);
 /// let gateway = Gateway::new(client, cluster, Options::default());
 /// let listener = tokio::net::TcpListener::bind("127.0.0.1:2379").await?;
 /// gateway.serve(listener, Security::Plain).await?;

@@ -10,8 +10,8 @@ use super::kv::AnswerStream;
 use super::lease::new_lease;
 use super::{Gateway, errors};
 use bytes::Bytes;
-use quorate_client::Entry;
 use quorate_client::Error;
+use quorate_client::internal::Entry;
 use quorate_core::types::Span;
 use quorate_kv::{
     Action, Compare, Item, KvOperation, KvOutcome, LeaseOperation, Put, Range, Relation, Target,

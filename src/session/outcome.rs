@@ -228,8 +228,8 @@ pub enum ReadFailure {
 /// default accepts any age.
 ///
 /// ```
-/// use quorate_session::Freshness;
-/// use quorate_core::types::Seq;
+/// # use quorate_core::types::Seq;
+/// # use quorate_session::Freshness;
 ///
 /// // Accepts checkpoint 1280 and later ones.
 /// let freshness = Freshness { seq: Seq(1280), ..Freshness::default() };

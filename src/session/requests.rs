@@ -813,7 +813,7 @@ fn outcome_of(ticket: Ticket, outcomes: Vec<OperationOutcome>) -> TicketOutcome 
 }
 
 /// Combines the outcomes of operations into that of their bundle.
-pub fn outcome_of_bundle(outcomes: Vec<OperationOutcome>) -> TicketOutcome {
+fn outcome_of_bundle(outcomes: Vec<OperationOutcome>) -> TicketOutcome {
     if outcomes.iter().any(OperationOutcome::is_superseded) {
         return TicketOutcome::Superseded { outcomes };
     }

@@ -3,13 +3,12 @@
 
 use super::byzantine::ByzantineInterceptor;
 use super::temporary::temporary_folder;
-use quorate_client::ClientConfig;
-use quorate_client::{Access, Client, ConnectError, KeyValueClient};
+use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{ConfigError, InitError, InitOptions, Layout, Ports};
 use quorate_core::random::Random;
-use quorate_core::types::{Committee, Span};
+use quorate_core::types::Committee;
 use quorate_kv::KeyValue;
 use quorate_message::Parameters;
 use quorate_net::status::Status;
@@ -224,18 +223,15 @@ impl Cluster {
     pub async fn client(&self) -> Result<Client, ClusterError> {
         let number = self.next_client.fetch_add(1, Ordering::Relaxed);
         let access = self.access(number % self.layout.clients.len().max(1))?;
-        Ok(Client::connect(access).await?)
+        Ok(access.connect().await?)
     }
 
     /// Options for connecting a client. Tests may change them first.
-    pub fn access(&self, client: usize) -> Result<Access, ClusterError> {
+    pub fn access(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
         let count = self.layout.clients.len();
         let unknown = ClusterError::Unknown { kind: "client", id: client, count };
         let path = self.layout.clients.get(client).ok_or(unknown)?;
-        let mut access = Access::load(&ClientConfig::load(path)?)?;
-        access.service = Arc::clone(&self.service);
-        access.settings.timeout = Span::seconds(TIMEOUT.as_secs());
-        Ok(access)
+        Ok(ClientBuilder::from_file(path)?.service(Arc::clone(&self.service)).timeout(TIMEOUT))
     }
 
     /// Starts a replica, unless it runs already.

@@ -6,7 +6,9 @@ use crate::support::{
     Cluster, ReplicaProcesses, peer_frame, start_processes, status_of, until, within,
 };
 use bytes::Bytes;
-use quorate_client::{Access, Client, KeyValueClient};
+use quorate_client::KeyValueClient;
+use quorate_client::internal::ClientConfig;
+use quorate_config::keys::Keys;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
 use quorate_core::wire::{self, Blob};
@@ -192,7 +194,7 @@ async fn writes_stay_fast_under_ordered_scans() {
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     write_many_keys(&cluster).await;
-    let attacker = Client::connect(cluster.access(1)).await.expect("a valid configuration");
+    let attacker = cluster.client_builder(1).connect().await.expect("a valid configuration");
     require_speed(&cluster.client(0).await, &mut processes, |sent| {
         let attacker = attacker.clone();
         async move {
@@ -307,7 +309,7 @@ fn dropped_relays(processes: &ReplicaProcesses, id: u16) -> u64 {
 
 /// Writes 10,000 keys as client 2.
 async fn write_many_keys(cluster: &Cluster) {
-    let filler = Client::connect(cluster.access(2)).await.expect("a valid configuration");
+    let filler = cluster.client_builder(2).connect().await.expect("a valid configuration");
     for bundle in 0..40u32 {
         let puts = (0..250u32).map(|key| {
             let put = KvOperation::put(&(250 * bundle + key).to_be_bytes(), &[7; 200]);
@@ -407,9 +409,7 @@ impl Attack {
 
     /// An attack by client 1.
     fn of_client(cluster: &Cluster, rate: u32, frames: Vec<Bytes>) -> Attack {
-        let access = cluster.access(1);
-        let from = Endpoint::new(access.directory, access.identity, Limits::default());
-        Attack { from: from.expect("a listed identity"), first: Vec::new(), frames, rate }
+        Attack { from: cluster.client_endpoint(1), first: Vec::new(), frames, rate }
     }
 
     /// Sends the frames, reads all answers, and connects again when a connection ends.
@@ -446,25 +446,27 @@ impl Attack {
 
 /// Requests of client 1 with these first numbers, each with this many empty operations.
 fn requests(cluster: &Cluster, numbers: RangeInclusive<u64>, operations: usize) -> Vec<Bytes> {
-    let access = cluster.access(1);
-    let request = |first| sign_request(&access, first, vec![Blob::default(); operations]);
+    let config = cluster.client_config(1);
+    let keys = config.keys().expect("valid keys");
+    let request = |first| sign_request(&config, &keys, first, vec![Blob::default(); operations]);
     numbers.map(|first| bytes(&ClientMessage::Request(request(first)))).collect()
 }
 
 fn sign_request(
-    access: &Access,
+    config: &ClientConfig,
+    keys: &Keys,
     first: u64,
     operations: impl IntoIterator<Item = Blob>,
 ) -> Signed<Request> {
     let body = Request {
-        client: access.client,
-        key: access.signer.public(),
+        client: config.id,
+        key: keys.signer.public(),
         session: SessionId(0),
         first: RequestNumber(first),
         acknowledged: RequestNumber(0),
         operations: operations.into_iter().collect(),
     };
-    Signed::sign(body, &access.directory.cluster(), &access.signer)
+    Signed::sign(body, &config.directory.cluster(), &keys.signer)
 }
 
 /// The faulty replica sends these frames to a cluster of the other three.
@@ -516,10 +518,11 @@ struct LargeValue {
 
 impl LargeValue {
     fn of(cluster: &Cluster) -> LargeValue {
-        let access = cluster.access(1);
+        let config = cluster.client_config(1);
+        let keys = config.keys().expect("valid keys");
         let request = |first: u64, operations: Vec<KvOperation>| {
             let operations = operations.iter().map(|operation| operation.to_bytes().into());
-            sign_request(&access, first, operations)
+            sign_request(&config, &keys, first, operations)
         };
         let key = Blob::from("large");
         let put = KvOperation::put(&key, &vec![7; 1 << 20]);
@@ -541,7 +544,11 @@ async fn client_hello(cluster: &Cluster) -> Vec<u8> {
     let mut config = cluster.config(0).cluster;
     config.replicas[0].address = address;
     let directory = config.directory().expect("only an address differs");
-    let endpoint = Endpoint::new(directory, cluster.access(1).identity, Limits::default());
+    let endpoint = Endpoint::new(
+        directory,
+        cluster.client_config(1).keys().expect("valid keys").identity,
+        Limits::default(),
+    );
     let endpoint = endpoint.expect("a listed identity");
     let seen = async {
         let (mut stream, _) = listener.accept().await.expect("a connection");

@@ -99,15 +99,14 @@ async fn write_without_any_replica_is_reported_as_not_sent() {
 async fn restarted_client_continues_with_and_without_session_file() {
     let cluster = Cluster::start(Parameters::default()).await;
     for round in 0..4u8 {
-        let access = cluster.access(0);
         if round == 2 {
-            let file = access.session_file.clone().expect("a session file");
+            let file = cluster.client_config(0).session;
             std::fs::remove_file(file).expect("the file exists");
         }
-        let client = connect(access).await;
+        let client = cluster.client(0).await;
         client.put(b"key", &[round]).await.expect("written");
         assert_eq!(value(client.get(b"key").await.expect("read").found), Some(vec![round]));
-        client.into_client().close().await;
+        client.close().await;
     }
 }
 
@@ -115,11 +114,11 @@ async fn restarted_client_continues_with_and_without_session_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_with_old_session_file_takes_effect_after_its_submission() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let file = cluster.access(0).session_file.expect("a session file");
+    let file = cluster.client_config(0).session;
     let run = async |value: &[u8]| {
-        let client = connect(cluster.access(0)).await;
+        let client = connect(cluster.client_builder(0)).await;
         let written = client.put(b"key", value).await.expect("written");
-        client.into_client().close().await;
+        client.close().await;
         written.seq
     };
     run(b"first").await;
@@ -136,9 +135,8 @@ async fn write_with_old_session_file_takes_effect_after_its_submission() {
 async fn second_client_with_same_identity_is_refused() {
     let cluster = Cluster::start(Parameters::default()).await;
     let client = cluster.client(0).await;
-    let mut access = cluster.access(0);
-    access.lock_timeout = std::time::Duration::ZERO;
-    let second = quorate_client::Client::connect(access).await;
+    let builder = cluster.client_builder(0).session_lock_timeout(std::time::Duration::ZERO);
+    let second = builder.connect().await;
     assert!(second.err().is_some_and(|error| error.to_string().contains("in use")));
     client.put(b"key", b"value").await.expect("the first is not disturbed");
 }

@@ -3,8 +3,7 @@
 use crate::support::{
     Cluster, connect, expect_exit, frequent_checkpoints, quorate, start_processes, until_found,
 };
-use quorate_client::Access;
-use quorate_client::ClientConfig;
+use quorate_client::ClientBuilder;
 use quorate_message::Parameters;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -529,13 +528,12 @@ fn client_gets_new_keys_under_load_without_failed_write() {
         let runtime = tokio::runtime::Runtime::new().expect("threads");
         runtime.block_on(async {
             for (turn, config) in (1..).zip(configs) {
-                let config = ClientConfig::load(config.as_ref()).expect("valid files");
-                let access = Access::load(&config).expect("valid keys");
-                let client = connect(access).await;
+                let builder = ClientBuilder::from_file(config).expect("valid files");
+                let client = connect(builder).await;
                 while *phases.borrow_and_update() < turn {
                     client.put(b"invoice", b"paid").await.expect("written");
                 }
-                client.into_client().close().await;
+                client.close().await;
             }
         });
     });

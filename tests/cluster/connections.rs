@@ -225,7 +225,7 @@ async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
     let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
     let identity = Identity::new(Party::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
-    let endpoint = Endpoint::new(cluster.access(0).directory, identity, Limits::default());
+    let endpoint = Endpoint::new(cluster.client_config(0).directory, identity, Limits::default());
     let endpoint = endpoint.expect("a client may have any key");
     until("a temporary refusal", async || {
         let error = endpoint.dial(ReplicaId(0)).await.expect_err("the key is not listed");
@@ -329,9 +329,7 @@ pub async fn as_replica(cluster: &Cluster, id: usize, to: u16) -> Connection {
 
 /// Connects in the name of a client.
 pub async fn as_client(cluster: &Cluster, id: usize, to: u16) -> Connection {
-    let access = cluster.access(id);
-    let endpoint = Endpoint::new(access.directory, access.identity, Limits::default());
-    let endpoint = endpoint.expect("a listed identity");
+    let endpoint = cluster.client_endpoint(id);
     within("a connection", endpoint.dial(ReplicaId(to))).await.expect("an accepted connection")
 }
 

@@ -1,7 +1,7 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
 use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, until, within};
-use quorate_client::{Client, KeyValueClient};
+use quorate_client::KeyValueClient;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
@@ -30,8 +30,8 @@ async fn start(behaviour: &str) -> (Cluster, Gateway) {
 
 async fn connect(cluster: &Cluster, client: usize) -> Gateway {
     let access = cluster.access(client).expect("a client");
-    let id = access.directory.cluster();
-    let client = KeyValueClient::new(Client::connect(access).await.expect("a configuration"));
+    let id = access.directory().cluster();
+    let client = KeyValueClient::new(access.connect().await.expect("a configuration"));
     Gateway::new(client, id, Options { has_json: true, ..Options::default() })
 }
 

@@ -1,10 +1,10 @@
 //! Replicas join and leave while the cluster serves (EP-10 to EP-14).
 
 use crate::support::{Cluster, POLL_INTERVAL, connect, frequent_checkpoints, until, within};
-use quorate_client::Client;
+use quorate_client::{Action, Client, KeyValueClient, Receipt};
 use quorate_config as config;
 use quorate_config::keys;
-use quorate_core::types::{ClientId, Digest, ReplicaId, Span};
+use quorate_core::types::{ClientId, Digest, ReplicaId};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
     Change, Command, CommandRefusal, CommandResult, Learner, Overview, Parameters, SignedCommand,
@@ -25,10 +25,10 @@ struct Admin {
 
 impl Admin {
     async fn connect(cluster: &Cluster) -> Admin {
-        let access = cluster.access(1);
-        let id = access.directory.cluster();
+        let builder = cluster.client_builder(1);
+        let id = builder.directory().cluster();
         let key = keys::load(&cluster.layout.admins[0], false).expect("a key of init");
-        Admin { client: Client::connect(access).await.expect("a client"), key, cluster: id }
+        Admin { client: builder.connect().await.expect("a client"), key, cluster: id }
     }
 
     async fn submit(&self, after: Digest, changes: Vec<Change>) -> CommandResult {
@@ -84,12 +84,18 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     cluster.nodes.push(Some(node));
 }
 
+async fn put_with_receipt(client: &KeyValueClient, key: &[u8]) -> Receipt {
+    let put = client.txn().then(Action::put(key, b"day")).commit_with_receipt();
+    let put = put.await.expect("ordered");
+    assert!(put.result.expect("written").has_matched);
+    put.receipt.expect("a receipt")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_replicas_are_replaced_while_clients_write() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
-    let writer = cluster.client(0).await.with_receipts();
-    writer.put(b"first", b"day").await.expect("written");
-    let early_receipt = writer.take_receipts().pop().expect("one write").expect("a receipt");
+    let writer = cluster.client(0).await;
+    let early_receipt = put_with_receipt(&writer, b"first").await;
     let (is_over, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let load = tokio::spawn({
         let (is_over, written, writer) =
@@ -121,8 +127,8 @@ async fn all_replicas_are_replaced_while_clients_write() {
         file.joined.push((member.id, Listed { address, tls_key: member.identity }));
     }
     std::fs::write(&cluster.layout.cluster, file.to_text()).expect("our own file");
-    writer.into_client().close().await;
-    let late = connect(cluster.access(0)).await.with_receipts();
+    writer.close().await;
+    let late = cluster.client(0).await;
     let count = written.load(Ordering::Relaxed);
     assert!(count > 0);
     for number in 0..count {
@@ -130,8 +136,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
         let value = found.found.map(|found| found.value);
         assert_eq!(value, Some(Blob::from("v")), "write {number} is lost");
     }
-    late.put(b"last", b"day").await.expect("written");
-    let late_receipt = late.take_receipts().pop().expect("one write").expect("a receipt");
+    let late_receipt = put_with_receipt(&late, b"last").await;
     let genesis = file.genesis().checked().expect("valid");
     let verifier = quorate_message::Verifier::new(genesis, quorate_core::crypto::Ed25519);
     for receipt in [early_receipt, late_receipt] {
@@ -176,10 +181,9 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
 async fn open_watch_ends_when_its_client_is_revoked() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
-    let writer = quorate_client::KeyValueClient::new(admin.client.clone());
-    let mut access = cluster.access(0);
-    access.settings.timeout = Span::seconds(2);
-    let revoked = connect(access).await;
+    let writer = KeyValueClient::new(admin.client.clone());
+    let builder = cluster.client_builder(0).timeout(std::time::Duration::from_secs(2));
+    let revoked = connect(builder).await;
     let mut watch = revoked.watch_after(KeyRange::all(), 1);
     writer.put(b"key", b"public").await.expect("written");
     within("a change", watch.next()).await.expect("allowed");

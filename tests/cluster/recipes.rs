@@ -1,14 +1,17 @@
-//! Runs the recipes of docs/store.md. `tests/rules.rs` checks that the page shows their files verbatim.
+//! Runs the examples of docs/store.md and of the client crate.
 
 mod configuration;
 mod discovery;
 mod election;
+#[expect(dead_code, reason = "the test replaces `main`")]
+#[path = "../../src/client/examples/job_queue.rs"]
+mod job_queue;
 
 use crate::support::{Cluster, frequent_checkpoints, within};
-use quorate_client::KeyValueClient;
+use quorate_client::{KeyRange, KeyValueClient};
 use quorate_kv::LeaseOperation;
-use quorate_state::KeyRange;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// No lease expires or is renewed during the test.
 const TTL: Duration = Duration::from_secs(3_600);
@@ -66,6 +69,34 @@ async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) 
     assert!(election::publish(other, &second, b"2").await.expect("executed"));
     assert!(!election::publish(host, &first, b"stale").await.expect("executed"));
     assert_eq!(host.get(b"plan").await.expect("read").found.expect("a plan").value, "2".into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_queue_example_hands_the_job_of_a_stalled_worker_to_another() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let (host, other) = (cluster.client(0).await, cluster.client(1).await);
+    let stalled_lease = host.grant(TTL).await.expect("granted");
+    let lease = other.grant(TTL).await.expect("granted");
+    let has_claimed = Notify::new();
+    let stalled = job_queue::work(&host, &stalled_lease, async |_| {
+        has_claimed.notify_one();
+        std::future::pending().await
+    });
+    let successor = async {
+        has_claimed.notified().await;
+        other.lease(LeaseOperation::Revoke(stalled_lease.id())).await.expect("revoked");
+        job_queue::work(&other, &lease, async |input| input.to_ascii_uppercase()).await
+    };
+    let jobs = async {
+        assert_eq!(job_queue::run_job(&host, b"1", b"one").await, Ok("ONE".into()));
+        assert_eq!(job_queue::run_job(&host, b"2", b"two").await, Ok("TWO".into()));
+        assert_eq!(job_queue::run_job(&host, b"1", b"again").await, Ok("ONE".into()));
+    };
+    tokio::select! {
+        ended = stalled => panic!("{ended:?}"),
+        ended = successor => panic!("{ended:?}"),
+        () = within("the jobs finish", jobs) => {}
+    }
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! folder.
 
 use bytes::Bytes;
-use quorate_client::ClientConfig;
-use quorate_client::{Access, Client, KeyValueClient};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{InitOptions, Layout, Ports};
@@ -11,6 +11,7 @@ use quorate_core::crypto::SecretKey;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Seq, Span};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::status::Status;
+use quorate_net::{Endpoint, Limits};
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
@@ -175,23 +176,29 @@ impl Cluster {
         self.nodes[id].as_ref().expect("the replica runs")
     }
 
-    pub fn access(&self, client: usize) -> Access {
-        let config =
-            ClientConfig::load(&self.layout.clients[client]).expect("a valid configuration");
-        let mut access = Access::load(&config).expect("valid keys");
-        access.settings.timeout = Span::seconds(TEST_TIMEOUT.as_secs());
-        access
+    pub fn client_config(&self, client: usize) -> ClientConfig {
+        ClientConfig::load(&self.layout.clients[client]).expect("a valid configuration")
+    }
+
+    pub fn client_builder(&self, client: usize) -> ClientBuilder {
+        let builder = ClientBuilder::from_file(&self.layout.clients[client]);
+        builder.expect("a valid configuration").timeout(TEST_TIMEOUT)
+    }
+
+    /// An endpoint with the TLS key of a client.
+    pub fn client_endpoint(&self, client: usize) -> Endpoint {
+        let config = self.client_config(client);
+        let identity = config.keys().expect("valid keys").identity;
+        Endpoint::new(config.directory, identity, Limits::default()).expect("a listed identity")
     }
 
     pub async fn client(&self, client: usize) -> KeyValueClient {
-        connect(self.access(client)).await
+        connect(self.client_builder(client)).await
     }
 
     /// A client with a timeout of half a second.
     pub async fn client_with_short_timeout(&self, client: usize) -> KeyValueClient {
-        let mut access = self.access(client);
-        access.settings.timeout = Span::milliseconds(500);
-        connect(access).await
+        connect(self.client_builder(client).timeout(Duration::from_millis(500))).await
     }
 
     /// Waits until all running replicas vote and have executed up to this number.
@@ -220,8 +227,8 @@ impl Cluster {
     }
 }
 
-pub async fn connect(access: Access) -> KeyValueClient {
-    KeyValueClient::new(Client::connect(access).await.expect("a valid configuration"))
+pub async fn connect(builder: ClientBuilder) -> KeyValueClient {
+    KeyValueClient::new(builder.connect().await.expect("a valid configuration"))
 }
 
 /// Replicas in processes of their own. If the test fails, it prints their status and their last

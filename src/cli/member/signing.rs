@@ -5,7 +5,8 @@ use super::super::status::problem;
 use super::super::{Exit, Failure, files};
 use super::overview;
 use clap::Args;
-use quorate_client::{Client, Survey};
+use quorate_client::Client;
+use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, keys};
 use quorate_core::crypto::{ClusterId, PublicKey, Signature};
 use quorate_core::types::{Committee, ReplicaId};
@@ -197,7 +198,7 @@ impl Approval {
 
 fn survey(common: &CommonArgs) -> Result<Survey, Failure> {
     let timeout = common.timeout().unwrap_or(Duration::from_secs(2));
-    Survey::new(common.access()?, timeout).map_err(Failure::local)
+    Survey::new(common.client_builder()?, timeout).map_err(Failure::local)
 }
 
 /// Refuses an address that another replica has.

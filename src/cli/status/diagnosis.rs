@@ -109,7 +109,7 @@ fn lost_connections(status: &Status, rows: &[Row]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_client::NoResponse;
+    use quorate_client::internal::NoResponse;
     use quorate_core::types::ReplicaId;
     use quorate_net::status::status_with;
     use serde_json::{Value, json};

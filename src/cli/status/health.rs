@@ -3,7 +3,7 @@
 use super::diagnosis::diagnose;
 use super::row::Row;
 use crate::cli::duration::span;
-use quorate_client::{NoResponse, Responses};
+use quorate_client::internal::{NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Wire};

@@ -12,7 +12,7 @@ use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use health::Health;
 pub(super) use health::problem;
-use quorate_client::{Responses, Survey, is_refused};
+use quorate_client::internal::{Responses, Survey, is_refused};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
 use quorate_message::Verifier;
@@ -68,12 +68,13 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl ShowStatus {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
-        let access = self.common.access()?;
-        let genesis = Arc::clone(access.directory.genesis());
-        let (cluster, directory) = (access.directory.cluster().0, Arc::clone(&access.directory));
+        let builder = self.common.client_builder()?;
+        let genesis = Arc::clone(builder.directory().genesis());
+        let (cluster, directory) =
+            (builder.directory().cluster().0, Arc::clone(builder.directory()));
         let verifier = Verifier::new(genesis, Ed25519);
         let timeout = self.common.timeout().unwrap_or(DEFAULT_TIMEOUT);
-        let survey = Survey::new(access, timeout).map_err(Failure::local)?;
+        let survey = Survey::new(builder, timeout).map_err(Failure::local)?;
         on_runtime(async {
             let start = Instant::now();
             loop {

@@ -1,6 +1,6 @@
 //! The findings about one replica.
 
-use quorate_client::NoResponse;
+use quorate_client::internal::NoResponse;
 use quorate_core::types::ReplicaId;
 use quorate_net::status::Status;
 

@@ -1,6 +1,4 @@
-use quorate_client::{Error, KeyValueClient};
-use quorate_core::wire::Blob;
-use quorate_state::KeyRange;
+use quorate_client::{Blob, Error, KeyRange, KeyValueClient};
 
 /// Calls `apply` for each setting, and then for each change. A deleted setting has no value.
 pub async fn follow_settings(

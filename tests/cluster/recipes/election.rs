@@ -1,6 +1,4 @@
-use quorate_client::{Error, KeyValueClient, Lock};
-use quorate_kv::{Action, Compare, Relation, Target};
-use quorate_state::KeyRange;
+use quorate_client::{Action, Compare, Error, KeyRange, KeyValueClient, Lock, Relation, Target};
 use std::time::Duration;
 
 /// Waits until this host leads. The host resigns by dropping the lock.

@@ -5,7 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_client::ClientConfig;
+use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, InitOptions, Layout, init};
 use quorate_node::internal::{ReplicaConfig};
 use std::path::Path;

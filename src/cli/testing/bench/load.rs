@@ -11,7 +11,7 @@ use super::target::Target;
 use super::work::{Settings, Work, send};
 use crate::cli::access::{failure, failure_to_connect};
 use crate::cli::{Exit, Failure};
-use quorate_client::{Client, Error, KeyValueClient, ReadMode};
+use quorate_client::{Error, KeyValueClient, ReadMode};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -108,11 +108,11 @@ impl Load {
         let permits = Arc::new(Semaphore::new(CONCURRENT_CONNECTS));
         let connected = u32::try_from(self.clients.len()).unwrap_or(u32::MAX);
         for id in connected..count {
-            let access = target.access(id)?;
+            let builder = target.client_builder(id)?;
             let (permits, mut work) = (Arc::clone(&permits), self.work.with_seed(u64::from(id)));
             connecting.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                let client = Client::connect(access).await.map_err(failure_to_connect)?;
+                let client = builder.connect().await.map_err(failure_to_connect)?;
                 let client = KeyValueClient::new(client);
                 if id == 0 {
                     require_quorum(&client).await?;

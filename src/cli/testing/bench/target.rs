@@ -5,8 +5,7 @@ use super::usage::Usages;
 use crate::cli::testing::parse_behaviour;
 use crate::cli::{Exit, Failure};
 use clap::Args;
-use quorate_client::Access;
-use quorate_client::ClientConfig;
+use quorate_client::ClientBuilder;
 use quorate_config as config;
 use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
 use quorate_core::types::{ClientId, Committee, MIN_REPLICAS};
@@ -154,18 +153,17 @@ impl Target {
     ///
     /// In an existing cluster, the client uses its session file, so that its next user can continue
     /// with the request numbers. In a temporary cluster it queries the replicas.
-    pub(super) fn access(&self, id: u32) -> Result<Access, Failure> {
+    pub(super) fn client_builder(&self, id: u32) -> Result<ClientBuilder, Failure> {
         let client = ClientId(id);
         if self.processes.is_none() {
             let path = usize::try_from(id).ok().and_then(|id| self.layout.clients.get(id));
             let path =
                 path.ok_or_else(|| Failure::local(format!("the cluster has no client {id}")))?;
-            let config = ClientConfig::load(path).map_err(Failure::local)?;
-            return Access::load(&config).map_err(Failure::local);
+            return ClientBuilder::from_file(path).map_err(Failure::local);
         }
         let keys = KeyFiles::of_client(&self.layout.directory, id);
         let keys = keys.load(client).map_err(Failure::local)?;
-        Ok(Access::new(client, keys.signer, keys.identity, Arc::clone(&self.directory)))
+        Ok(ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory)))
     }
 
     /// Number of replicas.

@@ -9,9 +9,8 @@ use crate::cli::signals::Stops;
 use crate::cli::{Exit, Failure};
 use clap::Args;
 #[cfg(feature = "gateway")]
-use quorate_client::ClientConfig;
 #[cfg(feature = "gateway")]
-use quorate_client::{Access, Client, KeyValueClient};
+use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_config as config;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::types::Committee;
@@ -227,10 +226,9 @@ async fn serve_etcd(layout: &Layout) -> Result<(), Failure> {
             "the cluster has one client, but the gateway needs another: choose another --dir",
         )
     })?;
-    let config = ClientConfig::load(config).map_err(Failure::local)?;
-    let access = Access::load(&config).map_err(Failure::local)?;
-    let cluster = access.directory.cluster();
-    let client = Client::connect(access).await.map_err(Failure::local)?;
+    let builder = ClientBuilder::from_file(config).map_err(Failure::local)?;
+    let cluster = builder.directory().cluster();
+    let client = builder.connect().await.map_err(Failure::local)?;
     // The usual port of etcd, or any other.
     let listener = match tokio::net::TcpListener::bind("127.0.0.1:2379").await {
         Ok(listener) => Ok(listener),

@@ -4,10 +4,10 @@ use super::answers::LatestAnswers;
 use super::{TIMEOUT, failure as process_failure};
 use crate::cli::access::{RETRY, failure, failure_to_connect};
 use crate::cli::{Exit, Failure};
-use quorate_client::ClientConfig;
-use quorate_client::{Access, CasResult, Client, Error, KeyValueClient, ReadMode};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{CasResult, ClientBuilder, Error, KeyValueClient, ReadMode};
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_core::types::{Committee, ReplicaId};
 use quorate_kv::KvOperation;
 use quorate_message::{ToClient, Verifier};
 use quorate_net::status::Status;
@@ -48,18 +48,17 @@ impl Scenario {
             cluster.start(id).map_err(process_failure)?;
         }
         let path = cluster.layout().clients.first().cloned().unwrap_or_default();
-        let config = ClientConfig::load(&path).map_err(Failure::local)?;
+        let mut config = ClientConfig::load(&path).map_err(Failure::local)?;
         let verifier = Verifier::new(Arc::clone(config.directory.genesis()), Ed25519);
-        let mut access = Access::load(&config).map_err(Failure::local)?;
-        access.settings.retry_interval = access.settings.retry_interval.min(RETRY);
-        access.settings.timeout = Span::seconds(TIMEOUT.as_secs());
+        config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
+        let builder = ClientBuilder::from_config(&config).map_err(Failure::local)?;
         let answers = Arc::new(Mutex::new(LatestAnswers::default()));
         let recorder = Arc::clone(&answers);
-        access.observer = Some(Arc::new(move |from, message: &ToClient| {
+        let builder = builder.timeout(TIMEOUT).observer(move |from, message: &ToClient| {
             recorder.lock().unwrap_or_else(PoisonError::into_inner).record(from, message);
-        }));
+        });
         let mut scenario = {
-            let client = Client::connect(access).await.map_err(failure_to_connect)?;
+            let client = builder.connect().await.map_err(failure_to_connect)?;
             let client = KeyValueClient::new(client);
             Scenario { client, verifier, committee, start, steps: 0, answers }
         };

@@ -1,0 +1,168 @@
+//! Configures and starts a client.
+
+use super::client::{Client, micros};
+use super::config::ClientConfig;
+use super::error::ConnectError;
+use super::session_file::SessionFile;
+use super::task::{Connections, Driver};
+use quorate_config::ConfigError;
+use quorate_config::keys::Keys;
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Span};
+use quorate_kv::KeyValue;
+use quorate_message::ToClient;
+use quorate_net::{Directory, Endpoint, Limits, PeerConnections};
+use quorate_session::{Session, Settings, Setup, Start};
+use quorate_state::RawService;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Maximum requests that wait for the driver task.
+const MAX_COMMANDS: usize = 1_024;
+
+/// Maximum frames of replicas that wait for the driver task.
+const MAX_FRAMES: usize = 1_024;
+
+pub(super) type MessageObserver = Arc<dyn Fn(ReplicaId, &ToClient) + Send + Sync>;
+
+/// Configures a [`Client`] before it connects.
+///
+/// ```no_run
+/// use quorate_client::{ClientBuilder, KeyValueClient};
+/// use std::time::Duration;
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let builder = ClientBuilder::from_file("client-0.toml")?.timeout(Duration::from_secs(5));
+/// let client = KeyValueClient::new(builder.connect().await?);
+/// # Ok(()) }
+/// ```
+#[must_use = "a builder does nothing before it connects"]
+pub struct ClientBuilder {
+    client: ClientId,
+    pub(super) keys: Keys,
+    pub(super) directory: Arc<Directory>,
+    /// Stores the request numbers between runs. Without it, the client asks the replicas at each start.
+    session_file: Option<PathBuf>,
+    lock_timeout: Duration,
+    settings: Settings,
+    service: Arc<dyn RawService>,
+    observer: Option<MessageObserver>,
+}
+
+impl ClientBuilder {
+    /// Loads a `client-N.toml`, and the cluster file and the private keys that it names.
+    pub fn from_file(path: impl AsRef<Path>) -> Result<ClientBuilder, ConfigError> {
+        ClientBuilder::from_config(&ClientConfig::load(path.as_ref())?)
+    }
+
+    /// Loads the private keys of a configuration.
+    #[doc(hidden)]
+    pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConfigError> {
+        Ok(ClientBuilder {
+            session_file: Some(config.session.clone()),
+            settings: config.settings,
+            ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))
+        })
+    }
+
+    /// A client with default settings and without a session file.
+    #[doc(hidden)]
+    pub fn from_keys(client: ClientId, keys: Keys, directory: Arc<Directory>) -> ClientBuilder {
+        ClientBuilder {
+            client,
+            keys,
+            directory,
+            session_file: None,
+            lock_timeout: Duration::from_secs(5),
+            settings: Settings::default(),
+            service: Arc::new(KeyValue),
+            observer: None,
+        }
+    }
+
+    /// Sets how long each request waits for its outcome. Default: `settings.timeout` of the file.
+    pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
+        self.settings.timeout = Span(micros(timeout).max(1));
+        self
+    }
+
+    /// Sets how long to wait while another process uses the session file. Default: 5 seconds.
+    pub fn session_lock_timeout(self, lock_timeout: Duration) -> ClientBuilder {
+        ClientBuilder { lock_timeout, ..self }
+    }
+
+    /// Sets the service that computes the results of proved reads. Default: the key-value store.
+    #[doc(hidden)]
+    pub fn service(self, service: Arc<dyn RawService>) -> ClientBuilder {
+        ClientBuilder { service, ..self }
+    }
+
+    /// Calls a function with each message of a replica before the session checks it, for example to
+    /// show which replica is faulty. Do not rely on the content: a single replica may misbehave.
+    #[doc(hidden)]
+    pub fn observer(
+        self,
+        observer: impl Fn(ReplicaId, &ToClient) + Send + Sync + 'static,
+    ) -> ClientBuilder {
+        ClientBuilder { observer: Some(Arc::new(observer)), ..self }
+    }
+
+    /// The genesis and the addresses of the replicas.
+    #[doc(hidden)]
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
+    }
+
+    /// Starts a client on the current Tokio runtime, and connects it to all replicas.
+    ///
+    /// Does not wait for the connections: requests wait for them, until their timeout. Fails if
+    /// the session file is in use or the TLS key is invalid.
+    pub async fn connect(self) -> Result<Client, ConnectError> {
+        let genesis = Arc::clone(self.directory.genesis());
+        let cluster = self.directory.cluster();
+        let endpoint =
+            Endpoint::new(Arc::clone(&self.directory), self.keys.identity, Limits::default())?;
+        let (file, start) = match self.session_file {
+            None => (None, Start::Lost),
+            Some(path) => {
+                let (client, timeout) = (self.client, self.lock_timeout);
+                let open = move || SessionFile::open(&path, cluster, client, timeout);
+                let opened = tokio::task::spawn_blocking(open).await;
+                let (file, start) = opened.expect("opening a file does not panic")?;
+                (Some(file), start)
+            }
+        };
+        // After a full window of numbers without an execution, the replicas accept no further ones.
+        let start = match start {
+            Start::Continue { used, executed }
+                if used.0.saturating_sub(executed.0) >= genesis.parameters.client_window =>
+            {
+                Start::Lost
+            }
+            other => other,
+        };
+        let setup = Setup {
+            client: self.client,
+            signer: Box::new(self.keys.signer),
+            genesis: Arc::clone(&genesis),
+            service: self.service,
+            scheme: Ed25519,
+        };
+        let nonce =
+            Nonce(getrandom::u64().map_err(|error| ConnectError::Randomness(error.to_string()))?);
+        let session = Session::new(Instant(0), setup, self.settings, start, nonce);
+
+        let (sender, frames) = mpsc::channel(MAX_FRAMES);
+        let connections =
+            Connections { links: PeerConnections::default(), endpoint, frames: sender };
+        connections.links.update_from_directory(&connections.endpoint, Some(&connections.frames));
+        let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
+        let began = tokio::time::Instant::now();
+        let timeout = Duration::from_micros(self.settings.timeout.0);
+        let driver = Driver::new(session, file, connections, &genesis, began, self.observer);
+        tokio::spawn(driver.run(receiver, frames));
+        Ok(Client { id: self.client, commands, began, timeout })
+    }
+}

@@ -1,0 +1,160 @@
+//! The client of any service: operations and results are bytes.
+
+use super::callers::{Call, ReplyTo};
+use super::error::Error;
+use super::task::Command;
+use quorate_core::types::{ClientId, Instant};
+use quorate_core::wire::{self, Blob};
+use quorate_message::{CommandResult, SignedCommand};
+use quorate_session::{
+    Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
+};
+use quorate_state::clients::{self, ClientRecord};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// A connected client of any service. For the key-value store, use [`KeyValueClient`](crate::KeyValueClient).
+///
+/// Operations and results are bytes in the service's encoding.
+///
+/// ```no_run
+/// use quorate_client::{Client, Error};
+///
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let done = client.submit(vec!["first operation".into(), "second operation".into()]).await?;
+/// println!("executed at {}: {} bytes of result", done[0].seq, done[0].result.len());
+/// client.close().await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Client {
+    pub(super) id: ClientId,
+    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) began: tokio::time::Instant,
+    pub(super) timeout: Duration,
+}
+
+impl Client {
+    /// Executes operations in order, with none between them. Returns the result of each.
+    ///
+    /// The operations form one request with one signature. The cluster may execute it in parts if
+    /// it has no room for all results (CL-7).
+    pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
+        self.send(|deadline, reply| Command::Submit { operations, deadline, reply }).await
+    }
+
+    /// Executes one operation.
+    pub async fn submit_one(&self, operation: Blob) -> Result<Done, Error> {
+        self.submit(vec![operation]).await?.pop().ok_or(Error::Unreadable)
+    }
+
+    /// Executes operations like [`Client::submit`], and requests a receipt for each (CL-11).
+    ///
+    /// The inner result tells why there are no receipts. The operations were executed anyway.
+    pub async fn submit_with_receipts(
+        &self,
+        operations: Vec<Blob>,
+    ) -> Result<(Vec<Done>, Result<Vec<Receipt>, ReceiptFailure>), Error> {
+        self.call(|reply| Call::SubmitWithReceipts(operations, reply)).await
+    }
+
+    /// Reads the latest data (RD-2). If the replicas do not agree in time, the read is ordered.
+    ///
+    /// The operation must not write.
+    pub async fn read(&self, operation: Blob) -> Result<ReadResponse, Error> {
+        self.call(|reply| Call::Read(Query::Latest, operation, reply)).await
+    }
+
+    /// Reads the latest data by ordering the read like a write (RD-1).
+    ///
+    /// The operation must not write: a timeout is reported as [`Error::NoQuorum`], not as an unknown
+    /// outcome. For writes, use [`Client::submit_one`].
+    pub async fn read_ordered(&self, operation: Blob) -> Result<ReadResponse, Error> {
+        let Done { seq, result } = self.submit_one(operation).await.map_err(Error::of_read)?;
+        Ok(ReadResponse { result, how: ReadSource::Ordered { seq } })
+    }
+
+    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
+    /// progress fail with [`Error::Closed`].
+    pub async fn close(self) {
+        let (done, closed) = oneshot::channel();
+        if self.commands.send(Command::Close(done)).await.is_ok() {
+            // An error means that the driver has ended already.
+            let _ = closed.await;
+        }
+    }
+
+    async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
+        self.send(|deadline, reply| Command::Call { call: call(reply), deadline }).await
+    }
+
+    async fn send<T>(
+        &self,
+        command: impl FnOnce(Instant, ReplyTo<T>) -> Command,
+    ) -> Result<T, Error> {
+        let (reply, receiver) = oneshot::channel();
+        let deadline = Instant(micros(self.began.elapsed() + self.timeout));
+        self.commands.send(command(deadline, reply)).await.map_err(|_| Error::Closed)?;
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+}
+
+/// Raw read modes and admin commands, for Quorate's own crates.
+#[doc(hidden)]
+impl Client {
+    /// Reads data of a recent checkpoint, with a proof from one replica (RD-6). Fails if no
+    /// checkpoint is as recent as requested.
+    pub async fn read_proved(
+        &self,
+        operation: Blob,
+        freshness: Freshness,
+    ) -> Result<ReadResponse, Error> {
+        self.call(|reply| Call::ReadProved(operation, freshness, reply)).await
+    }
+
+    /// Reads data that never changes, such as that of an earlier revision (RD-9).
+    pub async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
+        self.call(|reply| Call::Read(Query::Past, operation, reply)).await
+    }
+
+    /// Asks each replica for its own state (RD-10). Fails without a quorum.
+    pub async fn read_each(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
+        self.call(|reply| Call::ReadEach(operation, reply)).await
+    }
+
+    /// Sends a query that the replicas answer when the data has changed. None if it has not for some
+    /// seconds.
+    pub async fn wait(&self, operation: Blob) -> Result<Option<ReadResponse>, Error> {
+        match self.call(|reply| Call::Read(Query::Change, operation, reply)).await {
+            Err(Error::NoQuorum { .. }) => Ok(None),
+            response => response.map(Some),
+        }
+    }
+
+    /// Executes an admin command (EP-10).
+    ///
+    /// A command without changes needs no signatures. It returns the current members.
+    pub async fn command(&self, command: &SignedCommand) -> Result<CommandResult, Error> {
+        let done = self.submit_one(command.to_operation()).await?;
+        wire::decode(&done.result, wire::MAX_BYTES).map_err(|_| Error::Unreadable)
+    }
+
+    /// All clients of the cluster, also revoked ones.
+    pub async fn clients(&self) -> Result<Vec<(ClientId, ClientRecord)>, Error> {
+        let mut clients: Vec<(ClientId, ClientRecord)> = Vec::new();
+        loop {
+            let from = clients.last().map_or(0, |(id, _)| id.0 + 1);
+            let answer = self.read(clients::question(ClientId(from))).await?;
+            let found = clients::decode_answer(&answer.result).ok_or(Error::Unreadable)?;
+            if found.is_empty() {
+                return Ok(clients);
+            }
+            clients.extend(found.0);
+        }
+    }
+}
+
+pub(super) fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+}
