@@ -4,13 +4,21 @@ use super::session_file::SessionFileError;
 use quorate_core::types::ReplicaId;
 use quorate_kv::KvRefusal;
 use quorate_net::endpoint::BadEndpoint;
+use quorate_net::{DisconnectCause, Disconnection};
 use quorate_session::{OperationOutcome, ReadFailure, SubmitError};
 use quorate_state::Refusal;
 use std::fmt;
 
 /// The replicas without a connection, and why.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct DisconnectedReplicas(pub Vec<(ReplicaId, String)>);
+pub struct DisconnectedReplicas(pub(super) Vec<(ReplicaId, Disconnection)>);
+
+impl DisconnectedReplicas {
+    /// The numbers of the replicas.
+    pub fn ids(&self) -> Vec<u16> {
+        self.0.iter().map(|(replica, _)| replica.0).collect()
+    }
+}
 
 impl fmt::Display for DisconnectedReplicas {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -18,22 +26,20 @@ impl fmt::Display for DisconnectedReplicas {
             return write!(out, "all replicas are connected, but too few answer");
         }
         write!(out, "not connected: ")?;
-        let mut written: Vec<Vec<&str>> = Vec::new();
-        let mut separator = "";
-        for (replica, why) in &self.0 {
-            if written.contains(&without_numbers(why)) {
+        for (index, (replica, why)) in self.0.iter().enumerate() {
+            let is_same = |(_, other): &&(ReplicaId, Disconnection)| other.cause == why.cause;
+            if self.0[..index].iter().any(|earlier| is_same(&earlier)) {
                 continue;
             }
-            // Most reasons name the replica already.
-            if why.contains(&format!("replica {replica}")) {
-                write!(out, "{separator}{why}")?;
-            } else {
-                write!(out, "{separator}replica {replica}: {why}")?;
+            let separator = if index == 0 { "" } else { "; " };
+            match why.cause {
+                DisconnectCause::Dialing | DisconnectCause::Ended => {
+                    write!(out, "{separator}replica {replica}: {why}")?;
+                }
+                // The messages of failed attempts name the replica.
+                _ => write!(out, "{separator}{why}")?,
             }
-            let is_same = |(other, reason): &&(ReplicaId, String)| {
-                other != replica && without_numbers(reason) == without_numbers(why)
-            };
-            let others = self.0.iter().filter(is_same);
+            let others = self.0[index + 1..].iter().filter(is_same);
             let others: Vec<String> = others.map(|(other, _)| other.to_string()).collect();
             match others.as_slice() {
                 [] => {}
@@ -42,17 +48,9 @@ impl fmt::Display for DisconnectedReplicas {
                     write!(out, " (same for replicas {} and {last})", first.join(", "))?
                 }
             }
-            written.push(without_numbers(why));
-            separator = "; ";
         }
         Ok(())
     }
-}
-
-/// The words of a reason without numbers and addresses, to find replicas with the same reason.
-fn without_numbers(why: &str) -> Vec<&str> {
-    let has_digit = |word: &&str| word.contains(|letter: char| letter.is_ascii_digit());
-    why.split(' ').filter(|word| !has_digit(word)).collect()
 }
 
 /// Why a request or read failed, or why its outcome is unknown.
@@ -186,20 +184,39 @@ pub enum ConnectError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_net::DialError;
+    use std::io::ErrorKind;
+
+    fn text(replicas: Vec<(ReplicaId, Disconnection)>) -> String {
+        DisconnectedReplicas(replicas).to_string()
+    }
+
+    fn unreachable(id: u16, host: &str) -> (ReplicaId, Disconnection) {
+        let (replica, error) = (ReplicaId(id), ErrorKind::ConnectionRefused.into());
+        (replica, (&DialError::Unreachable { replica, address: host.to_owned(), error }).into())
+    }
 
     #[test]
-    fn same_reason_of_several_replicas_is_written_once() {
-        let refused = |id: u16| {
-            let why = format!("replica {id} cannot be reached at 10.0.0.{id}:7100 (refused): why?");
-            (ReplicaId(id), why)
-        };
-        let text = |replicas: Vec<(ReplicaId, String)>| DisconnectedReplicas(replicas).to_string();
-        let first = "not connected: replica 0 cannot be reached at 10.0.0.0:7100 (refused): why?";
-        assert_eq!(text(vec![refused(0)]), first);
-        assert_eq!(text(vec![refused(0), refused(1)]), format!("{first} (same for replica 1)"));
-        let silent = (ReplicaId(3), "no answer".to_owned());
-        let all = vec![refused(0), refused(1), silent, refused(5), refused(6)];
+    fn same_cause_of_several_replicas_is_written_once() {
+        let first = format!("not connected: {}", unreachable(0, "oslo").1);
+        let mut replicas = vec![unreachable(0, "oslo")];
+        assert_eq!(text(replicas.clone()), first);
+        replicas.push(unreachable(1, "rome"));
+        assert_eq!(text(replicas.clone()), format!("{first} (same for replica 1)"));
+        replicas.push((ReplicaId(3), Disconnection::new(DisconnectCause::Dialing, "no answer")));
+        replicas.extend([unreachable(5, "lima"), unreachable(6, "kyiv")]);
         let expected = format!("{first} (same for replicas 1, 5 and 6); replica 3: no answer");
-        assert_eq!(text(all), expected);
+        assert_eq!(text(replicas), expected);
+    }
+
+    #[test]
+    fn causes_that_differ_only_in_numbers_are_both_written() {
+        let refused = |id, supported| {
+            let refusal = quorate_net::Refusal::VersionMismatch { supported, version: 2 };
+            let (replica, address) = (ReplicaId(id), "host".to_owned());
+            (replica, (&DialError::Refused { replica, address, refusal }).into())
+        };
+        let text = text(vec![refused(0, vec![1]), refused(1, vec![3])]);
+        assert!(text.contains("versions [1]") && text.contains("versions [3]"), "{text}");
     }
 }

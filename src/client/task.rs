@@ -12,12 +12,13 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, Member, ToClient, VerifiedGenesis};
-use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections, Received};
+use quorate_net::{
+    Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
+};
 use quorate_session::outcome::{Done, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
 use quorate_session::{Query, Session};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
@@ -432,7 +433,7 @@ impl Driver {
     }
 
     /// The reasons of the replicas that refuse this client.
-    fn refusals(&self) -> Vec<Arc<str>> {
+    fn refusals(&self) -> Vec<Disconnection> {
         let links = self.connections.links.all();
         links
             .iter()
@@ -522,10 +523,12 @@ impl Driver {
         let missing = links.iter().filter_map(|link| {
             let why = match link.state() {
                 ConnectionState::Connected => return None,
-                ConnectionState::Dialing => "no answer yet".to_owned(),
+                ConnectionState::Dialing => {
+                    Disconnection::new(DisconnectCause::Dialing, "no answer yet")
+                }
                 ConnectionState::Unreachable(why)
                 | ConnectionState::Refused(why)
-                | ConnectionState::KeyRefused(why) => why.to_string(),
+                | ConnectionState::KeyRefused(why) => why,
             };
             Some((link.to(), why))
         });
@@ -597,6 +600,7 @@ mod tests {
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
     use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
     use quorate_session::{Settings, Setup, Start};
+    use std::sync::Arc;
 
     fn key(seed: u8) -> SecretKey {
         SecretKey::from_seed(&[seed; 32])
@@ -698,11 +702,12 @@ mod tests {
     /// So many links in each state.
     fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> PeerConnections {
         let links = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
+        let why = Disconnection::new(DisconnectCause::Ended, "any reason");
         links.for_each(|link| {
             if link.to().0 < refused {
-                link.set_disconnected(ConnectionState::KeyRefused("not listed".into()));
+                link.set_disconnected(ConnectionState::KeyRefused(why.clone()));
             } else if link.to().0 < refused + unreachable {
-                link.set_disconnected(ConnectionState::Unreachable("no route".into()));
+                link.set_disconnected(ConnectionState::Unreachable(why.clone()));
             }
         });
         links

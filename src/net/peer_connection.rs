@@ -4,7 +4,7 @@
 //! interpret them.
 
 use super::outbox::{Outbox, Room};
-use super::{Connection, DialError, Endpoint, Refusal};
+use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::ReplicaId;
@@ -45,11 +45,11 @@ pub enum ConnectionState {
     /// The connection is established.
     Connected,
     /// There is no connection, for this reason.
-    Unreachable(Arc<str>),
+    Unreachable(Disconnection),
     /// One side refuses the other, for this reason, which does not pass by itself.
-    Refused(Arc<str>),
+    Refused(Disconnection),
     /// The replica has proved its own TLS key, and does not list ours.
-    KeyRefused(Arc<str>),
+    KeyRefused(Disconnection),
 }
 
 /// A permanent connection to one replica.
@@ -100,9 +100,10 @@ impl PeerConnection {
                     let start = Instant::now();
                     self.set_connected();
                     let reason = self.transfer(connection, received.as_ref()).await;
-                    self.set_disconnected(ConnectionState::Unreachable(
-                        format!("the connection ended: {reason}").into(),
-                    ));
+                    self.set_disconnected(ConnectionState::Unreachable(Disconnection::new(
+                        DisconnectCause::Ended,
+                        format!("the connection ended: {reason}"),
+                    )));
                     if start.elapsed() >= STABLE_CONNECTION {
                         pause = MIN_PAUSE;
                     }
@@ -192,7 +193,7 @@ impl PeerConnection {
 
 /// The state of a link after a failed attempt to connect.
 pub fn link_state_after(error: &DialError) -> ConnectionState {
-    let reason = error.to_string().into();
+    let reason = Disconnection::from(error);
     match error {
         DialError::Unknown(_) | DialError::Unreachable { .. } => {
             ConnectionState::Unreachable(reason)

@@ -68,10 +68,7 @@ async fn write_without_quorum_has_unknown_outcome_and_names_missing_replicas() {
     cluster.stop_replica(3).await;
     until("the error names the missing replicas", async || {
         match client.put(b"key", b"after").await {
-            Err(Error::Unknown { missing, .. }) => {
-                let absent: Vec<u16> = missing.0.iter().map(|(replica, _)| replica.0).collect();
-                absent == [2, 3]
-            }
+            Err(Error::Unknown { missing, .. }) => missing.ids() == [2, 3],
             // The timeout came before the request was sent.
             Err(Error::NotSent { .. }) => false,
             other => panic!("no quorum, but no error: {other:?}"),
@@ -92,7 +89,7 @@ async fn write_without_any_replica_is_reported_as_not_sent() {
     let Err(Error::NotSent { missing }) = client.put(b"key", b"value").await else {
         panic!("no replica runs");
     };
-    assert_eq!(missing.0.len(), 4);
+    assert_eq!(missing.ids(), [0, 1, 2, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
