@@ -327,6 +327,7 @@ fn deepest_tree_needs_little_stack() {
         assert_eq!(tree.len(), MAX_KEY_BYTES);
         drop((tree, snapshot));
     };
+    #[expect(clippy::disallowed_types, reason = "only a new thread has a stack of known size")]
     let small = std::thread::Builder::new().stack_size(2 << 20);
     small.spawn(test).expect("a thread").join().expect("the test succeeds");
 }

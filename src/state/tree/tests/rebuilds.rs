@@ -151,6 +151,7 @@ fn deepest_tree_is_rebuilt_with_little_stack() {
         let changed = apply_changes(&Tree::new(), tree.changes_since(&Tree::new()), &stamps);
         assert_eq!(changed.digest(), tree.digest());
     };
+    #[expect(clippy::disallowed_types, reason = "only a new thread has a stack of known size")]
     let small = std::thread::Builder::new().stack_size(2 << 20);
     small.spawn(test).expect("a thread").join().expect("the test succeeds");
 }
