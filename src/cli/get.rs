@@ -7,7 +7,7 @@ use super::access::{
 use super::list::List;
 use super::{Exit, Failure, files};
 use clap::Args;
-use quorate_client::{Error, GetResult, ReadMode, ReadResult};
+use quorate_client::{Error, ReadMode, ReadResult};
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;
 use quorate_state::KeyRange;
@@ -100,7 +100,7 @@ impl Get {
     }
 
     /// Reads the value, and saves the receipt or proof if requested.
-    fn read(&self, key: &[u8]) -> Result<(GetResult, Saved), Failure> {
+    fn read(&self, key: &[u8]) -> Result<(ReadResult<Option<Item>>, Saved), Failure> {
         let default = if self.receipt.is_some() { ReadFrom::Ordered } else { ReadFrom::Quorum };
         let from = self.read.unwrap_or(default);
         let range = Range { revision: self.revision, ..Range::of(KeyRange::single(key)) };

@@ -12,6 +12,8 @@ use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Span};
 use quorate_kv::KeyValue;
 use quorate_message::ToClient;
 use quorate_net::{Directory, Endpoint, Limits, PeerConnections};
+use quorate_service::Service;
+use quorate_service::internal::into_raw;
 use quorate_session::{Session, Settings, Setup, Start};
 use quorate_state::RawService;
 use std::path::{Path, PathBuf};
@@ -89,13 +91,19 @@ impl ClientBuilder {
     }
 
     /// Sets how long to wait while another process uses the session file. Default: 5 seconds.
+    #[doc(hidden)]
     pub fn session_lock_timeout(self, lock_timeout: Duration) -> ClientBuilder {
         ClientBuilder { lock_timeout, ..self }
     }
 
-    /// Sets the service that computes the results of proved reads. Default: the key-value store.
+    /// Sets the cluster's service, which computes the responses to proved reads. Default: the key-value store.
+    pub fn service(self, service: impl Service) -> ClientBuilder {
+        self.raw_service(into_raw(service))
+    }
+
+    /// Like [`ClientBuilder::service`], for a service that works on bytes.
     #[doc(hidden)]
-    pub fn service(self, service: Arc<dyn RawService>) -> ClientBuilder {
+    pub fn raw_service(self, service: Arc<dyn RawService>) -> ClientBuilder {
         ClientBuilder { service, ..self }
     }
 

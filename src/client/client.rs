@@ -13,20 +13,10 @@ use quorate_state::clients::{self, ClientRecord};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// A connected client of any service. For the key-value store, use [`KeyValueClient`](crate::KeyValueClient).
+/// A session with a cluster: the connections to all replicas, and the requests in progress.
 ///
-/// Operations and results are bytes in the service's encoding.
-///
-/// ```no_run
-/// use quorate_client::{Client, Error};
-///
-/// # async fn example(client: Client) -> Result<(), Error> {
-/// let done = client.submit(vec!["first operation".into(), "second operation".into()]).await?;
-/// println!("executed at {}: {} bytes of result", done[0].seq, done[0].result.len());
-/// client.close().await;
-/// # Ok(())
-/// # }
-/// ```
+/// Wrap it in a [`KeyValueClient`](crate::KeyValueClient), or in a [`TypedClient`](crate::TypedClient)
+/// for a service of your own.
 #[derive(Clone)]
 pub struct Client {
     pub(super) id: ClientId,
@@ -35,6 +25,34 @@ pub struct Client {
     pub(super) timeout: Duration,
 }
 
+impl Client {
+    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
+    /// progress fail with [`Error::Closed`].
+    pub async fn close(self) {
+        let (done, closed) = oneshot::channel();
+        if self.commands.send(Command::Close(done)).await.is_ok() {
+            // An error means that the driver has ended already.
+            let _ = closed.await;
+        }
+    }
+
+    async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
+        self.send(|deadline, reply| Command::Call { call: call(reply), deadline }).await
+    }
+
+    async fn send<T>(
+        &self,
+        command: impl FnOnce(Instant, ReplyTo<T>) -> Command,
+    ) -> Result<T, Error> {
+        let (reply, receiver) = oneshot::channel();
+        let deadline = Instant(micros(self.began.elapsed() + self.timeout));
+        self.commands.send(command(deadline, reply)).await.map_err(|_| Error::Closed)?;
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+}
+
+/// Operations and results as bytes in the service's encoding, and admin commands.
+#[doc(hidden)]
 impl Client {
     /// Executes operations in order, with none between them. Returns the result of each.
     ///
@@ -75,34 +93,6 @@ impl Client {
         Ok(ReadResponse { result, how: ReadSource::Ordered { seq } })
     }
 
-    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
-    /// progress fail with [`Error::Closed`].
-    pub async fn close(self) {
-        let (done, closed) = oneshot::channel();
-        if self.commands.send(Command::Close(done)).await.is_ok() {
-            // An error means that the driver has ended already.
-            let _ = closed.await;
-        }
-    }
-
-    async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
-        self.send(|deadline, reply| Command::Call { call: call(reply), deadline }).await
-    }
-
-    async fn send<T>(
-        &self,
-        command: impl FnOnce(Instant, ReplyTo<T>) -> Command,
-    ) -> Result<T, Error> {
-        let (reply, receiver) = oneshot::channel();
-        let deadline = Instant(micros(self.began.elapsed() + self.timeout));
-        self.commands.send(command(deadline, reply)).await.map_err(|_| Error::Closed)?;
-        receiver.await.unwrap_or(Err(Error::Closed))
-    }
-}
-
-/// Raw read modes and admin commands, for Quorate's own crates.
-#[doc(hidden)]
-impl Client {
     /// Reads data of a recent checkpoint, with a proof from one replica (RD-6). Fails if no
     /// checkpoint is as recent as requested.
     pub async fn read_proved(

@@ -15,6 +15,7 @@ pub struct DisconnectedReplicas(pub(super) Vec<(ReplicaId, Disconnection)>);
 
 impl DisconnectedReplicas {
     /// The numbers of the replicas.
+    #[doc(hidden)]
     pub fn ids(&self) -> Vec<u16> {
         self.0.iter().map(|(replica, _)| replica.0).collect()
     }

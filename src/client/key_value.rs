@@ -124,9 +124,6 @@ pub struct ReadResult<T> {
     pub how: ReadSource,
 }
 
-/// A key with its value; `None` if it does not exist.
-pub type GetResult = ReadResult<Option<Item>>;
-
 /// Part of a list of keys, in order.
 ///
 /// ```no_run
@@ -372,8 +369,8 @@ impl KeyValueClient {
         self.execute(KvOperation::Revision).await.map(|(at, _)| at.revision)
     }
 
-    /// Reads the latest value of a key.
-    pub async fn get(&self, key: &[u8]) -> Result<GetResult, Error> {
+    /// Reads the latest value of a key; `None` if it does not exist.
+    pub async fn get(&self, key: &[u8]) -> Result<ReadResult<Option<Item>>, Error> {
         self.get_as(key, ReadMode::Quorum).await
     }
 
@@ -385,7 +382,11 @@ impl KeyValueClient {
     }
 
     /// Reads a key in the given mode.
-    pub async fn get_as(&self, key: &[u8], how: ReadMode) -> Result<GetResult, Error> {
+    pub async fn get_as(
+        &self,
+        key: &[u8],
+        how: ReadMode,
+    ) -> Result<ReadResult<Option<Item>>, Error> {
         let read = self.range(Range::of(KeyRange::single(key)), how).await?;
         Ok(ReadResult { found: read.found.items.into_iter().next(), how: read.how })
     }

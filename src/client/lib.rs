@@ -35,7 +35,7 @@
 //! | follow changes | [`Watch`] |
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
 //! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
-//! | call another service than the key-value store | [`TypedClient`], or [`Client`] for raw bytes |
+//! | call another service than the key-value store | [`TypedClient`] |
 //!
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
 //! a future ends the wait, not the request: the operation may still be executed.
@@ -44,7 +44,7 @@
 //!
 //! [`Error::Unknown`] means that an operation may have been executed, or may still be. No later
 //! answer comes. To find out, send two *ordered* reads, one after the other ([`ReadMode::Ordered`],
-//! [`Client::read_ordered`]): if the operation was not executed before the second, it never will be.
+//! [`TypedClient::query_ordered`]): if the operation was not executed before the second, it never will be.
 //! No earlier request of this client may be open meanwhile, because a client never acknowledges past an
 //! open request. If the request came from an earlier process, both processes must use the same session file, or
 //! no file. Otherwise, delete the session file before the reads. Also delete a restored file.
@@ -77,8 +77,7 @@ pub use election::{Election, Leaders};
 pub use error::{ConnectError, DisconnectedReplicas, Error};
 pub use items::Items;
 pub use key_value::{
-    CasResult, GetResult, KeyValueClient, ListResult, ReadMode, ReadResult, Receipted, Txn,
-    TxnResult, Written,
+    CasResult, KeyValueClient, ListResult, ReadMode, ReadResult, Receipted, Txn, TxnResult, Written,
 };
 pub use lease::{Lease, Lock};
 pub use quorate_config::ConfigError;
@@ -89,8 +88,8 @@ pub use quorate_kv::{
     Relation, Sort, Target,
 };
 pub use quorate_session::{
-    Done, Freshness, OperationOutcome, ReadFailure, ReadResponse, ReadSource, Receipt,
-    ReceiptFailure, SavedProof as Proof, SubmitError,
+    Done, Freshness, OperationOutcome, ReadFailure, ReadSource, Receipt, ReceiptFailure,
+    SavedProof as Proof, SubmitError,
 };
 pub use quorate_state::{Denial, KeyRange, Refusal};
 pub use session_file::SessionFileError;

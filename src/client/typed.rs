@@ -48,8 +48,7 @@ impl<S: Service> TypedClient<S> {
         &self,
         operation: &S::Operation,
     ) -> Result<Result<S::Output, S::Error>, CallError> {
-        let done = self.client.submit(vec![encode_operation::<S>(operation)?]).await?;
-        decode(&done.first().ok_or(Error::Unreadable)?.result)
+        decode(&self.client.submit_one(encode_operation::<S>(operation)?).await?.result)
     }
 
     /// Queries the latest data (RD-2).
@@ -65,7 +64,7 @@ impl<S: Service> TypedClient<S> {
     /// Queries the data of a recent checkpoint, with a proof from one replica (RD-6).
     ///
     /// The service must name the query's keys in [`Service::query_keys`]. The client computes the response
-    /// from the proof, so it must have been connected with the service.
+    /// from the proof, so it must have been connected with [`ClientBuilder::service`](crate::ClientBuilder::service).
     pub async fn query_proved(
         &self,
         query: &S::Query,

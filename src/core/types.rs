@@ -100,6 +100,8 @@ impl Epoch {
     }
 }
 
+// Only the protocol computes with sequence numbers; the client exports the type.
+#[doc(hidden)]
 impl Seq {
     /// The state before the first batch.
     pub const GENESIS: Seq = Seq(0);
@@ -137,6 +139,7 @@ impl RequestNumber {
     }
 }
 
+#[doc(hidden)]
 impl Timestamp {
     /// The absolute difference of two times.
     pub fn distance(self, other: Timestamp) -> Span {

@@ -48,7 +48,7 @@ const HEAD: &[u8; 14] = b"quorate proof2";
 
 /// An answer with its proof, to be saved in a file and shown to others.
 ///
-/// Nothing in it is verified; [`SavedProof::verify`] does that.
+/// Nothing in it is verified; [`statement::verify`](super::statement::verify) does that.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SavedProof {
     /// The client that asked. A service may give different answers to different clients.
@@ -67,6 +67,7 @@ pub struct SavedProof {
 
 impl SavedProof {
     /// The saved form of the answer to this client's operation.
+    #[doc(hidden)]
     pub fn new(client: ClientId, operation: Blob, proved: &ProvedAnswer) -> SavedProof {
         let ProvedAnswer { links, certificate, content, protocol, .. } = proved.clone();
         let certificate = certificate.into_inner();
@@ -81,6 +82,7 @@ impl SavedProof {
     }
 
     /// Decodes a proof; `None` if the bytes do not start like one.
+    #[doc(hidden)]
     pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedProof, Malformed>> {
         Some(wire::decode(bytes.strip_prefix(HEAD)?, wire::MAX_BYTES))
     }
@@ -90,6 +92,7 @@ impl SavedProof {
     /// The verifier knows only the genesis; no replica is asked. Nobody signed `client` and `operation`:
     /// the result is correct only as the answer to exactly these. To show a proof to people, use
     /// [`statement::verify`](super::statement::verify).
+    #[doc(hidden)]
     pub fn verify<S: Scheme>(
         self,
         verifier: &Verifier<S>,

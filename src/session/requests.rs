@@ -765,6 +765,7 @@ impl Requests {
 
 impl OperationOutcome {
     /// Whether another session used the number of the operation.
+    #[doc(hidden)]
     pub fn is_superseded(&self) -> bool {
         matches!(self, OperationOutcome::Superseded { .. })
     }

@@ -222,16 +222,16 @@ impl Cluster {
     /// Connects a client of any service, like [`Cluster::key_value`]. The first call uses client 0.
     pub async fn client(&self) -> Result<Client, ClusterError> {
         let number = self.next_client.fetch_add(1, Ordering::Relaxed);
-        let access = self.access(number % self.layout.clients.len().max(1))?;
-        Ok(access.connect().await?)
+        let builder = self.client_builder(number % self.layout.clients.len().max(1))?;
+        Ok(builder.connect().await?)
     }
 
     /// Options for connecting a client. Tests may change them first.
-    pub fn access(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
+    pub fn client_builder(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
         let count = self.layout.clients.len();
         let unknown = ClusterError::Unknown { kind: "client", id: client, count };
         let path = self.layout.clients.get(client).ok_or(unknown)?;
-        Ok(ClientBuilder::from_file(path)?.service(Arc::clone(&self.service)).timeout(TIMEOUT))
+        Ok(ClientBuilder::from_file(path)?.raw_service(Arc::clone(&self.service)).timeout(TIMEOUT))
     }
 
     /// Starts a replica, unless it runs already.

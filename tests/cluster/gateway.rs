@@ -29,9 +29,9 @@ async fn start(behaviour: &str) -> (Cluster, Gateway) {
 }
 
 async fn connect(cluster: &Cluster, client: usize) -> Gateway {
-    let access = cluster.access(client).expect("a client");
-    let id = access.directory().cluster();
-    let client = KeyValueClient::new(access.connect().await.expect("a configuration"));
+    let builder = cluster.client_builder(client).expect("a client");
+    let id = builder.directory().cluster();
+    let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
     Gateway::new(client, id, Options { has_json: true, ..Options::default() })
 }
 

@@ -48,6 +48,7 @@ impl KeyRange {
     }
 
     /// Whether the range contains all keys of another one.
+    #[doc(hidden)]
     pub fn covers(&self, other: &KeyRange) -> bool {
         let ends_later = match (&self.until, &other.until) {
             (None, _) => true,
@@ -63,6 +64,7 @@ impl KeyRange {
     }
 
     /// Whether the range can contain only its first key.
+    #[doc(hidden)]
     pub fn is_single(&self) -> bool {
         let until = self.until.as_ref().and_then(|until| until.split_last());
         until.is_some_and(|(&last, rest)| last == 0 && *rest == self.from[..])
