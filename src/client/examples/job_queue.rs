@@ -14,6 +14,8 @@
 //! | `jobs/claim/ID` | empty; attached to the worker's lease, so it is deleted if the worker crashes |
 //! | `jobs/result/ID` | the output |
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_macros)]
+
 use quorate_client::{
     Action, Blob, ClientBuilder, Compare, Error, Item, KeyRange, KeyValueClient, Lease, Relation,
     Target,
