@@ -25,8 +25,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     let (key, name, doubt) = match key {
         SigningKey::Listed(key) => {
             let client_name = Blob::from(format!("client-{client}").as_str());
-            let key_still_valid =
-                "The key may have been replaced or revoked before this operation.";
+            let key_still_valid = "It may have been replaced or revoked earlier.";
             (key, fields! { client_name }, fields! { key_still_valid })
         }
         SigningKey::Different(key) => {
