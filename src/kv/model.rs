@@ -394,10 +394,8 @@ impl Store {
             Action::Range(Range { revision, .. }) if *revision < now.first => {
                 Err(KvRefusal::Compacted)
             }
-            Action::Range(range) => match self.revisions.get(range.revision as usize - 1) {
-                None => Err(KvRefusal::Future),
-                Some(then) => Ok(read(range, then)),
-            },
+            Action::Range(range) if range.revision > now.latest => Err(KvRefusal::Future),
+            Action::Range(range) => Ok(read(range, &self.revisions[range.revision as usize - 1])),
             Action::Put(Put { key, value, lease, returns_previous }) => {
                 if let Some(lease) = lease.filter(|lease| *lease > 0) {
                     self.require_lease(lease, true)?;

@@ -647,3 +647,13 @@ fn limited_client_lists_only_its_own_leases() {
         );
     }
 }
+
+/// The simulator asks the model about replicas that are behind it.
+#[test]
+fn model_does_not_read_a_later_revision_at_an_earlier_number() {
+    let mut model = Model::new(1 << 20);
+    model.execute(&KvOperation::put(b"a", b"1").to_bytes(), 0, 1);
+    let read = KvOperation::Txn(vec![always(&[all_at(2)])].into()).to_bytes();
+    assert_eq!(model.query(&read, 0), refused(KvRefusal::Future));
+    assert_ne!(model.query(&read, 1), refused(KvRefusal::Future));
+}
