@@ -367,7 +367,7 @@ mod tests {
         next.members.0[1].key = key(9).public();
         let vote = |content: &[u8]| {
             let (seq, digest) = (next.start.plus(1), Digest::of(content));
-            Signed::sign(Prepare { view: View(0), seq, digest, by }, &next.id(), &key(9))
+            Signed::sign(Prepare { view: View(0), seq, digest, by }, next.id(), &key(9))
         };
         let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
         let verify = |links: Vec<EpochProof>| {
@@ -404,7 +404,7 @@ mod tests {
         let (seq, digest) = (next.start, state.digest());
         let sign = |id: u8| {
             let by = ReplicaId(u16::from(id));
-            Verified::sign(Checkpoint { seq, digest, by }, &first.id(), &key(id))
+            Verified::sign(Checkpoint { seq, digest, by }, first.id(), &key(id))
         };
         let votes = [0, 1, 2].map(sign);
         let certificate = CheckpointCertificate::new(first.committee(), seq, digest, &votes);

@@ -117,21 +117,43 @@ impl fmt::Debug for Signature {
     }
 }
 
-/// The cluster's id: the digest of its genesis. Every signature covers it, or the id of an epoch, which
-/// has the same type (ID-2).
+/// The cluster's id: the digest of its genesis.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct ClusterId(pub Digest);
+
+/// What a signature is valid for (ID-2): one epoch for replicas, the whole cluster for clients and admins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
+pub struct SigningDomain(pub Digest);
+
+impl ClusterId {
+    /// The domain of the signatures of clients and admins, and of the votes of epoch 0.
+    pub fn domain(self) -> SigningDomain {
+        SigningDomain(self.0)
+    }
+}
+
+impl From<&ClusterId> for SigningDomain {
+    fn from(cluster: &ClusterId) -> SigningDomain {
+        cluster.domain()
+    }
+}
+
+impl From<&SigningDomain> for SigningDomain {
+    fn from(domain: &SigningDomain) -> SigningDomain {
+        *domain
+    }
+}
 
 /// The domain tag of a signature: the kind of message and the protocol version (ID-2).
 ///
 /// Its length is fixed, so no tag is a prefix of another.
 pub type Tag = [u8; 16];
 
-/// The bytes that a signature covers: `tag || cluster || canonical body`.
-pub fn statement<T: Encode>(tag: &Tag, cluster: &ClusterId, body: &T) -> Vec<u8> {
+/// The bytes that a signature covers: `tag || domain || canonical body`.
+pub fn statement<T: Encode>(tag: &Tag, domain: impl Into<SigningDomain>, body: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(tag);
-    bytes.extend_from_slice(&cluster.0.0);
+    bytes.extend_from_slice(&domain.into().0.0);
     wire::encode_into(body, &mut bytes);
     bytes
 }

@@ -5,7 +5,7 @@
 
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{self, ClusterId, PublicKey, Signature, Signer, Tag};
+use quorate_core::crypto::{self, PublicKey, Signature, Signer, SigningDomain, Tag};
 use quorate_core::types::{
     ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
 };
@@ -50,8 +50,8 @@ pub struct Signed<T> {
 
 impl<T: Body> Signed<T> {
     /// Signs a body. Replicas sign for the id of their epoch, clients for that of the cluster.
-    pub fn sign(body: T, cluster: &ClusterId, signer: &dyn Signer) -> Signed<T> {
-        let signature = signer.sign(&crypto::statement(&T::TAG, cluster, &body));
+    pub fn sign(body: T, domain: impl Into<SigningDomain>, signer: &dyn Signer) -> Signed<T> {
+        let signature = signer.sign(&crypto::statement(&T::TAG, domain, &body));
         Signed { body, signature }
     }
 }

@@ -10,7 +10,7 @@ use super::certificate::CheckpointCertificate;
 use super::genesis::{Parameters, VerifiedGenesis};
 use super::verified::Verified;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::KeyRange;
@@ -68,7 +68,7 @@ pub struct Configuration {
     /// The number of the epoch.
     pub epoch: Epoch,
     /// The id of the epoch before. For epoch 0, the id of the cluster.
-    pub previous: ClusterId,
+    pub previous: SigningDomain,
     /// The checkpoint with which the epoch begins: the last number of the epoch before.
     pub start: Seq,
     /// The members, in ascending order of their numbers.
@@ -93,7 +93,7 @@ impl Configuration {
         });
         Configuration {
             epoch: Epoch::FIRST,
-            previous: genesis.cluster(),
+            previous: genesis.cluster().domain(),
             start: Seq::GENESIS,
             members: members.collect(),
             primary: ReplicaId(0),
@@ -102,14 +102,14 @@ impl Configuration {
         }
     }
 
-    /// The id of the epoch. Votes are signed for it, so that they are void in all other epochs.
+    /// The id of the epoch. Votes are signed for it, so that they are invalid in all other epochs.
     ///
     /// The id of epoch 0 is that of the cluster.
-    pub fn id(&self) -> ClusterId {
+    pub fn id(&self) -> SigningDomain {
         if self.epoch == Epoch::FIRST {
             return self.previous;
         }
-        ClusterId(Digest::of_parts(&[b"quorate1 epoch__", &wire::encode(self)]))
+        SigningDomain(Digest::of_parts(&[b"quorate1 epoch__", &wire::encode(self)]))
     }
 
     /// The member with this number.
@@ -140,7 +140,7 @@ impl Configuration {
 pub struct ActiveEpoch {
     genesis: Arc<VerifiedGenesis>,
     configuration: Configuration,
-    id: ClusterId,
+    id: SigningDomain,
     committee: Committee,
     /// The members of the epoch before that left.
     former: Vec<Member>,
@@ -177,7 +177,7 @@ impl ActiveEpoch {
     }
 
     /// The id of the epoch, for which votes are signed.
-    pub fn id(&self) -> ClusterId {
+    pub fn id(&self) -> SigningDomain {
         self.id
     }
 

@@ -2,7 +2,7 @@
 
 use super::bodies::{Body, NewView, PrePrepare, Prepare, Signed, ViewChange};
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
-use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::crypto::{Signer, SigningDomain};
 use std::ops::Deref;
 
 /// A value whose signatures and stateless rules were checked (ID-4).
@@ -25,8 +25,12 @@ impl<T> Verified<T> {
 
 impl<T: Body> Verified<Signed<T>> {
     /// Signs a body of this replica.
-    pub fn sign(body: T, cluster: &ClusterId, signer: &dyn Signer) -> Verified<Signed<T>> {
-        Verified(Signed::sign(body, cluster, signer))
+    pub fn sign(
+        body: T,
+        domain: impl Into<SigningDomain>,
+        signer: &dyn Signer,
+    ) -> Verified<Signed<T>> {
+        Verified(Signed::sign(body, domain, signer))
     }
 }
 

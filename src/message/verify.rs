@@ -407,9 +407,9 @@ impl<'a> SignatureChecks<'a> {
         let epoch = self.context.epoch;
         let signed_for = match body.author() {
             Author::Replica(_) => epoch.id(),
-            Author::Client(_) => epoch.cluster(),
+            Author::Client(_) => epoch.cluster().domain(),
         };
-        let statement = crypto::statement(&T::TAG, &signed_for, body);
+        let statement = crypto::statement(&T::TAG, signed_for, body);
         self.collected.insert(Check { key, statement, signature });
         Ok(())
     }

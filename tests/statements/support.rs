@@ -81,7 +81,7 @@ impl Cluster {
 
     pub fn sign<T: Body>(&self, by: ReplicaId, body: T) -> Verified<Signed<T>> {
         let key = self.epoch.voting_key(by).expect("a member");
-        Verified::sign(body, &self.epoch.id(), &ModelSigner(key))
+        Verified::sign(body, self.epoch.id(), &ModelSigner(key))
     }
 
     pub fn certify(&self, seq: Seq, digest: Digest) -> CheckpointCertificate {

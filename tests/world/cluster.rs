@@ -4,8 +4,8 @@
 //! message is allowed.
 
 use quorate_core::crypto::{
-    Check, ClusterId, Ed25519, PublicKey, Scheme, SecretKey, Signer, SignerFactory, VotingSecret,
-    ed25519_signer,
+    Check, Ed25519, PublicKey, Scheme, SecretKey, Signer, SignerFactory, SigningDomain,
+    VotingSecret, ed25519_signer,
 };
 use quorate_core::model::{Model, ModelSigner};
 use quorate_core::types::{
@@ -252,19 +252,19 @@ impl Cluster {
     /// Signs a body with the key of any member: a vote for this epoch, else for the cluster.
     pub fn sign_as<T: Body>(&self, signer: Author, body: T) -> Signed<T> {
         let id = self.signed_for(&body);
-        Signed::sign(body, &id, &*self.signer::<T>(signer))
+        Signed::sign(body, id, &*self.signer::<T>(signer))
     }
 
     fn verified<T: Body>(&self, body: T) -> Verified<Signed<T>> {
         let signer = self.signer::<T>(body.author());
         let id = self.signed_for(&body);
-        Verified::sign(body, &id, &*signer)
+        Verified::sign(body, id, &*signer)
     }
 
-    fn signed_for<T: Body>(&self, body: &T) -> ClusterId {
+    fn signed_for<T: Body>(&self, body: &T) -> SigningDomain {
         match body.author() {
             Author::Replica(_) => self.epoch.id(),
-            Author::Client(_) => self.genesis.cluster(),
+            Author::Client(_) => self.genesis.cluster().domain(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Callers ask `VoteGuard::allows` first. A failed assertion in here is a bug of this replica;
 //! no received message can cause it.
 
-use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
 use quorate_message::{Body, PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
 use std::collections::BTreeMap;
@@ -11,20 +11,20 @@ use std::sync::Arc;
 
 /// Signs receipts only. May be used on any thread.
 pub(crate) struct ReceiptSigner {
-    epoch: ClusterId,
+    domain: SigningDomain,
     signer: Arc<dyn Signer>,
 }
 
 impl ReceiptSigner {
     pub(crate) fn sign<T: Body>(&self, body: T) -> Signed<T> {
-        Signed::sign(body, &self.epoch, self.signer.as_ref())
+        Signed::sign(body, self.domain, self.signer.as_ref())
     }
 }
 
 /// Signs all votes of this replica; panics rather than sign two conflicting ones.
 pub struct VoteGuard {
     /// The id of the epoch, for which all votes are signed.
-    epoch: ClusterId,
+    domain: SigningDomain,
     signer: Option<Arc<dyn Signer>>,
     /// The digest of each signed vote that may still matter.
     signed: BTreeMap<VoteId, Digest>,
@@ -39,10 +39,10 @@ pub struct VoteGuard {
 
 impl VoteGuard {
     /// Creates the guard of an epoch. Without a signer, nothing can be signed.
-    pub(crate) fn new(epoch: ClusterId, signer: Option<Arc<dyn Signer>>) -> VoteGuard {
+    pub(crate) fn new(domain: SigningDomain, signer: Option<Arc<dyn Signer>>) -> VoteGuard {
         let lost = (View::FIRST, Seq::GENESIS, Seq::GENESIS);
         let signed = BTreeMap::new();
-        VoteGuard { epoch, signer, signed, min_view: View::FIRST, lost }
+        VoteGuard { domain, signer, signed, min_view: View::FIRST, lost }
     }
 
     /// Whether this replica may sign a vote.
@@ -88,7 +88,7 @@ impl VoteGuard {
     pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
         assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
         self.remember(&body);
-        Verified::sign(body, &self.epoch, self.signer().as_ref())
+        Verified::sign(body, self.domain, self.signer().as_ref())
     }
 
     /// Returns the signer of votes, for byzantine replicas in tests.
@@ -102,7 +102,7 @@ impl VoteGuard {
 
     /// Returns a signer for receipts. These cannot conflict.
     pub(crate) fn receipt_signer(&self) -> ReceiptSigner {
-        ReceiptSigner { epoch: self.epoch, signer: Arc::clone(self.signer()) }
+        ReceiptSigner { domain: self.domain, signer: Arc::clone(self.signer()) }
     }
 
     /// Remembers a signed vote, also one from the log.

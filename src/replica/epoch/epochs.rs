@@ -14,7 +14,7 @@ use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::{Compaction, Notice, Participation, Record, Replica, To};
-use quorate_core::crypto::{ClusterId, PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
 use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
 };
@@ -102,7 +102,7 @@ impl VotingKeys {
     }
 
     /// Signs an announcement or a report with the permanent key.
-    pub(crate) fn sign<T: Body>(&self, body: T, epoch: &ClusterId) -> Verified<Signed<T>> {
+    pub(crate) fn sign<T: Body>(&self, body: T, epoch: &SigningDomain) -> Verified<Signed<T>> {
         Verified::sign(body, epoch, self.identity.1.as_ref())
     }
 

@@ -3,7 +3,7 @@
 //! Words come only from `&'static str`. Bytes from a file can only be a [`Value::Bytes`], which is
 //! always quoted and escaped. So a key, a value or a name cannot pose as output.
 
-use quorate_core::crypto::{ClusterId, PublicKey, Signature};
+use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp, View,
 };
@@ -82,6 +82,7 @@ describe! {
     Timestamp => |time| Value::Time(*time);
     Digest, PublicKey, Signature => |bytes| Value::Hex(bytes.0.to_vec());
     ClusterId => |id| id.0.describe();
+    SigningDomain => |domain| domain.0.describe();
     Blob => |bytes| Value::Bytes(bytes.clone());
 }
 

@@ -65,7 +65,7 @@ fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<EpochProof>) {
 /// The receipt of a correct replica for the first operation.
 fn receipt(epoch: &ActiveEpoch, by: u16) -> ToClient {
     let key = voting_key(epoch.number(), by);
-    let signed = Signed::sign(body(by, 1, 9, "a", "fine"), &epoch.id(), &key);
+    let signed = Signed::sign(body(by, 1, 9, "a", "fine"), epoch.id(), &key);
     ToClient::Receipt(epoch.number(), signed)
 }
 

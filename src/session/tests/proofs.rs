@@ -1,7 +1,7 @@
 //! Tests of proved reads.
 
 use super::*;
-use quorate_core::crypto::ClusterId;
+use quorate_core::crypto::SigningDomain;
 use quorate_core::types::{Committee, Epoch, Timestamp};
 use quorate_core::wire;
 use quorate_kv::{Action, KvOperation, KvResult, Range, entry_key};
@@ -45,14 +45,14 @@ pub(super) fn state(value: &str) -> Tree {
 }
 
 fn certificate(digest: Digest, signers: [u16; 3]) -> CheckpointCertificate {
-    certificate_by(CHECKPOINT, digest, &genesis(4).cluster(), signers.map(replica_key))
+    certificate_by(CHECKPOINT, digest, &genesis(4).cluster().domain(), signers.map(replica_key))
 }
 
 /// A certificate of the replicas 0, 1 and 2 with these keys, for an epoch.
 pub(super) fn certificate_by(
     seq: Seq,
     digest: Digest,
-    epoch: &ClusterId,
+    epoch: &SigningDomain,
     keys: [SecretKey; 3],
 ) -> CheckpointCertificate {
     let sign = |(by, key): (ReplicaId, &SecretKey)| {

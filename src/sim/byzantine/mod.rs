@@ -14,7 +14,7 @@ pub(crate) mod signatures;
 
 pub use behaviours::{AlternatingBehaviour, behaviours};
 
-use quorate_core::crypto::{ClusterId, Signer};
+use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId};
 use quorate_message::{ActiveEpoch, Body, PeerMessage, Signed, ToClient, VerifiedPeerMessage};
@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Default)]
 pub struct Collusion {
     /// The voting keys of all members, each with the epoch for which it is.
-    keys: BTreeMap<ReplicaId, (ClusterId, Arc<dyn Signer>)>,
+    keys: BTreeMap<ReplicaId, (SigningDomain, Arc<dyn Signer>)>,
     /// Decides how the replicas are divided into two halves.
     salt: u16,
 }
@@ -38,7 +38,7 @@ impl Collusion {
     }
 
     /// Adds a replica with its voting key for an epoch, or replaces the key.
-    pub fn join(&mut self, id: ReplicaId, epoch: ClusterId, signer: Arc<dyn Signer>) {
+    pub fn join(&mut self, id: ReplicaId, epoch: SigningDomain, signer: Arc<dyn Signer>) {
         self.keys.insert(id, (epoch, signer));
     }
 
@@ -118,13 +118,13 @@ impl ByzantineReplica {
     /// Signs a body with its own key.
     pub fn sign<T: Body>(&self, body: T) -> Signed<T> {
         let signer = if T::IS_VOTE { &self.signer } else { &self.identity };
-        Signed::sign(body, &self.epoch.id(), signer.as_ref())
+        Signed::sign(body, self.epoch.id(), signer.as_ref())
     }
 
     /// Signs a body for another epoch or cluster.
     pub fn sign_for_another_cluster<T: Body>(&self, body: T) -> Signed<T> {
-        let other = ClusterId(Digest::of(&self.epoch.id().0.0));
-        Signed::sign(body, &other, self.signer.as_ref())
+        let other = SigningDomain(Digest::of(&self.epoch.id().0.0));
+        Signed::sign(body, other, self.signer.as_ref())
     }
 
     /// Signs a vote as another member of the collusion. None if that replica is no member, or is in

@@ -4,7 +4,7 @@ use super::disk::OnDisk;
 use super::ledger::{self, Vote, VoteKind};
 use super::members::{id_of, quorum};
 use super::{Checker, Invariant};
-use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::types::{Epoch, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Configuration, PeerMessage, SignedVote, VerifiedStartAnswer};
 use quorate_replica::{Record, Replica};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct EpochFacts {
     /// The id for which votes are signed.
-    pub(super) id: ClusterId,
+    pub(super) id: SigningDomain,
     /// The members and parameters.
     pub(super) configuration: Configuration,
 }

@@ -3,7 +3,7 @@
 //! The model shares encodings with the replicas, but no rule.
 
 use super::clients::Clients;
-use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
@@ -32,11 +32,11 @@ pub(super) fn quorum(members: usize) -> usize {
 }
 
 /// Computes the id for which the votes of an epoch are signed.
-pub(super) fn id_of(configuration: &Configuration) -> ClusterId {
+pub(super) fn id_of(configuration: &Configuration) -> SigningDomain {
     if configuration.epoch == Epoch::FIRST {
         return configuration.previous;
     }
-    ClusterId(Digest::of_parts(&[b"quorate1 epoch__", &wire::encode(configuration)]))
+    SigningDomain(Digest::of_parts(&[b"quorate1 epoch__", &wire::encode(configuration)]))
 }
 
 /// A member of the next epoch.
@@ -228,7 +228,7 @@ impl Members {
         });
         let first = Configuration {
             epoch: Epoch::FIRST,
-            previous: genesis.cluster(),
+            previous: genesis.cluster().domain(),
             start: Seq(0),
             members: members.collect(),
             primary: ReplicaId(0),

@@ -52,7 +52,7 @@ use epochs::{EpochFacts, Epochs};
 use history::{MAX_ANSWERED, Question, Sessions, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
-use quorate_core::crypto::{Check, ClusterId, PublicKey, Scheme};
+use quorate_core::crypto::{Check, PublicKey, Scheme, SigningDomain};
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::NULL;
@@ -128,7 +128,7 @@ impl fmt::Display for Violation {
 
 /// Properties of the cluster that are equal in all epochs.
 struct Cluster {
-    id: ClusterId,
+    id: SigningDomain,
     clients: Vec<PublicKey>,
     tolerance: u64,
 }
@@ -224,7 +224,7 @@ impl Checker {
     /// Starts a checker. `honest` are the replicas that run the unmodified protocol.
     pub fn new(genesis: &Genesis, honest: BTreeSet<ReplicaId>, scheme: Box<dyn Scheme>) -> Checker {
         let cluster = Cluster {
-            id: genesis.cluster(),
+            id: genesis.cluster().domain(),
             clients: genesis.clients.to_vec(),
             tolerance: genesis.parameters.time_tolerance.0,
         };
@@ -735,7 +735,7 @@ impl Checker {
     fn is_signed<T: Body>(
         &self,
         key: Option<PublicKey>,
-        signed_for: ClusterId,
+        signed_for: SigningDomain,
         signed: &Signed<T>,
     ) -> bool {
         let body = wire::encode(&signed.body);

@@ -293,7 +293,7 @@ fn second_epoch_from(start: u64, key: impl Fn(u16) -> PublicKey) -> EpochFacts {
     let first = Replay::new(&genesis()).epoch(Epoch::FIRST).expect("epoch 0 has begun").clone();
     let mut configuration = Configuration {
         epoch: Epoch(1),
-        previous: genesis().cluster(),
+        previous: genesis().cluster().domain(),
         start: Seq(start),
         primary: ReplicaId(1),
         ..first
@@ -457,7 +457,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("two configurations of an epoch", Invariant::Agreement, |checker| {
         checker.check_epoch(r(0), Epoch(1), second_epoch());
-        checker.check_epoch(r(2), Epoch(1), EpochFacts { id: ClusterId(B), ..second_epoch() });
+        checker.check_epoch(r(2), Epoch(1), EpochFacts { id: SigningDomain(B), ..second_epoch() });
     }),
     ("an epoch that begins without a lost disk", Invariant::Validity, |checker| {
         execute_next_keys(checker, false, 12);

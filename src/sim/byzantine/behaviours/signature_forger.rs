@@ -70,7 +70,7 @@ impl Visitor for Forgery<'_> {
             Lie::Damaged => signed.signature.0[0] ^= 1,
             Lie::OtherKey => {
                 let signer = if T::IS_VOTE { &sender.identity } else { &sender.signer };
-                *signed = Signed::sign(body, &sender.epoch.id(), signer.as_ref());
+                *signed = Signed::sign(body, sender.epoch.id(), signer.as_ref());
             }
             Lie::Usurped if T::IS_VOTE => *signed = self.sign_as(sender.id, body),
             Lie::Usurped => *signed = self.sign_as(sender.only_recipient(), body),
