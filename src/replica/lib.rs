@@ -28,7 +28,7 @@
 //!   [`Verified`] votes and certificates.
 //! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only events
 //!   and the read-only view in `observation.rs`, and they return decisions. `liveness.rs` shows what
-//!   these can cause.
+//!   these can cause. Safety only needs the mempool to return items unchanged.
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
