@@ -3,10 +3,11 @@
 use crate::options::{Flag, Options};
 use crate::process::{CommandExt, cargo, is_installed};
 use crate::{Result, Task, links};
+use std::process::Command;
 
 pub const TASK: Task = Task {
     name: "check",
-    about: "Check format, links, lints, API docs and dependencies",
+    about: "Check format, links, seeded bugs, lints, API docs and dependencies",
     flags: &[Flag("advisories", "false", "also check for known vulnerabilities; needs a network")],
     run,
 };
@@ -18,6 +19,8 @@ fn run(options: &Options) -> Result {
     cargo("fmt --all --check").run()?;
     println!("== links");
     links::check()?;
+    println!("== seeded bugs");
+    check_seeded_bugs()?;
     println!("== lints");
     cargo("clippy --quiet --workspace --all-targets -- --deny warnings").run()?;
     println!("== lints of the production build");
@@ -33,4 +36,17 @@ fn run(options: &Options) -> Result {
         return Err("cargo-deny is missing; run `cargo install --locked cargo-deny`".into());
     }
     cargo("deny --log-level error check bans licenses sources").words(advisories).run()
+}
+
+/// Checks each patch on its own, because several of them change the same lines.
+fn check_seeded_bugs() -> Result {
+    let patches = Command::new("git").words("ls-files tests/seeded-bugs/*.patch").read()?;
+    let applies = |patch: &str| Command::new("git").words("apply --check").arg(patch).run().is_ok();
+    let stale: Vec<_> = patches.lines().filter(|patch| !applies(patch)).collect();
+    if stale.is_empty() {
+        return Ok(());
+    }
+    let stale = stale.join("\n  ");
+    Err(format!("these patches no longer apply; see tests/seeded-bugs/README.md:\n  {stale}")
+        .into())
 }
