@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 /// Minimum number of signatures without tables for which a batch is as fast as single checks
-/// (`cargo bench --bench checks`).
+/// (`cargo bench -p quorate-benches --bench checks`).
 const MIN_BATCH: usize = 2;
 
 /// Bytes of a batch coefficient. An attacker guesses a coefficient with a probability of 2^-128.
