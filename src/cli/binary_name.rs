@@ -102,6 +102,7 @@ mod tests {
         assert_eq!(names.collect::<Vec<_>>(), SUFFIXES[..8]);
         let help = all_help(&mut command);
         assert!(help.contains("bank node --config"));
+        assert!(help.contains("bank completions zsh > ~/.zfunc/_bank"));
         let mut mentions = help.match_indices("quorate ").map(|(start, _)| &help[start..]);
         let stale = mentions.find(|rest| !rest.starts_with("quorate --"));
         assert_eq!(stale.and_then(|rest| rest.lines().next()), None);

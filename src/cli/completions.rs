@@ -7,10 +7,7 @@ use clap_complete::Shell;
 
 /// Print completions for a shell
 #[derive(Args)]
-#[command(after_help = "Examples:
-  quorate completions bash > ~/.local/share/bash-completion/completions/quorate
-  quorate completions zsh > ~/.zfunc/_quorate
-  quorate completions fish > ~/.config/fish/completions/quorate.fish")]
+#[command(after_help = examples("quorate"))]
 pub struct Completions {
     /// The shell
     shell: Shell,
@@ -24,4 +21,14 @@ impl Completions {
         clap_complete::generate(self.shell, &mut command, name, &mut text);
         print(&text)
     }
+}
+
+/// Shells find the completions of a binary by the name of their file.
+pub fn examples(name: &str) -> String {
+    format!(
+        "Examples:
+  {name} completions bash > ~/.local/share/bash-completion/completions/{name}
+  {name} completions zsh > ~/.zfunc/_{name}
+  {name} completions fish > ~/.config/fish/completions/{name}.fish"
+    )
 }

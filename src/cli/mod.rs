@@ -263,7 +263,8 @@ pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
 }
 
 fn service_command(name: &'static str) -> clap::Command {
-    binary_name::rename_help(name, ServiceCommand::command().name(name))
+    let command = binary_name::rename_help(name, ServiceCommand::command().name(name));
+    command.mut_subcommand("completions", |command| command.after_help(completions::examples(name)))
 }
 
 /// Parses the command line. Exits after a usage error, and after printing the help.
