@@ -23,7 +23,7 @@ pub const DEVIATION: &str = "deviated from the protocol: ";
 /// Maximum deviations in the log.
 const MAX_LOGGED: usize = 64;
 
-/// Changes the messages of a node. See the [module](self).
+/// Changes the messages of a node.
 pub struct ByzantineInterceptor(Mutex<Sender>);
 
 struct Sender {

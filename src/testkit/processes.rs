@@ -74,7 +74,7 @@ pub enum ProcessError {
     },
 }
 
-/// The processes of a cluster. See the [module](self).
+/// The processes of a cluster.
 pub struct Processes {
     program: PathBuf,
     layout: Layout,

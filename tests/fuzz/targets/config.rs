@@ -7,7 +7,7 @@
 use libfuzzer_sys::fuzz_target;
 use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, InitOptions, Layout, init};
-use quorate_node::internal::{ReplicaConfig};
+use quorate_node::internal::ReplicaConfig;
 use std::path::Path;
 use std::sync::OnceLock;
 use tempfile::TempDir;
