@@ -190,11 +190,13 @@ pub struct MemoryStatus {
 
 impl Status {
     /// The links to the epoch of the replica. They are not verified.
+    #[doc(hidden)]
     pub fn links(&self) -> Option<List<EpochProof>> {
         wire::decode(&unhex(self.links.as_deref()?)?, wire::MAX_BYTES).ok()
     }
 
     /// Moves all times forward, for a status that was published a while ago.
+    #[doc(hidden)]
     pub fn after(&self, elapsed_ms: u64) -> Status {
         let mut later = self.clone();
         later.age_ms += elapsed_ms;
