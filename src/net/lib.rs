@@ -14,7 +14,7 @@
 //! | [`admission`] | limits on the number and rate of connections |
 //! | [`acceptor`], [`endpoint`] | incoming and outgoing connections |
 //! | [`refusal`] | reasons to refuse a connection |
-//! | [`link`] | a permanent connection to one replica |
+//! | [`peer_connection`] | a permanent connection to one replica |
 //! | [`PeerConnections`] | the connections to all replicas |
 //! | [`outbox`] | the queue of frames to send |
 //! | [`alarm`] | a timer for deadlines that move often |
