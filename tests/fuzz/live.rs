@@ -3,12 +3,11 @@
 //! Signatures are modelled: all signatures in the names of these two are valid, and no others can
 //! be forged.
 
-
-use quorate_message::{ClientMessage, Parameters};
-use quorate_replica::{Replica, Settings};
-use quorate_kv::KvOperation;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_core::wire;
+use quorate_kv::KvOperation;
+use quorate_message::{ClientMessage, Parameters};
+use quorate_replica::{Replica, Settings};
 use world::{Cluster, R3, Signatures, World, client_key, replica_key};
 
 /// The byzantine replica. It also runs, so that its own messages can be changed and sent.
@@ -77,8 +76,7 @@ impl Live {
 
     /// The correct client sends a write to all replicas.
     fn submit(&mut self, value: u8) {
-        let key = [value % 4].as_slice().into();
-        let operation = KvOperation::put(&key, &[value]).to_bytes();
+        let operation = KvOperation::put(&[value % 4], &[value]).to_bytes();
         let before = self.submitted.len() as u64;
         let request = self.world.request(CORRECT_CLIENT, before + 1, before, &[&operation]);
         self.world.submit_to_all(&request);

@@ -8,10 +8,10 @@
 mod live;
 
 use quorate_config::{InitOptions, init};
-use quorate_message::ClientMessage;
-use quorate_kv::KvOperation;
 use quorate_core::types::{Nonce, RequestNumber};
 use quorate_core::wire;
+use quorate_kv::KvOperation;
+use quorate_message::ClientMessage;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

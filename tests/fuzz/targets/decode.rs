@@ -6,17 +6,17 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_session::Receipt;
-use quorate_session::proved::SavedProof;
+use quorate_core::wire::{self, Wire};
+use quorate_kv::{KvOperation, KvResult};
 use quorate_message::{ClientMessage, Evidence, Genesis, PeerMessage, ToClient};
+use quorate_net::client_query;
 use quorate_net::hello;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::Status;
-use quorate_net::client_query;
 use quorate_replica::Record;
+use quorate_session::Receipt;
+use quorate_session::proved::SavedProof;
 use quorate_state::Entry;
-use quorate_kv::{KvOperation, KvResult};
-use quorate_core::wire::{self, Wire};
 
 /// Decodes a value, and requires that it encodes to the same bytes.
 fn canonical<T: Wire>(bytes: &[u8]) -> Option<T> {

@@ -7,9 +7,9 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_replica::Record;
 use quorate_storage::{Identity, Options, Storage, StorageError};
-use quorate_core::types::{Digest, Nonce, ReplicaId};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -42,7 +42,7 @@ fn valid_log() -> &'static ValidLog {
         let mut records = Vec::new();
         for number in 0..40u64 {
             let batch: Vec<Record> =
-                (0..number % 5).map(|more| Record::Recovering(Nonce(number << 8 | more))).collect();
+                (0..number % 5).map(|more| Record::Reserved(View(number), Seq(more))).collect();
             storage.append(None, &batch).expect("appended");
             storage.sync().expect("a working disk");
             records.extend(batch);
