@@ -2,7 +2,7 @@
 
 use crate::{Client, Error};
 use quorate_service::internal::{decode_result, encode_operation, encode_query};
-use quorate_service::{Service, ServiceError};
+use quorate_service::{Denial, Service, ServiceError};
 use quorate_session::Freshness;
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
@@ -29,9 +29,20 @@ pub struct TypedClient<S> {
 /// Why a [`TypedClient`] has no result from the service.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The request was denied or malformed, or exceeded a limit of the service's data.
+    /// The request was denied or malformed, or exceeded a limit of the service's data. It had no effect.
     #[error(transparent)]
     Service(#[from] ServiceError),
+    /// The result exceeds `result_bytes`. An operation may have taken effect, so do not just retry it.
+    #[error(
+        "the result has {bytes} bytes, but the limit is {limit}; an operation may have taken effect: \
+         return less, or raise 'result_bytes'"
+    )]
+    ResultTooLarge {
+        /// The size of the result.
+        bytes: u64,
+        /// The maximum.
+        limit: u64,
+    },
     /// The cluster gave no usable result. The error says whether the operation may have been executed.
     #[error(transparent)]
     Client(#[from] Error),
@@ -81,5 +92,10 @@ impl<S> Clone for TypedClient<S> {
 }
 
 fn decode<T: DeserializeOwned>(result: &[u8]) -> Result<T, CallError> {
-    Ok(decode_result(result).ok_or(Error::Unreadable)??)
+    decode_result(result).ok_or(Error::Unreadable)?.map_err(|error| match error {
+        ServiceError::Denied(Denial::ResultTooLarge { bytes, limit }) => {
+            CallError::ResultTooLarge { bytes, limit }
+        }
+        other => CallError::Service(other),
+    })
 }

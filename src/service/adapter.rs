@@ -71,12 +71,16 @@ impl<S: Service> Adapter<S> {
         data: &mut raw::Data<'_>,
     ) -> Result<Vec<u8>, ServiceError> {
         let time = Duration::from_micros(context.time.0);
-        let mut data = Data::new(data);
+        let mut data = Data::new(data, self.0.operation_keys(&operation));
         let result =
             self.0.apply(&Context { client: context.client.0, time }, operation, &mut data);
-        let encoded = codec::encode(&(RESULT, &result));
+        let encoded = codec::encode_readable(&result).map(|bytes| [&[RESULT], &bytes[..]].concat());
         data.finish(result.is_ok() && encoded.is_ok())?;
         encoded
+    }
+
+    fn keys_of(&self, query: &S::Query) -> Vec<Touched> {
+        vec![Touched::read(self.0.query_keys(query).unwrap_or_else(KeyRange::all))]
     }
 
     fn answer(
@@ -85,7 +89,8 @@ impl<S: Service> Adapter<S> {
         query: S::Query,
         data: &raw::Snapshot<'_>,
     ) -> Result<Vec<u8>, ServiceError> {
-        let response = Snapshot::read(data, |data| self.0.query(client.0, query, data))?;
+        let response =
+            Snapshot::read(data, self.keys_of(&query), |data| self.0.query(client.0, query, data))?;
         codec::encode(&(RESULT, response))
     }
 }
@@ -120,15 +125,14 @@ impl<S: Service> RawService for Adapter<S> {
     fn touches(&self, request: &[u8]) -> Vec<Touched> {
         match Request::<S>::decode(request) {
             Some(Request::Operation(operation)) => self.0.operation_keys(&operation),
-            Some(Request::Query(query)) => {
-                vec![Touched::read(self.0.query_keys(&query).unwrap_or_else(KeyRange::all))]
-            }
+            Some(Request::Query(query)) => self.keys_of(&query),
             None => Vec::new(),
         }
     }
 
     fn timer_ended(&self, context: &raw::Context, timer: u64, data: &mut raw::Data<'_>) {
-        let mut data = Data::new(data);
+        let all = vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())];
+        let mut data = Data::new(data, all);
         self.0.timer_expired(timer, Duration::from_micros(context.time.0), &mut data);
         // After a failure, the changes are rolled back. There is no client to tell.
         let _ = data.finish(true);

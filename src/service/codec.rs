@@ -28,6 +28,14 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ServiceError> {
     bincode::serde::encode_to_vec(value, legacy()).map_err(|_| ServiceError::Unencodable)
 }
 
+/// Encodes a value that is stored, and refuses one that [`decode`] could never read again.
+pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
+    value: &T,
+) -> Result<Vec<u8>, ServiceError> {
+    let bytes = encode(value)?;
+    decode::<T>(&bytes).map(|_| bytes).ok_or(ServiceError::Unencodable)
+}
+
 /// Decodes a value from exactly these bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let values = Cell::new(bytes.len().saturating_mul(VALUES_PER_BYTE).saturating_add(FREE_VALUES));

@@ -1,9 +1,9 @@
 //! A service's keys and values.
 
-use crate::{KeyRange, MAX_KEY_BYTES, ServiceError, codec};
+use crate::{KeyRange, MAX_KEY_BYTES, ServiceError, Touched, codec};
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_state as raw;
+use quorate_state::{self as raw, Right, Rights};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::OnceCell;
@@ -15,7 +15,36 @@ use std::time::Duration;
 /// with [`ServiceError::UnreadableValue`], whatever the service returns.
 pub struct Snapshot<'a> {
     source: Source<'a>,
-    failure: &'a OnceCell<ServiceError>,
+    guard: &'a Guard,
+}
+
+/// The keys that the service declared for a request, and the first access that failed.
+struct Guard {
+    declared: Rights,
+    failure: OnceCell<ServiceError>,
+}
+
+impl Guard {
+    fn new(declared: Vec<Touched>) -> Guard {
+        let right =
+            |Touched { keys, is_written }| Right { keys, read: !is_written, write: is_written };
+        let declared =
+            Rights { keys: declared.into_iter().map(right).collect(), ..Rights::default() };
+        Guard { declared, failure: OnceCell::new() }
+    }
+
+    /// Whether an access was declared. Access rights and proofs cover only the declared keys.
+    fn allows(&self, access: Touched) -> bool {
+        let is_declared = self.declared.allow(&access);
+        if !is_declared {
+            self.fail(ServiceError::UndeclaredKey);
+        }
+        is_declared
+    }
+
+    fn fail(&self, error: ServiceError) {
+        self.failure.get_or_init(|| error);
+    }
 }
 
 enum Source<'a> {
@@ -27,16 +56,18 @@ impl<'a> Snapshot<'a> {
     /// Runs a query.
     pub(crate) fn read<T>(
         raw: &raw::Snapshot<'_>,
+        declared: Vec<Touched>,
         query: impl FnOnce(&Snapshot<'_>) -> T,
     ) -> Result<T, ServiceError> {
-        let failure = OnceCell::new();
-        let response = query(&Snapshot { source: Source::Query(raw), failure: &failure });
-        failure.into_inner().map_or(Ok(response), Err)
+        let guard = Guard::new(declared);
+        let response = query(&Snapshot { source: Source::Query(raw), guard: &guard });
+        guard.failure.into_inner().map_or(Ok(response), Err)
     }
 
     /// The value of a key.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Option<T> {
-        self.decode(&self.raw().get(key.as_ref())?.value)
+        let is_allowed = self.guard.allows(Touched::read(KeyRange::single(key.as_ref())));
+        self.decode(&self.raw().get(key.as_ref()).filter(|_| is_allowed)?.value)
     }
 
     /// The keys and values in a range, in the order of the keys.
@@ -44,7 +75,11 @@ impl<'a> Snapshot<'a> {
         &'s self,
         keys: &KeyRange,
     ) -> impl Iterator<Item = (&'a [u8], T)> + use<'s, 'a, T> {
-        self.raw().range(keys).map_while(|(key, entry)| Some((key, self.decode(&entry.value)?)))
+        let is_allowed = self.guard.allows(Touched::read(keys.clone()));
+        self.raw()
+            .range(keys)
+            .take_while(move |_| is_allowed)
+            .map_while(|(key, entry)| Some((key, self.decode(&entry.value)?)))
     }
 
     fn raw(&self) -> &raw::Snapshot<'a> {
@@ -57,7 +92,7 @@ impl<'a> Snapshot<'a> {
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Option<T> {
         let value = codec::decode(bytes);
         if value.is_none() {
-            self.failure.get_or_init(|| ServiceError::UnreadableValue);
+            self.guard.fail(ServiceError::UnreadableValue);
         }
         value
     }
@@ -72,13 +107,13 @@ pub struct Data<'a> {
     undo: Vec<(Blob, Option<Blob>)>,
     /// Timers to start, or to stop, if the operation succeeds.
     timers: Vec<(u64, Option<Span>)>,
-    failure: OnceCell<ServiceError>,
+    guard: Guard,
 }
 
 impl<'a> Data<'a> {
-    pub(crate) fn new(raw: &'a mut raw::Data<'_>) -> Data<'a> {
+    pub(crate) fn new(raw: &'a mut raw::Data<'_>, declared: Vec<Touched>) -> Data<'a> {
         let (undo, timers) = (Vec::new(), Vec::new());
-        Data { raw: raw.reborrow(), undo, timers, failure: OnceCell::new() }
+        Data { raw: raw.reborrow(), undo, timers, guard: Guard::new(declared) }
     }
 
     /// The value of a key, as in [`Snapshot::get`].
@@ -88,20 +123,20 @@ impl<'a> Data<'a> {
 
     /// Read-only access, to read ranges or to share code with queries.
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { source: Source::Operation(self.raw.snapshot()), failure: &self.failure }
+        Snapshot { source: Source::Operation(self.raw.snapshot()), guard: &self.guard }
     }
 
     /// Sets the value of a key.
     ///
     /// If the key exceeds [`MAX_KEY_BYTES`], the operation fails with [`ServiceError::KeyTooLong`],
     /// whatever the service returns.
-    pub fn put<T: Serialize + ?Sized>(&mut self, key: impl AsRef<[u8]>, value: &T) {
+    pub fn put<T: Serialize + DeserializeOwned>(&mut self, key: impl AsRef<[u8]>, value: &T) {
         if let Err(error) = self.try_put(key.as_ref(), value) {
-            self.failure.get_or_init(|| error);
+            self.guard.fail(error);
         }
     }
 
-    fn try_put<T: Serialize + ?Sized>(
+    fn try_put<T: Serialize + DeserializeOwned>(
         &mut self,
         key: &[u8],
         value: &T,
@@ -109,14 +144,19 @@ impl<'a> Data<'a> {
         if key.len() > MAX_KEY_BYTES {
             return Err(ServiceError::KeyTooLong);
         }
-        let previous = self.raw.put(key, codec::encode(&value)?);
+        if !self.guard.allows(Touched::written(KeyRange::single(key))) {
+            return Err(ServiceError::UndeclaredKey);
+        }
+        let previous = self.raw.put(key, codec::encode_readable(value)?);
         self.undo.push((key.into(), previous.map(|entry| entry.value)));
         Ok(())
     }
 
     /// Deletes a key, if it exists.
     pub fn remove(&mut self, key: impl AsRef<[u8]>) {
-        if let Some(previous) = self.raw.remove(key.as_ref()) {
+        if self.guard.allows(Touched::written(KeyRange::single(key.as_ref())))
+            && let Some(previous) = self.raw.remove(key.as_ref())
+        {
             self.undo.push((key.as_ref().into(), Some(previous)));
         }
     }
@@ -136,7 +176,7 @@ impl<'a> Data<'a> {
 
     /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them back.
     pub(crate) fn finish(self, should_commit: bool) -> Result<(), ServiceError> {
-        let Data { mut raw, undo, timers, failure } = self;
+        let Data { mut raw, undo, timers, guard: Guard { failure, .. } } = self;
         if should_commit && failure.get().is_none() {
             for (timer, span) in timers {
                 match span {

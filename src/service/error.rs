@@ -33,8 +33,13 @@ pub enum ServiceError {
     UnreadableValue,
     /// A request, result or value cannot be encoded.
     #[error(
-        "a value cannot be encoded: its Serialize implementation failed, or needs a self-describing \
-         format; remove serde attributes such as 'flatten'"
+        "a value cannot be encoded: it is nested too deeply, its Serialize implementation failed, or it \
+         needs a self-describing format; remove serde attributes such as 'flatten'"
     )]
     Unencodable,
+    /// The service accessed a key that it had not declared for the request.
+    #[error(
+        "the service accessed a key that it did not declare: correct its operation_keys or query_keys"
+    )]
+    UndeclaredKey,
 }

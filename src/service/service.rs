@@ -31,6 +31,8 @@ pub struct Context {
 ///   run side by side during an upgrade. Return enums, not messages. To change the behaviour, store a
 ///   version in the data, and let an operation raise it after all replicas are upgraded.
 /// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
+/// - **Box large variants** in the lists of operations and queries. One byte of a request can become one
+///   list element in memory.
 ///
 /// # Encoding
 ///
@@ -62,6 +64,7 @@ pub trait Service: Send + Sync + 'static {
     fn query(&self, client: u32, query: Self::Query, data: &Snapshot<'_>) -> Self::Response;
 
     /// All keys that an operation may read or write. The client needs access to them (CM-4).
+    /// Any other access fails the operation.
     ///
     /// By default, these are all keys, so only clients with full access can send operations.
     fn operation_keys(&self, _operation: &Self::Operation) -> Vec<Touched> {

@@ -177,3 +177,74 @@ fn requests_beyond_the_access_rights_are_denied() {
     let result = order(&mut state, encode_operation::<Script>(&vec![put("a", 1)]).unwrap());
     assert_eq!(error_in(&result), forbidden(KeyRange::all()), "the service names no keys");
 }
+
+/// Stores a list under the key `a`, deeper than it arrived. It declares only to write `a`.
+struct Narrow;
+
+#[derive(Serialize, Deserialize)]
+enum Access {
+    Read(String),
+    Scan(String),
+    Remove(String),
+    Store(String, Nest),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Nest(Vec<Nest>);
+
+impl Service for Narrow {
+    type Operation = Access;
+    type Output = ();
+    type Error = ();
+    type Query = String;
+    type Response = bool;
+
+    fn apply(&self, _: &Context, access: Access, data: &mut Data<'_>) -> Result<(), ()> {
+        match access {
+            Access::Read(key) => drop(data.get::<Nest>(key)),
+            Access::Scan(key) => {
+                drop(data.snapshot().range::<Nest>(&KeyRange::prefix(key.as_bytes())))
+            }
+            Access::Remove(key) => data.remove(key),
+            Access::Store(key, nest) => data.put(key, &Nest(vec![Nest(vec![Nest(vec![nest])])])),
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: u32, key: String, data: &Snapshot<'_>) -> bool {
+        data.get::<Nest>(key).is_some()
+    }
+
+    fn operation_keys(&self, _: &Access) -> Vec<Touched> {
+        vec![Touched::written(KeyRange::single(b"a"))]
+    }
+
+    fn query_keys(&self, _: &String) -> Option<KeyRange> {
+        Some(KeyRange::single(b"a"))
+    }
+}
+
+#[test]
+fn access_to_undeclared_keys_fails() {
+    let mut harness = Harness::new(Narrow);
+    let [a, b] = ["a", "b"].map(|key| move || key.to_string());
+    assert_eq!(harness.execute(0, &Access::Store(a(), Nest::default())), Ok(Ok(())));
+    let store = Access::Store(b(), Nest::default());
+    for access in [store, Access::Remove(b()), Access::Read(a()), Access::Scan(a())] {
+        assert_eq!(harness.execute(0, &access), Err(ServiceError::UndeclaredKey));
+    }
+    assert_eq!(harness.query(0, &a()), Ok(true));
+    assert_eq!(harness.query(0, &b()), Err(ServiceError::UndeclaredKey));
+}
+
+#[test]
+fn value_that_could_not_be_read_again_is_not_stored() {
+    let mut harness = Harness::new(Narrow);
+    let mut results = Vec::new();
+    for depth in 0..crate::codec::MAX_DEPTH {
+        let nest = (0..depth).fold(Nest::default(), |inner, _| Nest(vec![inner]));
+        results.push(harness.execute(0, &Access::Store("a".into(), nest)));
+        assert_eq!(harness.query(0, &"a".into()), Ok(true), "depth {depth}");
+    }
+    assert!(results.contains(&Err(ServiceError::Unencodable)));
+}
