@@ -90,6 +90,7 @@ impl<'a> Snapshot<'a> {
     }
 
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Option<T> {
+        self.raw().count_bytes(bytes.len());
         let value = codec::decode(bytes);
         if value.is_none() {
             self.guard.fail(ServiceError::UnreadableValue);
