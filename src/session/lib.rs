@@ -1,7 +1,7 @@
 //! The client side of the protocol: sends requests, and decides which answers to accept.
 //!
-//! Programs use [`Client`] or [`KeyValueClient`]: connections to all replicas and a task that
-//! drives a session (see [`driver`]). [`Session`] is the protocol itself, as pure as the
+//! Programs use `quorate-client`: connections to all replicas and a task that
+//! drives a session. [`Session`] is the protocol itself, as pure as the
 //! replica: the caller passes in the time and the messages, and takes out what to send. It
 //! uses no socket, clock, thread or randomness.
 //!

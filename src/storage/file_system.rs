@@ -1,6 +1,6 @@
 //! File operations that the log and the states need.
 //!
-//! A node uses the [real file system](OsFileSystem). The simulator has its own, which loses data,
+//! A node uses the real file system. The simulator has its own, which loses data,
 //! fails and fills up as a seed decides.
 
 use std::fmt::Debug;
