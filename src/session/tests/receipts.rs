@@ -413,7 +413,7 @@ fn decoding_error_tells_what_is_wrong() {
     assert_eq!(Receipt::from_bytes(b"quorate receipt"), Err(ReceiptFormatError::NoHead));
     assert_eq!(Receipt::from_bytes(&bytes[1..]), Err(ReceiptFormatError::NoHead));
     let mut later = bytes.clone();
-    later[15] = b'3';
+    later[15] += 1;
     assert_eq!(Receipt::from_bytes(&later), Err(ReceiptFormatError::OtherVersion));
     for length in 16..bytes.len() {
         let cut = Receipt::from_bytes(&bytes[..length]);
