@@ -122,8 +122,6 @@ fn failure(error: NodeError) -> Failure {
         NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
         NodeError::RolledBack | NodeError::NoVotingKey => Exit::NotVerified,
         NodeError::Storage(_)
-        | NodeError::Record { .. }
-        | NodeError::Links(_)
         | NodeError::Version(_)
         | NodeError::Removed(_)
         | NodeError::Start(_)

@@ -1,7 +1,6 @@
 //! Why a node cannot start or has stopped.
 
 use quorate_core::types::Epoch;
-use quorate_message::Reject;
 use quorate_message::genesis::PROTOCOL_VERSIONS;
 use quorate_net as net;
 use quorate_replica::StartError;
@@ -23,17 +22,6 @@ pub enum NodeError {
          {0}, then start the node again"
     )]
     DiskFullAtStop(StorageError),
-    /// A record of the log is invalid.
-    #[error(
-        "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
-         version wrote the log; start the node once with 'quorate node --recover'"
-    )]
-    Record {
-        /// Index of the record, from 0.
-        index: usize,
-        /// Why it is invalid.
-        reject: Reject,
-    },
     /// The replica cannot start with the data on its disk.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -77,12 +65,6 @@ pub enum NodeError {
          {PROTOCOL_VERSIONS:?}: install the release that the other replicas run"
     )]
     Version(u16),
-    /// The links between epochs on disk are invalid.
-    #[error(
-        "the links between epochs in the data directory are invalid ({0:?}): the disk is damaged; \
-         start the node once with 'quorate node --recover'"
-    )]
-    Links(Reject),
     /// The log lacks signatures that peers hold (ST-5), or is older than the state (ST-6).
     #[error(
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \

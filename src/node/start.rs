@@ -18,10 +18,10 @@ use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
 use quorate_core::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
-use quorate_message::{ActiveEpoch, Reject, VerifiedGenesis};
+use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
-use quorate_replica::{DiskContents, Effects, Record, Replica, StartOptions, VerifiedRecord};
+use quorate_replica::{DiskContents, Effects, Record, Replica, StartOptions};
 use quorate_storage as storage;
 use quorate_storage::Storage;
 use std::io;
@@ -109,16 +109,19 @@ async fn assemble(
     // only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = first_key.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
-    let (verifier, disk) = verify_disk(genesis, found)?;
-    let epoch = Arc::clone(verifier.get().epoch());
-    require_version(&epoch)?;
-    let committee = epoch.committee();
+    let listed = Listed::new(&genesis.replicas, &genesis.clients);
+    let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis)), listed));
+    let disk = DiskContents::verify(genesis, found.records, found.links, found.states, |epoch| {
+        verifier.follow(epoch);
+        Verifier::clone(&verifier.get())
+    })?;
+    require_version(disk.epoch())?;
+    let committee = disk.epoch().committee();
     let clock = Clock::start();
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
     let origin = StartOptions {
         id,
-        epoch,
         settings: config.settings,
         identity: (keys.permanent.public(), Arc::new(keys.permanent)),
         create_signer: ed25519_signer,
@@ -274,37 +277,4 @@ fn open_storage(
         );
     }
     Ok((storage, found))
-}
-
-/// Verifies the links on disk, and then the records of the log. Returns the verifier of the log's
-/// epoch.
-fn verify_disk(
-    genesis: Arc<VerifiedGenesis>,
-    found: storage::Found,
-) -> Result<(Arc<CurrentVerifier>, DiskContents), NodeError> {
-    let epoch = found.records.iter().rev().find_map(|record| match record {
-        Record::Epoch(epoch) => Some(epoch.0),
-        _ => None,
-    });
-    let keys = Listed::new(&genesis.replicas, &genesis.clients);
-    let current = CurrentVerifier::new(ActiveEpoch::first(genesis), keys);
-    // A crash may have come between the last link and the log of its epoch.
-    let count = usize::try_from(epoch.unwrap_or(0)).unwrap_or(usize::MAX);
-    let links = found.links.into_iter().take(count).collect();
-    let links = current.get().chain(links).map_err(NodeError::Links)?;
-    if links.len() < count {
-        return Err(NodeError::Links(Reject::NotHere));
-    }
-    if let Some(last) = links.last() {
-        current.follow(&last.epoch);
-    }
-    let verifier = current.get();
-    let verify = |(index, record)| {
-        VerifiedRecord::verify(&verifier, record)
-            .map_err(|reject| NodeError::Record { index, reject })
-    };
-    let records = found.records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
-    let links = links.into_iter().map(|checked| checked.link).collect();
-    let contents = DiskContents { records, links, states: found.states };
-    Ok((Arc::new(current), contents))
 }

@@ -92,6 +92,15 @@ pub enum Record {
 }
 
 impl Record {
+    /// Returns the epoch of a log with these records.
+    pub fn epoch_of(log: &[Record]) -> Epoch {
+        let epoch = log.iter().rev().find_map(|record| match record {
+            Record::Epoch(epoch) => Some(*epoch),
+            _ => None,
+        });
+        epoch.unwrap_or_default()
+    }
+
     /// Returns the sequence number of a record that a later stable checkpoint makes obsolete.
     /// None for records that each compaction writes again.
     pub fn seq(&self) -> Option<Seq> {

@@ -86,8 +86,8 @@ pub struct Found {
     pub records: Vec<Record>,
     /// Saved states.
     pub states: BTreeMap<Seq, Tree>,
-    /// Links from epoch 0 to the epoch of the log.
-    pub links: Vec<Arc<EpochProof>>,
+    /// Epoch proofs from epoch 0 on. After a crash, they may reach beyond the epoch of the log.
+    pub links: Vec<EpochProof>,
 }
 
 impl Found {
@@ -157,8 +157,7 @@ impl Disk {
         }
         let (log, DurableData { records, below, .. }) = self.open_log(&self.files, identity)?;
         let states = self.durable.states.clone().split_off(&below);
-        let links = self.links_to(&records);
-        Ok((Store::Log(log), Found { records, states, links }))
+        Ok((Store::Log(log), Found { records, states, links: self.all_links() }))
     }
 
     fn open_full(&self, identity: Identity) -> Result<(Store, Found), StorageError> {
@@ -167,17 +166,11 @@ impl Disk {
         let (files, options) = (Arc::new(self.files.clone()), self.options.clone());
         let opened = Storage::open_on(files, Path::new(DIRECTORY), identity, options, on_saved);
         let (storage, storage::Found { records, states, .. }) = opened?;
-        let links = self.links_to(&records);
-        Ok((Store::Full(storage, saved), Found { records, states, links }))
+        Ok((Store::Full(storage, saved), Found { records, states, links: self.all_links() }))
     }
 
-    /// Returns the links to the epoch of a log. A crash may have come before a later epoch began.
-    fn links_to(&self, records: &[Record]) -> Vec<Arc<EpochProof>> {
-        let epoch = records.iter().rev().find_map(|record| match record {
-            Record::Epoch(epoch) => Some(*epoch),
-            _ => None,
-        });
-        self.links.range(..=epoch.unwrap_or_default()).map(|(_, link)| Arc::clone(link)).collect()
+    fn all_links(&self) -> Vec<EpochProof> {
+        self.links.values().map(|link| EpochProof::clone(link)).collect()
     }
 
     fn open_log(

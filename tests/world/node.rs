@@ -4,10 +4,10 @@ use super::cluster::{Cluster, RANDOM, replica_key, voting_secret};
 use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
 use quorate_kv::KeyValue;
-use quorate_message::{ActiveEpoch, Author, EpochProof};
+use quorate_message::{Author, EpochProof};
 use quorate_replica::{
     Compaction, DiskContents, Durable, Effects, Input, Notice, Now, Outgoing, Participation,
-    Record, Replica, Save, Settings, StartError, StartOptions, VerifiedRecord,
+    Record, Replica, Save, Settings, StartError, StartOptions,
 };
 use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
@@ -29,11 +29,7 @@ pub struct Disk {
 impl Disk {
     /// The epoch of the log.
     pub fn epoch(&self) -> Epoch {
-        let epoch = self.log.iter().rev().find_map(|record| match record {
-            Record::Epoch(epoch) => Some(*epoch),
-            _ => None,
-        });
-        epoch.unwrap_or_default()
+        Record::epoch_of(&self.log)
     }
 
     fn compact(&mut self, compaction: &Compaction) {
@@ -159,19 +155,15 @@ impl Node {
 
     pub fn try_start(&mut self) -> Result<Out, StartError> {
         self.starts += 1;
-        let links = self.disk.links.range(..=self.disk.epoch());
-        let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
-        self.enter_epoch_after(&links);
-        let verify = |record: &Record| VerifiedRecord::verify(&self.verifier, record.clone());
-        let records = self.disk.log.iter().map(verify).collect::<Result<_, _>>();
-        let contents = DiskContents {
-            records: records.expect("the log is valid"),
-            links,
-            states: self.disk.states.clone(),
-        };
+        let Disk { log, links, states } = self.disk.clone();
+        let links = links.into_values().map(Arc::unwrap_or_clone).collect();
+        let disk = DiskContents::verify(Arc::clone(&self.genesis), log, links, states, |epoch| {
+            self.cluster.in_epoch(epoch).verifier
+        });
+        let disk = disk.expect("the log and the epoch proofs are valid");
+        self.cluster = self.cluster.in_epoch(disk.epoch());
         let options = StartOptions {
             id: self.id,
-            epoch: Arc::clone(&self.epoch),
             settings: self.settings,
             identity: self.permanent_key(),
             create_signer: self.signatures.factory(),
@@ -180,17 +172,9 @@ impl Node {
             service: Arc::clone(&self.service),
             nonce: self.start_nonce(),
         };
-        let (replica, effects) = Replica::start(self.clock_at(self.now), options, contents)?;
+        let (replica, effects) = Replica::start(self.clock_at(self.now), options, disk)?;
         self.replica = Some(replica);
         Ok(self.apply(effects))
-    }
-
-    fn enter_epoch_after(&mut self, links: &[Arc<EpochProof>]) {
-        let first = ActiveEpoch::first(Arc::clone(&self.genesis));
-        let links = links.iter().map(|link| EpochProof::clone(link)).collect();
-        let chain = self.cluster.in_epoch(&first).verifier.chain(links).expect("valid links");
-        let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
-        self.cluster = self.cluster.in_epoch(&epoch);
     }
 
     /// Replaces the disk by an empty one. The next start uses a new voting secret.

@@ -14,13 +14,13 @@ use crate::serve::reads::Reads;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::watchdog::Watchdog;
-use crate::{Effects, Notice, Now, Participation, Replica, Settings, To, VerifiedRecord};
-use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
+use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, To, VerifiedRecord};
+use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
 use quorate_message::{
     ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified, VerifiedStartAnswer,
-    Vote, VoteId, VoteKind,
+    PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified, VerifiedGenesis,
+    VerifiedStartAnswer, Verifier, Vote, VoteId, VoteKind,
 };
 use quorate_state::{RawService, Tree};
 use std::collections::BTreeMap;
@@ -30,8 +30,6 @@ use std::sync::Arc;
 pub struct StartOptions {
     /// The number of this replica.
     pub id: ReplicaId,
-    /// The epoch of the log; epoch 0 for a new log.
-    pub epoch: Arc<ActiveEpoch>,
     /// The settings of this replica.
     pub settings: Settings,
     /// The permanent key of this replica, and its signer.
@@ -48,21 +46,72 @@ pub struct StartOptions {
     pub nonce: Nonce,
 }
 
-/// The contents of the disk at a start.
-#[derive(Default)]
+/// The verified contents of the disk at a start.
 pub struct DiskContents {
-    /// The records of the log in their order, verified again.
-    pub records: Vec<VerifiedRecord>,
-    /// The links from epoch 0 to the epoch of the log.
-    pub links: Vec<Arc<EpochProof>>,
-    /// The saved states, from the stable checkpoint on, or an older one if the later ones were lost.
-    /// The replica continues from the latest, and sends all of them to peers that fetch a state.
-    pub states: BTreeMap<Seq, Tree>,
+    epoch: Arc<ActiveEpoch>,
+    records: Vec<VerifiedRecord>,
+    /// The epoch proofs from epoch 0 to `epoch`.
+    links: Vec<Arc<EpochProof>>,
+    states: BTreeMap<Seq, Tree>,
+}
+
+impl DiskContents {
+    /// Verifies the epoch proofs from epoch 0 on, and then the records in the epoch of the log.
+    ///
+    /// `states` begin at the stable checkpoint, or at an older one if the later ones were lost. The
+    /// replica continues from the latest, and serves all of them to peers that fetch a state.
+    pub fn verify<S: Scheme>(
+        genesis: Arc<VerifiedGenesis>,
+        records: Vec<Record>,
+        mut links: Vec<EpochProof>,
+        states: BTreeMap<Seq, Tree>,
+        verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
+    ) -> Result<DiskContents, StartError> {
+        let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
+        // A crash may have come between the last proof and the log of its epoch.
+        links.truncate(count);
+        let first = ActiveEpoch::first(genesis);
+        let chain = verifier_for(&first).chain(links).map_err(StartError::Links)?;
+        if chain.len() < count {
+            return Err(StartError::Links(Reject::NotHere));
+        }
+        let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
+        let verifier = verifier_for(&epoch);
+        let verify = |(index, record)| {
+            VerifiedRecord::verify(&verifier, record)
+                .map_err(|reject| StartError::Record { index, reject })
+        };
+        let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
+        let links = chain.into_iter().map(|verified| verified.link).collect();
+        Ok(DiskContents { epoch, records, links, states })
+    }
+
+    /// The epoch of the log; epoch 0 for a new log.
+    pub fn epoch(&self) -> &Arc<ActiveEpoch> {
+        &self.epoch
+    }
 }
 
 /// Why a replica cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
+    /// An epoch proof is invalid or missing.
+    #[error(
+        "the links between epochs in the data directory are invalid ({0:?}): the disk is damaged; \
+         start the node once with 'quorate node --recover'"
+    )]
+    Links(Reject),
+    /// A record of the log is invalid.
+    #[error(
+        "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
+         version wrote the log; start the node once with 'quorate node --recover'"
+    )]
+    Record {
+        /// Index of the record, from 0.
+        index: usize,
+        /// Why it is invalid.
+        reject: Reject,
+    },
     /// The saved state cannot be read.
     #[error(
         "the saved state cannot be read ({0}): start the node once with 'quorate node --recover'"
@@ -104,9 +153,9 @@ impl Replica {
         options: StartOptions,
         disk: DiskContents,
     ) -> Result<(Replica, Effects), StartError> {
-        let committee = options.epoch.committee();
+        let committee = disk.epoch.committee();
         let executor = match disk.states.last_key_value() {
-            None => Executor::genesis(options.epoch.genesis(), options.service),
+            None => Executor::genesis(disk.epoch.genesis(), options.service),
             Some((seq, tree)) => {
                 let executor = Executor::restore(options.service, tree.clone())?;
                 let found = executor.executed();
@@ -130,9 +179,9 @@ impl Replica {
         let (create, identity) = (options.create_signer, options.identity);
         let mut voting_keys = VotingKeys::new(secrets, random, create, identity);
         let logged = voting_keys.next_secret().clone();
-        let signer = voting_keys.start(options.epoch.voting_key(options.id));
+        let signer = voting_keys.start(disk.epoch.voting_key(options.id));
         let has_key = signer.is_some();
-        let start = options.epoch.start();
+        let start = disk.epoch.start();
         let mut replica = Replica {
             id: options.id,
             committee,
@@ -141,16 +190,16 @@ impl Replica {
             start_nonce: options.nonce,
             voting_keys,
             links: disk.links,
-            vote_guard: VoteGuard::new(options.epoch.id(), signer),
+            vote_guard: VoteGuard::new(disk.epoch.id(), signer),
             agreed_timers: AgreedTimers::new(executor.state(), now.instant),
             executor,
             views: Views::new(options.id, committee, start),
             entries: Entries::new(start),
             checkpoints: Checkpoints::default(),
-            mempool: Mempool::new(max_waiting_bytes(&options.epoch)),
+            mempool: Mempool::new(max_waiting_bytes(&disk.epoch)),
             watchdog: Watchdog::new(
                 options.id,
-                Arc::clone(&options.epoch),
+                Arc::clone(&disk.epoch),
                 &options.settings,
                 now.instant,
             ),
@@ -163,8 +212,8 @@ impl Replica {
             reads: Reads::default(),
             now,
             compact_below: None,
-            out: Effects::in_epoch(options.epoch.number()),
-            epoch: options.epoch,
+            out: Effects::in_epoch(disk.epoch.number()),
+            epoch: disk.epoch,
         };
         // A crash at the first start may have cut the next secret off the log (EP-2).
         if is_new || *replica.voting_keys.next_secret() != logged {

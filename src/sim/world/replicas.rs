@@ -11,9 +11,9 @@ use quorate_core::model::{Signatures, seed};
 use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
 use quorate_kv::KeyValue;
-use quorate_message::{EpochProof, UnverifiedBatch, Verifier};
+use quorate_message::{UnverifiedBatch, Verifier};
 use quorate_replica::{
-    DiskContents, Effects, Input, Notice, Now, Replica, StartOptions, Unsynced, VerifiedRecord,
+    DiskContents, Effects, Input, Notice, Now, Replica, StartError, StartOptions, Unsynced,
 };
 use quorate_storage::{Identity, StorageError};
 use std::collections::{BTreeSet, VecDeque};
@@ -197,24 +197,18 @@ impl World {
         let random = Digest::of(&node.random.any().to_le_bytes()).0;
         let first_secret = node.first_secret.clone().filter(|_| !recover);
         let executed = states.keys().next_back().copied().unwrap_or_default();
-        let first = Verifier::new(Arc::clone(&self.genesis), self.plan.signatures);
-        let chain = first.chain(links.iter().map(|link| EpochProof::clone(link)).collect());
-        let chain = chain.expect("a replica writes only valid links");
-        let epoch =
-            chain.last().map_or_else(|| Arc::clone(first.epoch()), |last| Arc::clone(&last.epoch));
-        let verifier = Verifier::for_epoch(Arc::clone(&epoch), self.plan.signatures);
-        let recalled = records.into_iter().map(|record| VerifiedRecord::verify(&verifier, record));
-        let records: Vec<VerifiedRecord> = match recalled.collect() {
-            Ok(records) => records,
+        let (genesis, signatures) = (Arc::clone(&self.genesis), self.plan.signatures);
+        let verifier_for = |epoch: &Arc<_>| Verifier::for_epoch(Arc::clone(epoch), signatures);
+        let disk = match DiskContents::verify(genesis, records, links, states, verifier_for) {
+            Ok(disk) => disk,
             // A replica with a damaged log may have signed messages that others reject.
-            Err(_) if node.disk_status != DiskStatus::Intact => {
+            Err(StartError::Record { .. }) if node.disk_status != DiskStatus::Intact => {
                 return self.replace_damaged_disk(host, "its log holds an invalid message");
             }
-            Err(reject) => panic!("the log of {:?} holds an invalid message: {reject:?}", node.id),
+            Err(error) => panic!("{:?} wrote invalid data: {error}", node.id),
         };
         let origin = StartOptions {
             id: node.id,
-            epoch,
             settings: self.plan.settings,
             identity: self.plan.signatures.identity(key),
             create_signer: self.plan.signatures.factory(),
@@ -224,7 +218,7 @@ impl World {
             nonce: Nonce(node.random.any()),
         };
         let read = node.clock.read(now);
-        match Replica::start(read, origin, DiskContents { records, links, states }) {
+        match Replica::start(read, origin, disk) {
             Err(error) => self.handle_start_error(host, &error),
             Ok((mut replica, effects)) => {
                 if self.plan.keeps_faulty_primaries {
