@@ -14,7 +14,7 @@ use quorate_message::{
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
-use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion};
+use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion, Outbound};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Precedes each deviation in the log.
@@ -120,7 +120,8 @@ impl Sender {
         send: &mut dyn FnMut(Outgoing),
     ) {
         self.replica.remember(&message);
-        let sent = self.behaviour.on_send(&mut self.replica, to, message.clone());
+        let outbound = Outbound { sender: &mut self.replica, to, message: message.clone() };
+        let sent = self.behaviour.on_send(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
             self.log(&format!("replica {to}"), &describe_message(&message), &sent);
@@ -131,7 +132,8 @@ impl Sender {
     }
 
     fn send_to_client(&mut self, to: ClientId, message: ToClient, send: &mut dyn FnMut(Outgoing)) {
-        let sent = self.behaviour.on_reply(&mut self.replica, to, message.clone());
+        let outbound = Outbound { sender: &mut self.replica, to, message: message.clone() };
+        let sent = self.behaviour.on_reply(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
             self.log(&format!("client {to}"), &describe_reply(&message), &sent);

@@ -32,7 +32,7 @@ mod processes;
 mod temporary;
 
 pub use local::{Cluster, ClusterBuilder, ClusterError};
-pub use quorate_sim::byzantine::{Behaviour, ByzantineReplica};
+pub use quorate_sim::byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 #[doc(no_inline)]
 pub use {
     quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},

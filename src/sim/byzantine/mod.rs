@@ -233,25 +233,28 @@ fn signed(message: &VerifiedPeerMessage) -> Option<PeerMessage> {
     })
 }
 
+/// A message that a correct replica would send now.
+pub struct Outbound<'a, To = ReplicaId, Message = PeerMessage> {
+    /// The byzantine replica, with its keys and the messages that it has seen.
+    pub sender: &'a mut ByzantineReplica,
+    /// The recipient. A broadcast is one `Outbound` for each recipient.
+    pub to: To,
+    /// The correct message.
+    pub message: Message,
+}
+
+/// An [`Outbound`] message to a client.
+pub type OutboundReply<'a> = Outbound<'a, ClientId, ToClient>;
+
 /// A way to deviate from the protocol.
 pub trait Behaviour: Send {
     /// Returns the messages to send to one replica in place of a correct one.
-    fn on_send(
-        &mut self,
-        _: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
         vec![message]
     }
 
     /// Returns the messages to send to a client in place of a correct one.
-    fn on_reply(
-        &mut self,
-        _: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { message, .. }: OutboundReply) -> Vec<ToClient> {
         vec![message]
     }
 

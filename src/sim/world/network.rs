@@ -1,6 +1,7 @@
 //! Simulates the network: loss, duplicates, delay, partitions and replays.
 
 use super::{Host, Task, World};
+use crate::byzantine::Outbound;
 use crate::byzantine::{MAX_RECEIVED_REMEMBERED, MAX_SENT_REMEMBERED};
 use crate::checker::Vote;
 use crate::plan::{Fate, MessageInfo, NetworkConditions, Plan};
@@ -220,7 +221,7 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[from].byzantine else { return };
         byzantine.now = self.now;
         byzantine.remember(&message);
-        let messages = behaviour.on_send(byzantine, to, message);
+        let messages = behaviour.on_send(Outbound { sender: byzantine, to, message });
         messages.into_iter().for_each(|message| self.transmit_altered(from, to, epoch, message));
         self.schedule_byzantine_tick(from);
     }
@@ -477,7 +478,9 @@ impl World {
         let id = node.id;
         let messages = match &mut node.byzantine {
             None => vec![message],
-            Some((byzantine, behaviour)) => behaviour.on_reply(byzantine, to, message),
+            Some((byzantine, behaviour)) => {
+                behaviour.on_reply(Outbound { sender: byzantine, to, message })
+            }
         };
         if self.links.cut_clients.contains(&(to, id)) {
             return;

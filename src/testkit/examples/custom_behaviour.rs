@@ -4,9 +4,7 @@
 //! cargo run --example custom_behaviour
 //! ```
 
-use quorate_testkit::{
-    Behaviour, ByzantineReplica, Cluster, Commit, Digest, PeerMessage, ReplicaId,
-};
+use quorate_testkit::{Behaviour, Cluster, Commit, Digest, Outbound, PeerMessage};
 use std::error::Error;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,16 +14,11 @@ struct FalseCommits;
 
 impl Behaviour for FalseCommits {
     /// Gets each message that a correct replica would send, and returns those to send instead.
-    fn on_send(
-        &mut self,
-        replica: &mut ByzantineReplica,
-        _recipient: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         let PeerMessage::Commit(commit) = &message else { return vec![message] };
         FALSE_COMMITS_SENT.fetch_add(1, Ordering::Relaxed);
         let false_commit = Commit { digest: Digest::of(b"another batch"), ..commit.body };
-        vec![PeerMessage::Commit(replica.sign(false_commit))]
+        vec![PeerMessage::Commit(sender.sign(false_commit))]
     }
 }
 

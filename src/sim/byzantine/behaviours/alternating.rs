@@ -1,7 +1,7 @@
 //! Alternates between several behaviours. Each can use what the others prepared.
 
-use super::{Behaviour, ByzantineReplica};
-use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
+use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::{PeerMessage, ToClient};
 
 /// Runs several behaviours in turn.
@@ -25,22 +25,12 @@ impl AlternatingBehaviour {
 }
 
 impl Behaviour for AlternatingBehaviour {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        to: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
-        self.current(sender.now).on_send(sender, to, message)
+    fn on_send(&mut self, outbound: Outbound) -> Vec<PeerMessage> {
+        self.current(outbound.sender.now).on_send(outbound)
     }
 
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        to: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
-        self.current(sender.now).on_reply(sender, to, message)
+    fn on_reply(&mut self, outbound: OutboundReply) -> Vec<ToClient> {
+        self.current(outbound.sender.now).on_reply(outbound)
     }
 
     fn on_time(

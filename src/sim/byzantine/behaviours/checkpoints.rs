@@ -1,18 +1,14 @@
 //! False checkpoints and state transfers.
 
-use super::{Behaviour, ByzantineReplica};
-use quorate_core::types::{Digest, ReplicaId, Seq};
+use super::{Behaviour, Outbound};
+use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
 use quorate_message::PeerMessage;
 use quorate_state::Tree;
 use quorate_state::tree::{Part, Path};
 use std::collections::BTreeMap;
 
-pub(super) fn send_wrong_digests(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn send_wrong_digests(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Checkpoint(mut vote) => {
             vote.body.digest = Digest::of(&to.0.to_le_bytes());
@@ -23,9 +19,7 @@ pub(super) fn send_wrong_digests(
 }
 
 pub(super) fn send_common_wrong_digest(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
+    Outbound { sender, message, .. }: Outbound,
 ) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Checkpoint(mut vote) => {
@@ -36,11 +30,7 @@ pub(super) fn send_common_wrong_digest(
     }
 }
 
-pub(super) fn withhold(
-    _: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn withhold(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Checkpoint(_) | PeerMessage::Stable(_) => vec![],
         other => vec![other],
@@ -54,11 +44,7 @@ fn poisoned(salt: u64) -> Option<Part> {
     tree.part(&Path::root(), 1 << 16)
 }
 
-pub(super) fn poison(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn poison(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Part(seq, path, _) => {
             let part = poisoned(sender.random.any());
@@ -78,12 +64,7 @@ pub(super) struct Ager {
 const MAX_OLD_PARTS: usize = 256;
 
 impl Behaviour for Ager {
-    fn on_send(
-        &mut self,
-        _: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
         match message {
             PeerMessage::Part(seq, path, part) => {
                 if self.first.len() < MAX_OLD_PARTS {
@@ -97,11 +78,7 @@ impl Behaviour for Ager {
     }
 }
 
-pub(super) fn flood(
-    _: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn flood(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Part(seq, path, _) => {
             let parts = (0..30).filter_map(poisoned);
@@ -111,11 +88,7 @@ pub(super) fn flood(
     }
 }
 
-pub(super) fn deny(
-    _: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn deny(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Part(seq, ..) => vec![PeerMessage::NoState(seq)],
         PeerMessage::Decided(..) | PeerMessage::Batch(_) => vec![],

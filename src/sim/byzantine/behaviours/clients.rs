@@ -1,7 +1,7 @@
 //! False answers to clients.
 
-use super::{Behaviour, ByzantineReplica, forgery};
-use quorate_core::types::{ClientId, RequestNumber, Span};
+use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
+use quorate_core::types::{RequestNumber, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
@@ -34,12 +34,7 @@ impl WrongResults {
 }
 
 impl Behaviour for WrongResults {
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         match message {
             ToClient::Reply(mut reply) => {
                 reply.outcome = ReplyOutcome::Executed(self.wrong_result(sender));
@@ -72,12 +67,7 @@ impl Behaviour for WrongResults {
 pub(super) struct FalseResults;
 
 impl Behaviour for FalseResults {
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        mut message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, mut message, .. }: OutboundReply) -> Vec<ToClient> {
         let result = match &mut message {
             ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. })
             | ToClient::ReadAnswer { result, .. } => result,
@@ -155,12 +145,7 @@ pub(super) struct Prover {
 const MAX_PROOFS: usize = 32;
 
 impl Behaviour for Prover {
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         if matches!(message, ToClient::EpochProofs(_)) {
             return forgery::flip_bit(sender, &message).into_iter().collect();
         }
@@ -202,7 +187,7 @@ impl Behaviour for Prover {
 pub(super) struct Denier;
 
 impl Behaviour for Denier {
-    fn on_reply(&mut self, _: &mut ByzantineReplica, _: ClientId, _: ToClient) -> Vec<ToClient> {
+    fn on_reply(&mut self, _: OutboundReply) -> Vec<ToClient> {
         vec![]
     }
 }
@@ -211,12 +196,7 @@ impl Behaviour for Denier {
 pub(super) struct Refuser;
 
 impl Behaviour for Refuser {
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         let refusals = [
             Refusal::Unlisted,
             Refusal::Acknowledged,

@@ -1,6 +1,6 @@
 //! False claims about other replicas and clients: lost disks, leases, requests and evidence.
 
-use super::ByzantineReplica;
+use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire::{Blob, List};
 use quorate_kv::{KvOperation, LeaseOperation};
@@ -23,11 +23,7 @@ fn random_other_replica(sender: &mut ByzantineReplica) -> ReplicaId {
 /// Claims that it has lost its disk, which ends an epoch. Its claims about others are forged.
 ///
 /// Sends the claims with its statuses, and as primary proposes forged ones.
-pub(super) fn end_epochs(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn end_epochs(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match &message {
         PeerMessage::Status(_) if sender.random.in_thousand(300) => {
             let (own, other) = (sender.id, random_other_replica(sender));
@@ -66,11 +62,7 @@ fn lost_disk(sender: &mut ByzantineReplica, replica: ReplicaId) -> Option<Signed
 }
 
 /// Sends with each status a report that all recently started timers have ended.
-pub(super) fn end_leases(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let (PeerMessage::Status(_), Some(own)) = (&message, sender.epoch.member(sender.id)) else {
         return vec![message];
     };
@@ -102,9 +94,7 @@ fn started_timers(message: &PeerMessage) -> Vec<(u64, Seq)> {
 
 /// Forwards a forged request before some of the true ones.
 pub(super) fn forge_relayed_request(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
+    Outbound { sender, message, .. }: Outbound,
 ) -> Vec<PeerMessage> {
     match &message {
         PeerMessage::Relay(request) if sender.random.in_thousand(500) => {
@@ -117,11 +107,7 @@ pub(super) fn forge_relayed_request(
 }
 
 /// Sends invalid evidence against other replicas.
-pub(super) fn forge_evidence(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn forge_evidence(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = Vec::new();
     match &message {
         // Two votes in another replica's name, with its own signature.

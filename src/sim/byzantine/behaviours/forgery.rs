@@ -1,8 +1,8 @@
 //! Invalid certificates. Their constructors check the members, so they are decoded from bytes.
 
-use super::ByzantineReplica;
+use super::{ByzantineReplica, Outbound};
 use bincode::Encode;
-use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp, View};
+use quorate_core::types::{Digest, Seq, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, Commit, CommitCertificate, Endorsement, PeerMessage,
@@ -129,11 +129,7 @@ fn invalidate_prepared(
 }
 
 /// Replaces the certificates in its messages by invalid ones.
-pub(super) fn forge_certificates(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::ViewChange(view_change) if sender.is_me(view_change.body.by) => {
             let mut body: ViewChange = view_change.body;

@@ -14,7 +14,7 @@ mod votes;
 
 pub use alternating::AlternatingBehaviour;
 
-use super::{Behaviour, BehaviourKind, ByzantineReplica};
+use super::{Behaviour, BehaviourKind, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::PeerMessage;
 use std::collections::VecDeque;
@@ -278,16 +278,11 @@ pub fn behaviours() -> Vec<BehaviourKind> {
 }
 
 /// A behaviour without state of its own.
-struct Stateless(fn(&mut ByzantineReplica, ReplicaId, PeerMessage) -> Vec<PeerMessage>);
+struct Stateless(fn(Outbound) -> Vec<PeerMessage>);
 
 impl Behaviour for Stateless {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        to: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
-        (self.0)(sender, to, message)
+    fn on_send(&mut self, outbound: Outbound) -> Vec<PeerMessage> {
+        (self.0)(outbound)
     }
 }
 
@@ -341,12 +336,7 @@ impl Delays {
 }
 
 impl Behaviour for Delays {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        to: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
         if (self.is_delayed)(&message) {
             self.delayed.hold(sender.now.plus(self.delay), to, message)
         } else {

@@ -3,8 +3,8 @@
 //! It goes through all fields of each kind of message in turn.
 
 use super::forgery;
-use super::{Behaviour, ByzantineReplica};
-use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Timestamp, View};
+use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
@@ -67,12 +67,7 @@ pub(super) struct Mutator {
 }
 
 impl Behaviour for Mutator {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         if let Some((_, other)) =
             self.last_change.as_ref().filter(|(original, _)| *original == message)
         {
@@ -97,12 +92,7 @@ impl Behaviour for Mutator {
     }
 
     /// Changes one bit of an answer, and signs it again.
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         let is_changed = sender.random.in_thousand(CHANGED);
         vec![match is_changed.then(|| forgery::flip_bit(sender, &message)).flatten() {
             Some(ToClient::Receipt(epoch, signed)) => {

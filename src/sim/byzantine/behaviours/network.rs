@@ -1,38 +1,26 @@
 //! Missing, repeated, excessive and random messages.
 
-use super::ByzantineReplica;
+use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
 use quorate_message::{Fetch, PeerMessage, Prepare, SlotStatus, Status};
 use quorate_state::tree::Path;
 
-pub(super) fn silent(_: &mut ByzantineReplica, _: ReplicaId, _: PeerMessage) -> Vec<PeerMessage> {
+pub(super) fn silent(_: Outbound) -> Vec<PeerMessage> {
     vec![]
 }
 
-pub(super) fn selective(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn selective(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     if sender.is_in_first_half(to) { vec![message] } else { vec![] }
 }
 
-pub(super) fn repeat(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn repeat(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = vec![message.clone(), message.clone(), message];
     messages.extend(sender.random.pick(&sender.sent).cloned());
     messages
 }
 
-pub(super) fn flood(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn flood(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     if !matches!(message, PeerMessage::Status(_)) {
         return vec![message];
     }
@@ -56,11 +44,7 @@ fn any_fetch(sender: &mut ByzantineReplica, seq: Seq) -> Fetch {
     }
 }
 
-pub(super) fn swap(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn swap(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     if sender.random.in_thousand(100) {
         vec![sender.random.pick(&sender.sent).cloned().unwrap_or(message)]
     } else {
@@ -69,11 +53,7 @@ pub(super) fn swap(
 }
 
 /// Adds random messages, and messages with changed bytes that can still be decoded.
-pub(super) fn garble(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn garble(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = vec![message.clone()];
     if sender.random.in_thousand(300) {
         messages.extend(with_bytes_changed(sender, &message));

@@ -1,6 +1,6 @@
 //! False proposals of a primary.
 
-use super::{Behaviour, ByzantineReplica, Delayed};
+use super::{Behaviour, ByzantineReplica, Delayed, Outbound};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::{Blob, List};
 use quorate_message::batch::ItemKey;
@@ -37,11 +37,7 @@ fn other_batch(batch: &Batch) -> Batch {
     Batch::new(Timestamp(batch.time().0.saturating_add(later)), items)
 }
 
-pub(super) fn equivocate(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn equivocate(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     match own(sender, &message) {
         Some((body, batch)) if !sender.is_in_first_half(to) => {
             vec![propose(sender, body, other_batch(batch))]
@@ -51,11 +47,7 @@ pub(super) fn equivocate(
 }
 
 /// The same recipient may get different proposals.
-pub(super) fn alternate(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn alternate(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let is_other = sender.random.in_thousand(400);
     match own(sender, &message) {
         Some((body, batch)) if is_other => vec![propose(sender, body, other_batch(batch))],
@@ -64,11 +56,7 @@ pub(super) fn alternate(
 }
 
 /// Sends each half its own proposal, with votes of all byzantine replicas for it.
-pub(super) fn equivocate_together(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn equivocate_together(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     let (body, proposal) = match (own(sender, &message), &message) {
         (Some((body, batch)), _) if !sender.is_in_first_half(to) => {
             let other = other_batch(batch);
@@ -102,11 +90,7 @@ fn votes_of(sender: &ByzantineReplica, member: ReplicaId, body: &PrePrepare) -> 
 }
 
 /// Also sends a prepare of its own, which must not count beside the proposal.
-pub(super) fn support_itself(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn support_itself(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, _)) = own(sender, &message) else { return vec![message] };
     let PrePrepare { view, seq, digest, by } = *body;
     let prepare = PeerMessage::Prepare(sender.sign(Prepare { view, seq, digest, by }));
@@ -114,11 +98,7 @@ pub(super) fn support_itself(
     vec![prepare.clone(), message, prepare, commit.clone(), commit]
 }
 
-pub(super) fn wrong_digest(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn wrong_digest(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(proposal, batch) if sender.is_me(proposal.body.by) => {
             let digest = Digest::of(&proposal.body.digest.0);
@@ -138,21 +118,13 @@ fn forged(batch: &Batch) -> Option<Batch> {
     Some(Batch::new(batch.time(), items))
 }
 
-pub(super) fn forged_request(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn forged_request(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     forged(batch).map_or_else(|| vec![message.clone()], |batch| vec![propose(sender, body, batch)])
 }
 
 /// Signs the first request itself, in the name of its client.
-pub(super) fn usurped_request(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn usurped_request(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     let mut items = batch.items().to_vec();
     let Some(Item::Request(request)) = items.first_mut() else { return vec![message] };
@@ -165,11 +137,7 @@ pub(super) fn usurped_request(
 
 /// Proposes a forged request with votes of all byzantine replicas, as if they had checked it. Some
 /// recipients also get the true proposal, before or after.
-pub(super) fn forge_together(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn forge_together(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     let Some(forged) = forged(batch) else { return vec![message] };
     let proposal = PrePrepare { digest: forged.digest(), ..*body };
@@ -194,12 +162,7 @@ pub(super) struct Doubler {
 }
 
 impl Behaviour for Doubler {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         let Some((body, batch)) = own(sender, &message) else { return vec![message] };
         let place = (body.view, body.seq);
         let doubled = match &self.last {
@@ -218,11 +181,7 @@ impl Behaviour for Doubler {
     }
 }
 
-pub(super) fn jump(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn jump(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(proposal, batch) if sender.is_me(proposal.body.by) => {
             // All recipients get the same number, or they would decide nothing.
@@ -233,11 +192,7 @@ pub(super) fn jump(
     }
 }
 
-pub(super) fn withhold(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn withhold(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     match &message {
         PeerMessage::Propose(..) | PeerMessage::Batch(_) | PeerMessage::Decided(..)
             if to != sender.only_recipient() =>
@@ -248,11 +203,7 @@ pub(super) fn withhold(
     }
 }
 
-pub(super) fn censor(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn censor(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     let is_censored = |item: &&Item| match item {
         Item::Request(request) => request.body.client == ClientId(0),
@@ -262,11 +213,7 @@ pub(super) fn censor(
     vec![propose(sender, body, Batch::new(batch.time(), kept))]
 }
 
-pub(super) fn lie_about_time(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn lie_about_time(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     // All recipients get the same time, or they would decide nothing.
     let [kind, draw @ ..] = batch.digest().0;
@@ -283,9 +230,7 @@ pub(super) fn lie_about_time(
 
 /// Proposes in its own name in views of other primaries, and in the primary's name.
 pub(super) fn propose_as_wrong_primary(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
+    Outbound { sender, message, .. }: Outbound,
 ) -> Vec<PeerMessage> {
     let PeerMessage::Prepare(vote) = &message else { return vec![message] };
     let Prepare { view, seq, digest, by } = vote.body;
@@ -312,11 +257,7 @@ pub(super) fn propose_as_wrong_primary(
 
 /// With each proposal, also proposes an empty batch further ahead in the window. Others may prepare
 /// it, and the next view may leave it out.
-pub(super) fn reserve_the_end(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn reserve_the_end(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     // All recipients get the same number, or they would decide nothing.
     let ahead = 1 + u64::from(body.digest.0[0] % 8);
@@ -331,12 +272,7 @@ pub(super) fn reserve_the_end(
 pub(super) struct StaleProposer(BTreeMap<ItemKey, Item>);
 
 impl Behaviour for StaleProposer {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         let Some((body, batch)) = own(sender, &message) else { return vec![message] };
         let first = |item: &Item| self.0.entry(item.key()).or_insert_with(|| item.clone()).clone();
         let items = batch.items().iter().map(first).collect();
@@ -363,12 +299,7 @@ impl Default for Slow {
 const LONGEST_DELAY: Span = Span::seconds(5);
 
 impl Behaviour for Slow {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        to: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
         match &message {
             PeerMessage::ViewChange(view_change) if sender.is_me(view_change.body.by) => {
                 if view_change.body.view > self.left {

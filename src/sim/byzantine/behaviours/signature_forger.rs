@@ -3,9 +3,9 @@
 //! Other liars mostly fail the first check of a message. These messages reach each later one.
 
 use crate::byzantine::signatures::{Statement, Visit, Visitor};
-use crate::byzantine::{Behaviour, ByzantineReplica};
+use crate::byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::crypto::{PublicKey, Signature};
-use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::types::ReplicaId;
 use quorate_message::{Author, Command, PeerMessage, Signed, ToClient};
 
 /// Maximum forgeries of one message.
@@ -116,21 +116,11 @@ fn forge<T: Visit + Clone>(sender: &mut ByzantineReplica, mut message: T) -> Vec
 pub(super) struct SignatureForger;
 
 impl Behaviour for SignatureForger {
-    fn on_send(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ReplicaId,
-        message: PeerMessage,
-    ) -> Vec<PeerMessage> {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         forge(sender, message)
     }
 
-    fn on_reply(
-        &mut self,
-        sender: &mut ByzantineReplica,
-        _: ClientId,
-        message: ToClient,
-    ) -> Vec<ToClient> {
+    fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         forge(sender, message)
     }
 }

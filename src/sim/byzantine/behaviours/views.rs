@@ -1,17 +1,13 @@
 //! False view-changes and new-views.
 
-use super::ByzantineReplica;
 use super::forgery;
-use quorate_core::types::{Digest, ReplicaId, View};
+use super::{ByzantineReplica, Outbound};
+use quorate_core::types::{Digest, View};
 use quorate_core::wire::List;
 use quorate_message::batch::NULL;
 use quorate_message::{NewView, PeerMessage, PrePrepare, Signed, ViewChange, new_view};
 
-pub(super) fn spam(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn spam(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let PeerMessage::Status(status) = &message else { return vec![message] };
     let furthest = if sender.random.in_thousand(500) { 1 } else { 1_000_000 };
     let view = View(status.view.0.saturating_add(1 + sender.random.below(furthest)));
@@ -44,11 +40,7 @@ fn own_new_view(sender: &ByzantineReplica, message: &PeerMessage) -> Option<NewV
     }
 }
 
-pub(super) fn hide(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn hide(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match own_view_change(sender, &message) {
         Some(view_change) => {
             let body = ViewChange { prepared: List::default(), ..view_change };
@@ -58,11 +50,7 @@ pub(super) fn hide(
     }
 }
 
-pub(super) fn invent(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn invent(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match own_view_change(sender, &message) {
         Some(mut body) => {
             let last = body.prepared.0.last().cloned();
@@ -75,11 +63,7 @@ pub(super) fn invent(
     }
 }
 
-pub(super) fn bogus_new_view(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn bogus_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
     let choice = sender.random.below(6);
     match body.pre_prepares.0.last_mut() {
@@ -133,11 +117,7 @@ fn recompute_proposals(sender: &ByzantineReplica, body: &mut NewView) {
 }
 
 /// Includes a view-change for an earlier view or a duplicate one, or repeats an earlier new-view.
-pub(super) fn stale_new_view(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn stale_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
     let earlier = sender.sent.iter().find_map(|message| match message {
         PeerMessage::NewView(new_view) if new_view.body.view < body.view => Some(message.clone()),
@@ -163,11 +143,7 @@ pub(super) fn stale_new_view(
     vec![PeerMessage::NewView(sender.sign(body))]
 }
 
-pub(super) fn partial_new_view(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn partial_new_view(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::NewView(_) if to != sender.only_recipient() => vec![],
         other => vec![other],
@@ -176,11 +152,7 @@ pub(super) fn partial_new_view(
 
 /// Sends one half a new-view in which no byzantine replica prepared anything. Both new-views are
 /// valid.
-pub(super) fn two_new_views(
-    sender: &mut ByzantineReplica,
-    to: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn two_new_views(Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
     if sender.is_in_first_half(to) {
         return vec![message];
     }

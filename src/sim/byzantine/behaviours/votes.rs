@@ -1,25 +1,17 @@
 //! False votes.
 
-use super::ByzantineReplica;
+use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{Commit, PeerMessage, Prepare, Signed};
 
-pub(super) fn mute_after_prepare(
-    _: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn mute_after_prepare(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Commit(_) => vec![],
         other => vec![other],
     }
 }
 
-pub(super) fn commit_early(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn commit_early(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let PeerMessage::Prepare(vote) = &message else { return vec![message] };
     let Prepare { view, seq, digest, by } = vote.body;
     let commit = sender.sign(Commit { view, seq, digest, by });
@@ -27,11 +19,7 @@ pub(super) fn commit_early(
 }
 
 /// Votes for the true digest, and for a wrong one that all byzantine replicas share.
-pub(super) fn double_vote(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn double_vote(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = vec![message.clone()];
     match message {
         PeerMessage::Prepare(mut vote) => {
@@ -47,11 +35,7 @@ pub(super) fn double_vote(
     messages
 }
 
-pub(super) fn shift_vote(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn shift_vote(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Prepare(mut vote) => {
             vote.body.seq = Seq(vote.body.seq.0.saturating_add(sender.random.below(3)));
@@ -67,11 +51,7 @@ pub(super) fn shift_vote(
 }
 
 /// Reuses a signature for another view and another kind of vote, and votes for another epoch.
-pub(super) fn replay(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn replay(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = vec![message.clone()];
     match message {
         PeerMessage::Prepare(vote) => {
@@ -98,11 +78,7 @@ pub(super) fn replay(
 }
 
 /// Repeats each vote in the name of every replica, with its own signature.
-pub(super) fn forge(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn forge(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = vec![message.clone()];
     let replicas: Vec<ReplicaId> = sender.committee().replicas().collect();
     for by in replicas {
@@ -124,11 +100,7 @@ const SUPPORTED: u64 = 4;
 
 /// Votes for proposals of any view, and forwards the votes of others. So two quorums may share this
 /// replica.
-pub(super) fn support_everything(
-    sender: &mut ByzantineReplica,
-    _: ReplicaId,
-    message: PeerMessage,
-) -> Vec<PeerMessage> {
+pub(super) fn support_everything(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let mut messages = Vec::new();
     if matches!(message, PeerMessage::Status(_)) {
         for _ in 0..SUPPORTED {
