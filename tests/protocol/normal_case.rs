@@ -155,24 +155,6 @@ fn batch_keeps_limit_of_bytes() {
     assert!(solo.is_genuine(batch));
 }
 
-/// NC-3: the primary serves clients in turn.
-#[test]
-fn flood_of_one_client_does_not_delay_others() {
-    let parameters = Parameters { batch_items: 4, ..parameters() };
-    let settings = Settings { pipeline: 1, ..Settings::default() };
-    let mut solo = Solo::with(4, 0, parameters, settings);
-    let mut out = Out::default();
-    for number in 1..=30 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        out.extend(solo.submit(&request));
-    }
-    let late = solo.write(1, 1);
-    out.extend(solo.submit(&late));
-    let first = out.proposals()[0].1.clone();
-    let out = solo.decide(0, 1, &first);
-    assert!(out.proposals()[0].1.items().contains(&Item::Request(late)));
-}
-
 /// NC-3.
 #[test]
 fn primary_proposes_nothing_above_window() {

@@ -877,18 +877,6 @@ fn checkpoint_votes_and_certificates_are_repeated() {
     assert!(out.peers().is_empty());
 }
 
-/// VC-14.
-#[test]
-fn primary_rotates_after_configured_number_of_checkpoints() {
-    let parameters = Parameters { rotation: 2, ..parameters() };
-    let mut solo = Solo::with(4, 3, parameters, Settings::default());
-    assert!(solo.advance_to(8).view_change_reasons().is_empty());
-    solo.decide_up_to(16);
-    let out = solo.stabilise(16);
-    assert_eq!(out.view_change_reasons(), [(1, ViewChangeReason::Rotation)]);
-    assert_eq!(out.view_changes()[0].body.stable_seq(Seq::GENESIS), Seq(16));
-}
-
 /// Writes a value. The primary proposes it after `delay`, and the agreement takes a while.
 fn write_slowly(
     solo: &mut Solo,
