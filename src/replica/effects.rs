@@ -38,14 +38,12 @@ pub enum Input {
         from: ReplicaId,
         /// The epoch that the message names, and for which it was verified.
         epoch: Epoch,
-        /// The message.
         message: Box<VerifiedPeerMessage>,
     },
     /// A verified message from a client.
     Client {
         /// The client at the other end of the connection.
         from: ClientId,
-        /// The message.
         message: VerifiedClientMessage,
     },
     /// The state with this sequence number and digest is on disk. The digest tells it from a
@@ -135,7 +133,6 @@ impl Record {
 pub struct Save {
     /// The last executed sequence number.
     pub seq: Seq,
-    /// The digest of the state.
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
@@ -178,7 +175,6 @@ pub enum Notice {
         left: View,
         /// The view that it asks for now.
         asked: View,
-        /// The reason.
         why: ViewChangeReason,
     },
     /// This replica installed a new-view.
@@ -277,7 +273,6 @@ impl<T> Unsynced<T> {
         self.0
     }
 
-    /// Whether there is no message.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -380,12 +375,10 @@ impl Effects {
         std::mem::take(&mut self.parts.checks)
     }
 
-    /// Returns the events to report.
     pub fn notices(&self) -> &[Notice] {
         &self.parts.notices
     }
 
-    /// Returns the records to write.
     pub fn records(&self) -> &[Record] {
         &self.parts.records
     }
@@ -461,27 +454,16 @@ impl Effects {
 /// A record that was read from the log and verified again.
 #[derive(Clone, Debug)]
 pub enum VerifiedRecord {
-    /// See [`Record::PrePrepare`].
     PrePrepare(Verified<Signed<PrePrepare>>, Option<Batch>),
-    /// See [`Record::Prepare`].
     Prepare(Verified<Signed<Prepare>>),
-    /// See [`Record::Prepared`].
     Prepared(Verified<PreparedCertificate>, Option<Batch>),
-    /// See [`Record::Checkpoint`].
     Checkpoint(Verified<Signed<Checkpoint>>),
-    /// See [`Record::Stable`].
     Stable(Verified<CheckpointCertificate>),
-    /// See [`Record::ViewChange`].
     ViewChange(Verified<Signed<ViewChange>>),
-    /// See [`Record::NewView`].
     NewView(Verified<Signed<NewView>>),
-    /// See [`Record::Evidence`].
     Evidence(Verified<Evidence>),
-    /// See [`Record::Epoch`].
     Epoch(Epoch),
-    /// See [`Record::VotingSecret`].
     VotingSecret(VotingSecret),
-    /// See [`Record::Reserved`].
     Reserved(View, Seq),
 }
 

@@ -269,7 +269,6 @@ impl Replica {
         &self.epoch
     }
 
-    /// The number of this replica.
     pub fn id(&self) -> ReplicaId {
         self.id
     }

@@ -8,7 +8,6 @@ use quorate_message::{PeerMessage, ToClient};
 pub enum To {
     /// Every other replica that has not left ([`super::Replica::departed`]).
     Everyone,
-    /// One replica.
     Peer(ReplicaId),
 }
 

@@ -40,7 +40,6 @@ const MAX_OPERATIONS: [u64; 3] = [8, 40, 400];
 /// Upper limit for the syncs before one fails.
 const MAX_SYNCS: u64 = 4;
 
-/// Data directory of the replica.
 const DIRECTORY: &str = "/data";
 
 /// Result of writing a state.
@@ -59,7 +58,6 @@ pub struct Disk {
     unsynced: Vec<Appended>,
     /// Links between epochs, each with the epoch that it begins. All are durable at once.
     links: BTreeMap<Epoch, Arc<EpochProof>>,
-    /// Whether the disk is slow.
     pub slow: bool,
     /// States that remain after the next crash, if the disk ignores syncs now.
     remaining_states: Option<BTreeMap<Seq, Tree>>,
@@ -84,7 +82,6 @@ enum Store {
 pub struct Found {
     /// Log records after the latest compaction.
     pub records: Vec<Record>,
-    /// Saved states.
     pub states: BTreeMap<Seq, Tree>,
     /// Epoch proofs from epoch 0 on. After a crash, they may reach beyond the epoch of the log.
     pub links: Vec<EpochProof>,
@@ -114,7 +111,6 @@ enum Appended {
 }
 
 impl Disk {
-    /// Creates an empty disk.
     pub fn new(random: &mut Random) -> Disk {
         let segment_bytes = random.pick(&SEGMENT_BYTES).copied().unwrap_or(SEGMENT_BYTES[0]);
         let frame_bytes = if random.below(SINGLE_RECORDS_EVERY) == 0 { 1 } else { usize::MAX };
@@ -235,7 +231,6 @@ impl Disk {
         !self.unsynced.is_empty()
     }
 
-    /// Whether the disk ignores syncs.
     pub fn ignores_syncs(&self) -> bool {
         self.remaining_states.is_some()
     }
@@ -261,7 +256,6 @@ impl Disk {
         self.links.extend(links);
     }
 
-    /// Syncs the log.
     pub fn sync(&mut self) -> Result<Durable, StorageError> {
         let durable = self.open.as_mut().expect("only a running process syncs").store.sync()?;
         self.durable.apply(std::mem::take(&mut self.unsynced));
@@ -453,7 +447,6 @@ impl Disk {
         self.files.set_free(free, is_full && random.in_thousand(300));
     }
 
-    /// Damages the log.
     pub fn corrupt_log(&self) {
         self.files.corrupt(&Path::new(DIRECTORY).join("log"));
     }

@@ -22,7 +22,6 @@ pub enum Action {
 /// An operation as its client saw it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// The operation.
     pub action: Action,
     /// Time at which it was submitted.
     pub asked: Instant,

@@ -65,7 +65,6 @@ impl Options {
 pub struct Coverage(pub BTreeMap<String, u64>);
 
 impl Coverage {
-    /// Counts one event.
     pub fn count(&mut self, event: &str) {
         self.add(event, 1);
     }
@@ -93,10 +92,8 @@ impl Coverage {
     }
 }
 
-/// Result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Seed of the run.
     pub seed: u64,
     /// Number of events.
     pub steps: u64,

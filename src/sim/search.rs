@@ -43,7 +43,6 @@ struct Visits {
     schedules: Vec<Schedule>,
 }
 
-/// State of a search.
 pub struct Search {
     random: Random,
     summaries: BTreeSet<u64>,
@@ -53,7 +52,6 @@ pub struct Search {
 }
 
 impl Search {
-    /// Starts a search from a seed.
     pub fn new(seed: u64) -> Search {
         let (summaries, kept, situations) = Default::default();
         Search { random: Random::new(seed), summaries, kept, situations }

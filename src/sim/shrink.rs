@@ -17,13 +17,11 @@ pub enum Failing {
     Panic,
 }
 
-/// Result of shrinking.
 pub struct Shrunk {
     /// The smallest plan found that fails in the same way.
     pub plan: Plan,
     /// Report of that plan; none if it panics.
     pub report: Option<Report>,
-    /// Number of runs.
     pub runs: u64,
 }
 

@@ -78,7 +78,6 @@ pub fn peer_frame(message: &PeerMessage) -> Bytes {
     message.to_frame(Epoch::FIRST).into()
 }
 
-/// Parameters with frequent checkpoints.
 pub fn frequent_checkpoints() -> Parameters {
     Parameters {
         checkpoint_interval: 8,

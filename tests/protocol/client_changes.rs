@@ -52,7 +52,6 @@ fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
     solo.decide(0, solo.executed() + 1, &batch)
 }
 
-/// The request for a change of the clients.
 fn command(solo: &Solo, from: u32, is_signed: bool, change: ClientChange) -> Signed<Request> {
     let after = solo.replica().agreed().next_epoch.last_command();
     let command = Command { after, changes: vec![Change::Client(change)].into() };

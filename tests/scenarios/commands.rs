@@ -836,7 +836,6 @@ impl Scenario {
         self.out.extend(grouped(lines));
     }
 
-    /// Checks the invariants.
     pub fn check_invariants(&mut self) -> Result<String, String> {
         let (faulty, disk_changes) = (self.faulty.clone(), self.disk_changes.clone());
         let count = invariants::check(self.world(), &faulty, &disk_changes)?;

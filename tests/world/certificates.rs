@@ -86,7 +86,6 @@ impl Cluster {
     }
 }
 
-/// The body of a request.
 pub fn request_body(client: u32, first: u64, acknowledged: u64, operations: &[&str]) -> Request {
     Request {
         client: ClientId(client),

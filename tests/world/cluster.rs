@@ -222,7 +222,6 @@ impl Cluster {
         EpochProof { certificate, configuration: state.prove(&KeyRange::single(&key)) }
     }
 
-    /// The number of replicas.
     pub fn size(&self) -> u16 {
         u16::try_from(self.genesis.replicas.len()).expect("few replicas")
     }
@@ -238,7 +237,6 @@ impl Cluster {
         }
     }
 
-    /// The primary of a view.
     pub fn primary(&self, view: u64) -> u16 {
         let turn = self.epoch.number().0 + view;
         u16::try_from(turn % u64::from(self.size())).expect("less than the size")
@@ -318,7 +316,6 @@ impl Cluster {
         self.request(client, number, number - 1, &[&operation])
     }
 
-    /// A replica's report of ended timers.
     pub fn timer_report(&self, replica: u16, ended: &[(u64, Seq)]) -> Signed<TimerReport> {
         let replica = ReplicaId(replica);
         let identity = self.epoch.member(replica).expect("a member").identity;

@@ -135,7 +135,6 @@ pub fn result(bytes: &Blob) -> String {
     }
 }
 
-/// A message to a client.
 pub fn to_client(message: &ToClient) -> String {
     match message {
         ToClient::Reply(reply) => match &reply.outcome {
@@ -171,7 +170,6 @@ pub fn evidence(evidence: &Evidence) -> &'static str {
     }
 }
 
-/// The state of a replica.
 pub fn state(replica: &Replica) -> String {
     let participation = match replica.participation() {
         Participation::Starting { .. } => "starting",
@@ -273,7 +271,6 @@ impl World {
         format!("{} of view {}", certificate.seq(), certificate.view())
     }
 
-    /// A message.
     pub fn message(&self, message: &PeerMessage) -> String {
         let kind = kind(message);
         match message {

@@ -82,7 +82,6 @@ impl Checkpoints {
         };
     }
 
-    /// The number of the stable checkpoint.
     pub(crate) fn stable(&self) -> Seq {
         self.stable
     }

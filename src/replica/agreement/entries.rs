@@ -87,7 +87,6 @@ impl Entries {
         self.decided_through
     }
 
-    /// Stores a commit certificate.
     pub(crate) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
         self.decided.insert(certificate.seq(), certificate);
         self.advance_decided_through();
@@ -148,7 +147,6 @@ impl Entries {
         digest == NULL || self.batches.contains_key(&digest)
     }
 
-    /// Stores a batch.
     pub(crate) fn add_batch(&mut self, batch: Batch) {
         self.batches.insert(batch.digest(), batch);
     }

@@ -193,7 +193,6 @@ impl Replica {
 
     // Voting.
 
-    /// Handles the prepare of a backup.
     pub(crate) fn on_prepare(&mut self, vote: Verified<Signed<Prepare>>) -> Result<(), Reject> {
         let Prepare { view, seq, digest, by } = vote.body;
         if by == self.id {
@@ -215,7 +214,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Handles the commit of a replica.
     pub(crate) fn on_commit(&mut self, vote: Verified<Signed<Commit>>) -> Result<(), Reject> {
         let Commit { view, seq, by, .. } = vote.body;
         if by == self.id {

@@ -22,7 +22,6 @@ impl<T> Default for Tally<T> {
     }
 }
 
-/// The result of counting a vote.
 pub enum Counted<T> {
     /// The first vote of this replica.
     First,
@@ -66,7 +65,6 @@ impl<T: Vote> Tally<T> {
         seen.into_iter()
     }
 
-    /// The authors of all votes.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
         self.votes.values().flatten().map(|vote| vote.body.by())
     }
@@ -82,7 +80,6 @@ impl<T: Vote> Tally<T> {
         self.votes.values().map(Vec::len).sum()
     }
 
-    /// Counts a vote of this replica.
     pub(crate) fn count_own(&mut self, vote: Verified<Signed<T>>) {
         let counted = self.count(vote);
         assert!(counted.is_ok(), "this replica votes once in each tally");

@@ -79,7 +79,6 @@ impl Views {
         self.current
     }
 
-    /// Returns the primary of the current view.
     pub(crate) fn primary(&self) -> ReplicaId {
         self.committee.primary(self.current)
     }

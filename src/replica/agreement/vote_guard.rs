@@ -84,7 +84,6 @@ impl VoteGuard {
         self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
     }
 
-    /// Signs the body of a vote.
     pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
         assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
         self.remember(&body);

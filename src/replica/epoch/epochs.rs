@@ -32,14 +32,12 @@ use std::sync::Arc;
 /// Returns new random bytes with each call.
 pub type RandomBytes = Box<dyn FnMut() -> [u8; 32] + Send>;
 
-/// The voting keys of this replica.
 pub(crate) struct VotingKeys {
     /// The secret of the key that the epoch lists. None if this replica lost it.
     current: Option<VotingSecret>,
     /// The key for the next epoch. Its secret is in the log from the beginning of this epoch on.
     next: (PublicKey, VotingSecret),
     random: RandomBytes,
-    /// Creates the signer of a key.
     create: SignerFactory,
     /// The permanent key, and its signer. It signs announcements of keys.
     identity: (PublicKey, Arc<dyn Signer>),

@@ -28,9 +28,7 @@ use std::sync::Arc;
 
 /// The inputs of a start, besides the contents of the disk.
 pub struct StartOptions {
-    /// The number of this replica.
     pub id: ReplicaId,
-    /// The settings of this replica.
     pub settings: Settings,
     /// The permanent key of this replica, and its signer.
     pub identity: (PublicKey, Arc<dyn Signer>),
@@ -40,7 +38,6 @@ pub struct StartOptions {
     pub first_secret: Option<VotingSecret>,
     /// A secure source of random bytes.
     pub random: RandomBytes,
-    /// The replicated service.
     pub service: Arc<dyn RawService>,
     /// A random number, new for each start.
     pub nonce: Nonce,

@@ -56,7 +56,6 @@ type Number = u64;
 /// that none of its items waits forever.
 type Arrival = u64;
 
-/// Returns the requester of an item, and the item's number.
 pub(crate) fn requester_of(key: ItemKey) -> (Requester, Number) {
     let place = |digest: Digest| u64::from_le_bytes(std::array::from_fn(|at| digest.0[at]));
     match key {
@@ -127,7 +126,6 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Creates an empty pool.
     pub(super) fn new(max_bytes_each: usize) -> Pool {
         Pool {
             queues: BTreeMap::new(),
@@ -238,7 +236,6 @@ impl Pool {
         self.queues.len()
     }
 
-    /// Whether a requester has an item.
     pub(super) fn has_item_of(&self, requester: Requester) -> bool {
         self.queues.contains_key(&requester)
     }
@@ -442,7 +439,6 @@ impl Pool {
         self.remove_settled(client, floor, 0..=u64::MAX, 0, is_open);
     }
 
-    /// Removes all items that are void.
     pub(super) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
         self.remove_void_below(None, is_void);
     }
@@ -477,7 +473,6 @@ impl Pool {
         self.queues.get(requester)?.items.get(number).map(|pending| pending.since)
     }
 
-    /// Returns the oldest item of each requester.
     pub(crate) fn oldest_of_each(&self) -> impl Iterator<Item = (Requester, &PendingItem)> {
         self.queues.iter().filter_map(|(requester, queue)| {
             let oldest = queue.arrived.values().next()?;

@@ -16,7 +16,6 @@ pub struct DeferredAnswer {
 }
 
 impl DeferredAnswer {
-    /// Creates an answer to a client.
     pub(crate) fn to_client(
         client: ClientId,
         make: impl FnOnce() -> Vec<ToClient> + Send + 'static,
@@ -41,7 +40,6 @@ impl DeferredAnswer {
         DeferredAnswer { to: Author::Replica(replica), make: Box::new(make) }
     }
 
-    /// Returns the recipient.
     pub fn to(&self) -> Author {
         self.to
     }

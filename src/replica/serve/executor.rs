@@ -45,7 +45,6 @@ pub struct Agreed {
 pub struct OperationReply {
     /// The client that sent the operation.
     pub client: ClientId,
-    /// The number of the operation.
     pub number: RequestNumber,
     /// The batch that executed the operation, this one or an earlier one.
     pub seq: Seq,
@@ -58,7 +57,6 @@ pub struct OperationReply {
 /// An item of an executed batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedItem {
-    /// The key of the item.
     pub key: ItemKey,
     /// The last number of the request.
     pub last: u64,
@@ -74,7 +72,6 @@ pub struct ExecutedItem {
 pub struct Executed {
     /// Outcomes to report to clients.
     pub answers: Vec<OperationReply>,
-    /// The items of the batch.
     pub items: Vec<ExecutedItem>,
     /// Requests without effect, because their keys are not those of the client.
     pub void: Vec<ItemKey>,
@@ -190,7 +187,6 @@ impl Executor {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
 
-    /// Returns the state.
     pub(crate) fn state(&self) -> &State {
         &self.state
     }

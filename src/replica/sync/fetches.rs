@@ -77,7 +77,6 @@ impl Fetches {
         self.missing.keys().filter(|item| matches!(item, Missing::Batch(_))).count() as u64
     }
 
-    /// Whether an item is being fetched.
     pub(crate) fn contains(&self, item: Missing) -> bool {
         self.missing.contains_key(&item)
     }

@@ -60,7 +60,6 @@ impl Clients {
         Caller { id, has_all_rights, may_write: rights.keys.iter().any(|right| right.write) }
     }
 
-    /// Whether a client was revoked.
     pub fn is_revoked(&self, index: usize) -> bool {
         self.records.get(index).is_some_and(|record| record.is_revoked)
     }

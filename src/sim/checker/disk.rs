@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 pub struct OnDisk<'a> {
     /// Synced log records.
     pub records: Vec<&'a Record>,
-    /// Saved states.
     pub states: &'a BTreeMap<Seq, Tree>,
     /// Whether a saved state may be damaged. The vote for its checkpoint may still be recorded.
     pub lost_state: bool,
@@ -81,7 +80,6 @@ impl OnDisk<'_> {
         }
     }
 
-    /// Returns the epoch of the log.
     fn epoch(&self) -> Epoch {
         let epoch = self.records.iter().rev().find_map(|record| match record {
             Record::Epoch(epoch) => Some(*epoch),

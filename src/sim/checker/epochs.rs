@@ -19,7 +19,6 @@ pub(super) struct EpochFacts {
     pub(super) configuration: Configuration,
 }
 
-/// Observed epochs.
 #[derive(Default)]
 pub(super) struct Epochs {
     pub(super) known: BTreeMap<Epoch, EpochFacts>,
@@ -48,17 +47,14 @@ impl Checker {
         self.configuration(epoch).start.0
     }
 
-    /// Returns the window of an epoch.
     pub(super) fn window(&self, epoch: Epoch) -> u64 {
         self.configuration(epoch).parameters.window
     }
 
-    /// Whether the replica is a member of an epoch.
     pub(super) fn is_member(&self, epoch: Epoch, id: ReplicaId) -> bool {
         self.configuration(epoch).members.iter().any(|member| member.id == id)
     }
 
-    /// Returns the size of a quorum.
     pub(super) fn quorum(&self, epoch: Epoch) -> usize {
         quorum(self.configuration(epoch).members.len())
     }
@@ -73,7 +69,6 @@ impl Checker {
         members[usize::try_from(index).unwrap_or(0)].id
     }
 
-    /// Returns the voting key of a replica.
     pub(super) fn voting_key(&self, epoch: Epoch, id: ReplicaId) -> Option<PublicKey> {
         let members = &self.epochs.known.get(&epoch)?.configuration.members;
         members.iter().find(|member| member.id == id).map(|member| member.key)

@@ -81,7 +81,6 @@ impl Sessions {
         !self.ended.contains(&session)
     }
 
-    /// Ends the current session.
     pub(super) fn end(&mut self) {
         self.ended.extend(self.present.take());
         self.taken.clear();
@@ -99,7 +98,6 @@ impl Sessions {
     }
 }
 
-/// Lists all keys.
 fn list_all() -> KvOperation {
     KvOperation::list_prefix(b"", 0)
 }

@@ -13,17 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Kind of a signed message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VoteKind {
-    /// Pre-prepare.
     Propose,
-    /// Prepare.
     Prepare,
-    /// Commit.
     Commit,
-    /// Checkpoint.
     Checkpoint,
-    /// View-change.
     ViewChange,
-    /// New-view.
     NewView,
 }
 
@@ -37,7 +31,6 @@ pub struct Vote {
     pub by: ReplicaId,
     /// Epoch for which the vote was signed.
     pub epoch: Epoch,
-    /// Kind of the message.
     pub kind: VoteKind,
     /// View; 0 for a checkpoint.
     pub view: u64,
@@ -112,7 +105,6 @@ pub fn digest_of(view_change: &ViewChange) -> Digest {
 /// Two votes conflict if they have the same position and different digests.
 type VotePosition = (ReplicaId, Epoch, VoteKind, u64, u64);
 
-/// All recorded votes.
 #[derive(Default)]
 pub struct Ledger {
     /// Signers of each vote, sent or not.
@@ -130,7 +122,6 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Records a signed vote.
     pub fn record_signed(&mut self, vote: &Vote) {
         self.signed.entry(vote.content()).or_default().insert(vote.by);
         if vote.kind == VoteKind::ViewChange {
@@ -164,7 +155,6 @@ impl Ledger {
         }
     }
 
-    /// Whether a replica signed this vote.
     pub fn has_signed(&self, by: ReplicaId, content: &VoteContent) -> bool {
         self.signed.get(content).is_some_and(|voters| voters.contains(&by))
     }
@@ -303,7 +293,6 @@ pub fn prepared_claims(epoch: Epoch, certificate: &PreparedCertificate) -> (Clai
     )
 }
 
-/// Returns the commits that a commit certificate claims.
 pub fn commit_claim(epoch: Epoch, certificate: &CommitCertificate) -> Claim {
     let position = (certificate.view().0, certificate.seq().0);
     Claim {

@@ -257,7 +257,6 @@ impl Members {
         Members::from(self.epochs[0].clone(), self.first_clients.clone())
     }
 
-    /// Returns the clients.
     pub fn clients(&self) -> &Clients {
         &self.clients
     }

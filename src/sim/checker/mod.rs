@@ -95,7 +95,6 @@ pub enum Invariant {
 }
 
 impl Invariant {
-    /// All invariants.
     pub const ALL: [Invariant; 11] = [
         Invariant::Agreement,
         Invariant::Validity,
@@ -114,7 +113,6 @@ impl Invariant {
 /// A broken invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The invariant.
     pub invariant: Invariant,
     /// Description of the observed violation.
     pub description: String,
@@ -199,7 +197,6 @@ pub struct Checker {
     latest_clock: Timestamp,
     measurements: timers::Measurements,
     batches: BTreeMap<Digest, Batch>,
-    /// Requests that clients signed.
     signed_requests: BTreeSet<(ClientId, Digest)>,
     /// Announcements of voting keys that replicas signed.
     next_keys: BTreeSet<Digest>,
@@ -389,7 +386,6 @@ impl Checker {
         }
     }
 
-    /// Records that a client was restarted.
     pub fn record_client_restart(&mut self, client: ClientId) {
         self.sessions.entry(client).or_default().end();
         self.inboxes.remove(&client);

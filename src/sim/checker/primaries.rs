@@ -70,7 +70,6 @@ impl Checker {
         self.primaries.reliable = Some(reliable);
     }
 
-    /// Records that a replica entered a view.
     pub(super) fn record_entered_view(&mut self, id: ReplicaId, view: u64) {
         if self.primaries.reliable.is_some() {
             self.primaries.entered.insert(id, (self.epoch_of(id), view));

@@ -12,14 +12,12 @@ use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
 use quorate_message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// Digest of the operation and its session.
     pub operation: Digest,
     /// Sequence number at which it was executed.
     pub seq: u64,
-    /// Result of the operation.
     pub result: Blob,
 }
 
@@ -41,7 +39,6 @@ pub struct StateSummary {
     pub sessions: Vec<(u64, u64)>,
 }
 
-/// State of the model.
 pub struct Replay {
     pub(super) members: Members,
     /// The clients, by the sequence numbers that changed any of them.
@@ -286,12 +283,10 @@ impl Replay {
         self.store.timer_span(timer, started)
     }
 
-    /// Whether any lease exists.
     pub fn has_leases(&self) -> bool {
         self.store.has_leases()
     }
 
-    /// Whether this lease exists.
     pub fn has_lease(&self, lease: u64) -> bool {
         self.store.has_lease(lease)
     }

@@ -21,7 +21,6 @@ pub enum MemberChange {
         /// How many of them must sign.
         needed: u8,
     },
-    /// Removes a member.
     Remove(ReplicaId),
     /// Admits a new replica. It replaces this member, if any.
     Admit(Option<ReplicaId>),
@@ -61,7 +60,6 @@ impl MemberChange {
         }
     }
 
-    /// Returns the member that leaves.
     pub fn leaving(self) -> Option<ReplicaId> {
         match self {
             MemberChange::SetWindow { .. }

@@ -13,7 +13,6 @@ use crate::byzantine::behaviours;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
 
-/// Maximum phases of a plan.
 const MAX_PHASES: usize = 10;
 
 /// Maximum rules, and maximum faults, of a phase.

@@ -5,7 +5,6 @@ use quorate_core::types::{ClientId, ReplicaId, Span};
 /// A fault, or the end of one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fault {
-    /// Crashes a replica.
     Crash(ReplicaId),
     /// Shuts a replica down in good order.
     Stop(ReplicaId),
@@ -41,7 +40,6 @@ pub enum Fault {
     LoseDisk(ReplicaId),
     /// Replaces a disk by an empty one, and restarts the replica with its first voting key.
     LoseDiskUnnoticed(ReplicaId),
-    /// Copies a disk.
     CopyDisk(ReplicaId),
     /// Replaces a disk by its earlier copy.
     RestoreBackup(ReplicaId),
@@ -55,7 +53,6 @@ pub enum Fault {
     FailSync(ReplicaId),
     /// Fills a disk for a time.
     FillDisk(ReplicaId, Span),
-    /// Makes a disk slow.
     SlowDisk(ReplicaId),
 
     /// Disconnects these replicas from the others.
@@ -179,7 +176,6 @@ pub enum CrashPoint {
     StateWritten,
 }
 
-/// All crash points.
 pub const CRASH_POINTS: [CrashPoint; 8] = [
     CrashPoint::BeforeAppend,
     CrashPoint::Appended,

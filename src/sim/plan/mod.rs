@@ -65,7 +65,6 @@ pub enum ClientAttack {
     ProbesRights,
 }
 
-/// All attacks.
 pub const CLIENT_ATTACKS: [ClientAttack; 10] = [
     ClientAttack::Repeats,
     ClientAttack::RepeatsForever,
@@ -94,11 +93,9 @@ const DIRECTED_CHANGES_END: Instant = Instant(1_000_000);
 /// Everything that a seed decides before the first step.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Plan {
-    /// Number of replicas.
     pub replicas: u16,
     /// Parameters in the genesis.
     pub parameters: Parameters,
-    /// Settings of each replica.
     pub settings: Settings,
     /// Number of correct clients.
     pub clients: u32,
@@ -152,7 +149,6 @@ pub struct Plan {
     pub healed_network: NetworkConditions,
     /// Time at which everything heals except byzantine replicas.
     pub heals_at: Instant,
-    /// Signature scheme.
     pub signatures: Signatures,
     /// The assumption to break. If none, faults that would make more than `f` replicas faulty are
     /// postponed or skipped.

@@ -16,16 +16,13 @@ pub struct Phase {
     pub rules: Vec<Rule>,
     /// Event that ends the phase.
     pub ends: Trigger,
-    /// Maximum duration of the phase.
     pub max_duration: Span,
 }
 
 /// Selects messages that the network drops or holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rule {
-    /// Kinds of the messages.
     pub kinds: MessageKinds,
-    /// Views of the messages.
     pub views: Views,
     /// Sequence numbers of the messages.
     pub numbers: Numbers,
@@ -39,7 +36,6 @@ pub struct Rule {
     pub phases: usize,
 }
 
-/// Groups of message kinds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MessageKinds {
     /// All messages between replicas.
@@ -49,21 +45,16 @@ pub enum MessageKinds {
     Ordering,
     /// Pre-prepares and batches.
     Proposals,
-    /// Prepares.
     Prepares,
     /// Commits and commit certificates.
     Commits,
-    /// View-changes.
     ViewChanges,
-    /// New-views.
     NewViews,
     /// Checkpoints and their certificates.
     Checkpoints,
     /// Announcements of voting keys, and reports of timers.
     NextKeys,
-    /// Client requests.
     Requests,
-    /// Replies to clients.
     Replies,
 }
 
@@ -75,7 +66,6 @@ impl MessageKinds {
     }
 }
 
-/// All groups.
 pub const MESSAGE_KINDS: [MessageKinds; 11] = [
     MessageKinds::All,
     MessageKinds::Ordering,
@@ -93,7 +83,6 @@ pub const MESSAGE_KINDS: [MessageKinds; 11] = [
 /// Views, relative to the highest view entered when the rule began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Views {
-    /// All views.
     All,
     /// That view and earlier ones.
     Old,
@@ -104,7 +93,6 @@ pub enum Views {
 /// Sequence numbers, relative to the highest one executed when the rule began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbers {
-    /// All numbers.
     All,
     /// Numbers that are higher by more than this.
     Above(u64),
@@ -115,11 +103,8 @@ pub enum Numbers {
 /// Senders or recipients of a rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaSet {
-    /// All replicas.
     All,
-    /// One replica.
     Only(ReplicaId),
-    /// All replicas except one.
     AllBut(ReplicaId),
 }
 
@@ -153,7 +138,6 @@ pub enum Fate {
 /// An event at one replica, or at any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trigger {
-    /// The event.
     pub event: Event,
     /// The replica; any if none.
     pub by: Option<ReplicaId>,
@@ -166,7 +150,6 @@ pub enum Event {
     Never,
     /// A replica sends a view-change.
     AsksForView,
-    /// A replica enters a view.
     EntersView,
     /// A replica executes the last number before a checkpoint.
     NearsCheckpoint,
@@ -176,17 +159,14 @@ pub enum Event {
     NearsEpochEnd,
     /// A checkpoint becomes stable at a replica.
     Stable,
-    /// A replica begins an epoch.
     BeginsEpoch,
     /// A replica may vote after a start or in a new epoch.
     MayVote,
-    /// A replica becomes faulty.
     TurnsFaulty,
     /// A client that lost its request numbers knows them again.
     SessionResumed,
 }
 
-/// All events.
 pub const EVENTS: [Event; 11] = [
     Event::Never,
     Event::AsksForView,
@@ -202,7 +182,6 @@ pub const EVENTS: [Event; 11] = [
 ];
 
 impl Trigger {
-    /// Whether this event at this replica matches.
     pub fn matches(self, event: Event, by: ReplicaId) -> bool {
         self.event == event && self.by.is_none_or(|replica| replica == by)
     }
@@ -290,7 +269,6 @@ impl MessageInfo {
 /// A rule that applies now, with the cluster's progress when it began.
 #[derive(Clone, Debug)]
 pub struct ActiveRule {
-    /// The rule.
     pub rule: Rule,
     /// The phase with which the rule ends.
     pub last_phase: usize,

@@ -613,7 +613,6 @@ fn end_of_changes(result: &[u8]) -> Option<u64> {
     }
 }
 
-/// Completes an action with its result.
 fn completed(action: Action, result: Option<KvResult>) -> Result<Action, String> {
     let Some(KvResult::Done { outcome, .. }) = result else {
         return Err(format!("{action:?} has the impossible result {result:?}"));

@@ -25,7 +25,6 @@ const MAX_PROBES: u64 = 40;
 /// Requests of one flood.
 const FLOOD: u64 = 40;
 
-/// A hostile client.
 pub(super) struct Hostile {
     id: ClientId,
     attack: ClientAttack,

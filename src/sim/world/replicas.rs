@@ -27,7 +27,6 @@ pub(super) type Byzantine = (ByzantineReplica, Box<dyn Behaviour>);
 /// Whether a replica's disk still holds all votes that were synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiskStatus {
-    /// The disk is intact.
     Intact,
     /// The disk has lost data, or may lose some at the next crash. The replica counts as faulty
     /// until it votes in a later epoch than this.
@@ -367,7 +366,6 @@ impl World {
         self.schedule_after(wait, Task::ApplyEffects { host, process });
     }
 
-    /// Applies the collected effects.
     pub(super) fn apply_merged_effects(&mut self, host: Host, process: u64) {
         if self.nodes[host].process != process {
             return;

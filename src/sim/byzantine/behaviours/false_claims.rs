@@ -9,7 +9,6 @@ use quorate_message::{
 };
 use std::collections::BTreeMap;
 
-/// A random other replica.
 fn random_other_replica(sender: &mut ByzantineReplica) -> ReplicaId {
     let members = sender.committee().replicas();
     let step = sender.random.between(1, members.len() as u64 - 1);

@@ -19,7 +19,6 @@ use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::PeerMessage;
 use std::collections::VecDeque;
 
-/// Lists all behaviours.
 pub fn behaviours() -> Vec<BehaviourKind> {
     macro_rules! role {
         ($name:literal, $about:literal, $make:expr) => {

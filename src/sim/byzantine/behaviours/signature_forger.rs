@@ -8,7 +8,6 @@ use quorate_core::crypto::{PublicKey, Signature};
 use quorate_core::types::ReplicaId;
 use quorate_message::{Author, Command, PeerMessage, Signed, ToClient};
 
-/// Maximum forgeries of one message.
 const MAX_FORGERIES: u64 = 4;
 
 /// No simulated cluster has a member with this number.
