@@ -184,7 +184,7 @@ impl ConnectionContext {
                 Err(reject) => return self.on_rejected(source, reject),
             };
         if !is_accepted {
-            self.metrics.dropped_relays.inc();
+            self.metrics.dropped_relayed_requests.inc();
         }
         Ok(())
     }

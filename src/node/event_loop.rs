@@ -356,7 +356,7 @@ impl EventLoop {
         let before = std::time::Instant::now();
         let durable = self.write(Storage::sync).await?;
         if is_measured {
-            self.metrics.log_syncs.observe(before.elapsed().as_secs_f64());
+            self.metrics.log_sync_seconds.observe(before.elapsed().as_secs_f64());
         }
         Ok(durable)
     }

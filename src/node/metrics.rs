@@ -11,13 +11,13 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Metric, Registry};
+use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_message::Reject;
 use quorate_net::Party;
 use quorate_net::status::{RUNNING, Status};
 use quorate_replica::ViewChangeReason;
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicU64;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct RejectLabels {
@@ -104,53 +104,108 @@ fn counts() -> Histogram {
     Histogram::new(exponential_buckets(1.0, 2.0, 12))
 }
 
-/// The metrics of a node. See [`Metrics::register`] for their names and meanings.
-pub(super) struct Metrics {
-    registry: Mutex<Registry>,
-    rejected_messages: Family<RejectLabels, Counter>,
-    phases: Family<PhaseLabel, Histogram, fn() -> Histogram>,
-    pub(super) batch_requests: Histogram,
-    pub(super) log_syncs: Histogram,
-    pub(super) step_events: Histogram,
-    view_changes_requested: Family<CauseLabel, Counter>,
-    pub(super) views_entered: Counter,
-    pub(super) entries_executed: Counter,
-    pub(super) stable_checkpoints: Counter,
-    pub(super) checkpoints_written: Counter,
-    pub(super) state_transfers: Counter,
-    pub(super) received_parts: Counter,
-    pub(super) received_part_bytes: Counter,
-    pub(super) dropped_relays: Counter,
-    closed_connections: Family<CauseLabel, Counter>,
-    refused_connections: Family<CauseLabel, Counter>,
-    sent_bytes: Family<ToLabel, Counter>,
-    dropped_messages: Family<PeerLabel, Counter>,
-    gauges: Gauges,
+/// Declares [`Metrics`]. A field's name is the metric's name, and its comment is the help text.
+macro_rules! metrics {
+    (@initial) => { Default::default() };
+    (@initial $initial:expr) => { $initial };
+    ($($(#[doc = $help:literal])+ $vis:vis $name:ident: $kind:ty $(= $initial:expr)?,)*) => {
+        pub(super) struct Metrics {
+            registry: Registry,
+            $($vis $name: $kind,)*
+        }
+
+        impl Metrics {
+            pub(super) fn new() -> Metrics {
+                let mut registry = Registry::with_prefix("quorate");
+                $(
+                    let $name: $kind = metrics!(@initial $($initial)?);
+                    registry.register(stringify!($name), concat!($($help),+).trim(), $name.clone());
+                )*
+                Metrics { registry, $($name),* }
+            }
+        }
+    };
 }
 
-/// The gauges. All but `pending_checkpoint_writes` are set at each scrape.
-#[derive(Default)]
-struct Gauges {
+metrics! {
+    /// Time that a batch spends in each phase at this replica
+    consensus_phase_seconds: Family<PhaseLabel, Histogram, fn() -> Histogram> =
+        Family::new_with_constructor(durations),
+    /// Requests in a batch
+    pub(super) batch_requests: Histogram = counts(),
+    /// Duration of a sync of the log to disk
+    pub(super) log_sync_seconds: Histogram = durations(),
+    /// Events handled in one step of the event loop
+    pub(super) step_events: Histogram = counts(),
+    /// View changes that this replica asked for, by cause
+    view_changes_requested: Family<CauseLabel, Counter>,
+    /// Views entered
+    pub(super) views_entered: Counter,
+    /// Log entries (batches) executed
+    pub(super) entries_executed: Counter,
+    /// Checkpoints that became stable
+    pub(super) stable_checkpoints: Counter,
+    /// Checkpoints written to disk
+    pub(super) checkpoints_written: Counter,
+    /// State transfers started
+    pub(super) state_transfers: Counter,
+    /// Parts of a state received from peers
+    pub(super) state_transfer_received_parts: Counter,
+    /// Bytes of the parts of a state received from peers
+    pub(super) state_transfer_received_bytes: Counter,
+    /// Rejected messages, by sender and cause; no correct sender causes those of kind hostile
+    rejected_messages: Family<RejectLabels, Counter>,
+    /// Bytes of messages sent, before encryption
+    sent_bytes: Family<ToLabel, Counter>,
+    /// Messages to a peer dropped because its outbox was full
+    dropped_messages: Family<PeerLabel, Counter>,
+    /// Requests relayed by peers and dropped because too many waited
+    pub(super) dropped_relayed_requests: Counter,
+    /// Closed connections, by cause
+    closed_connections: Family<CauseLabel, Counter>,
+    /// Connections refused before they were established, by cause
+    refused_connections: Family<CauseLabel, Counter>,
+    /// Current epoch. It ends when members or parameters change, or a disk was lost
     epoch: Gauge,
+    /// 1 if a change waits for the next epoch, or for a replica that may join
     change_in_progress: Gauge,
+    /// Current view, or the view that the replica has asked for
     view: Gauge,
+    /// 1 if the replica is the primary of its view
     is_primary: Gauge,
+    /// 1 if the replica may vote
     is_voting: Gauge,
+    /// 1 if the replica handles messages; 0 while its log cannot be written
     is_running: Gauge,
+    /// 1 if checkpoints can be written; 0 while the disk is full or read-only
     can_write_checkpoints: Gauge,
+    /// Checkpoints that wait to be written to disk
     pending_checkpoint_writes: Gauge,
-    executed: Gauge,
-    stable: Gauge,
-    lag: Gauge,
-    view_change_timeout: Gauge<f64, std::sync::atomic::AtomicU64>,
-    evidence: Gauge,
+    /// Last executed sequence number
+    executed_seq: Gauge,
+    /// Sequence number of the stable checkpoint
+    stable_checkpoint_seq: Gauge,
+    /// Sequence numbers that the replica is behind the correct peers
+    execution_lag: Gauge,
+    /// Current view-change timeout; it doubles with each view without progress
+    view_change_timeout_seconds: Gauge<f64, AtomicU64>,
+    /// Evidence records held against replicas
+    evidence_records: Gauge,
+    /// 1 while the replica fetches a state from its peers
     in_state_transfer: Gauge,
+    /// Peers that this replica is connected to
     connected_peers: Gauge,
+    /// Clients that are connected
     connected_clients: Gauge,
+    /// Numbers about the data of the service, by name
     service: Family<NameLabel, Gauge>,
+    /// Messages of peers that wait to be handled
     inbox_peer_messages: Gauge,
+    /// Messages of clients that wait to be handled
     inbox_client_messages: Gauge,
+    /// Bytes of all messages that wait to be handled
     inbox_bytes: Gauge,
+    /// Bytes that wait to be sent to a peer
     outbox_bytes: Family<PeerLabel, Gauge>,
 }
 
@@ -180,126 +235,6 @@ pub(super) struct LinkTraffic {
 }
 
 impl Metrics {
-    pub(super) fn new() -> Metrics {
-        let metrics = Metrics {
-            registry: Mutex::default(),
-            rejected_messages: Family::default(),
-            phases: Family::new_with_constructor(durations),
-            batch_requests: counts(),
-            log_syncs: durations(),
-            step_events: counts(),
-            view_changes_requested: Family::default(),
-            views_entered: Counter::default(),
-            entries_executed: Counter::default(),
-            stable_checkpoints: Counter::default(),
-            checkpoints_written: Counter::default(),
-            state_transfers: Counter::default(),
-            received_parts: Counter::default(),
-            received_part_bytes: Counter::default(),
-            dropped_relays: Counter::default(),
-            closed_connections: Family::default(),
-            refused_connections: Family::default(),
-            sent_bytes: Family::default(),
-            dropped_messages: Family::default(),
-            gauges: Gauges::default(),
-        };
-        metrics.register();
-        metrics
-    }
-
-    fn register(&self) {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
-        let quorate = registry.sub_registry_with_prefix("quorate");
-        self.register_consensus(quorate);
-        self.register_traffic(quorate);
-        self.gauges.register(quorate);
-    }
-
-    fn register_consensus(&self, registry: &mut Registry) {
-        add(
-            registry,
-            "consensus_phase_seconds",
-            "Time that a batch spends in each phase at this replica",
-            &self.phases,
-        );
-        add(registry, "batch_requests", "Requests in a batch", &self.batch_requests);
-        add(registry, "log_sync_seconds", "Duration of a sync of the log to disk", &self.log_syncs);
-        add(
-            registry,
-            "step_events",
-            "Events handled in one step of the event loop",
-            &self.step_events,
-        );
-        add(
-            registry,
-            "view_changes_requested",
-            "View changes that this replica asked for, by cause",
-            &self.view_changes_requested,
-        );
-        add(registry, "views_entered", "Views entered", &self.views_entered);
-        add(registry, "entries_executed", "Log entries (batches) executed", &self.entries_executed);
-        add(
-            registry,
-            "stable_checkpoints",
-            "Checkpoints that became stable",
-            &self.stable_checkpoints,
-        );
-        add(
-            registry,
-            "checkpoints_written",
-            "Checkpoints written to disk",
-            &self.checkpoints_written,
-        );
-        add(registry, "state_transfers", "State transfers started", &self.state_transfers);
-        add(
-            registry,
-            "state_transfer_received_parts",
-            "Parts of a state received from peers",
-            &self.received_parts,
-        );
-        add(
-            registry,
-            "state_transfer_received_bytes",
-            "Bytes of the parts of a state received from peers",
-            &self.received_part_bytes,
-        );
-    }
-
-    fn register_traffic(&self, registry: &mut Registry) {
-        add(
-            registry,
-            "rejected_messages",
-            "Rejected messages, by sender and cause; no correct sender causes those of kind \
-             hostile",
-            &self.rejected_messages,
-        );
-        add(registry, "sent_bytes", "Bytes of messages sent, before encryption", &self.sent_bytes);
-        add(
-            registry,
-            "dropped_messages",
-            "Messages to a peer dropped because its outbox was full",
-            &self.dropped_messages,
-        );
-        add(
-            registry,
-            "dropped_relayed_requests",
-            "Requests relayed by peers and dropped because too many waited",
-            &self.dropped_relays,
-        );
-        add(
-            registry,
-            "closed_connections",
-            "Closed connections, by cause",
-            &self.closed_connections,
-        );
-        add(
-            registry,
-            "refused_connections",
-            "Connections refused before they were established, by cause",
-            &self.refused_connections,
-        );
-    }
-
     /// Counts a rejected message.
     pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
         let from = match sender {
@@ -313,7 +248,7 @@ impl Metrics {
 
     /// Records how long a batch was in a phase.
     pub(super) fn observe_phase(&self, phase: Phase, seconds: f64) {
-        self.phases.get_or_create(&phase.label()).observe(seconds);
+        self.consensus_phase_seconds.get_or_create(&phase.label()).observe(seconds);
     }
 
     /// Counts a view change that this replica asked for.
@@ -324,7 +259,7 @@ impl Metrics {
 
     /// Sets the number of checkpoints that wait for the disk.
     pub(super) fn set_pending_checkpoint_writes(&self, count: usize) {
-        self.gauges.pending_checkpoint_writes.set(i64::try_from(count).unwrap_or(i64::MAX));
+        self.pending_checkpoint_writes.set(signed(count));
     }
 
     /// Counts a closed connection.
@@ -334,26 +269,24 @@ impl Metrics {
 
     /// Writes all metrics in the OpenMetrics text format.
     pub(super) fn scrape(&self, status: &Status, traffic: &Traffic) -> String {
-        self.gauges.set_status(status);
+        self.set_status(status);
         self.set_traffic(traffic);
         let mut text = String::new();
-        let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
-        prometheus_client::encoding::text::encode(&mut text, &registry)
+        prometheus_client::encoding::text::encode(&mut text, &self.registry)
             .expect("writing to a string does not fail");
         text
     }
 
     fn set_traffic(&self, traffic: &Traffic) {
-        let gauges = &self.gauges;
-        gauges.connected_clients.set(signed(traffic.clients));
-        gauges.inbox_peer_messages.set(signed(traffic.inbox.peers));
-        gauges.inbox_client_messages.set(signed(traffic.inbox.clients));
-        gauges.inbox_bytes.set(signed(traffic.inbox.bytes));
+        self.connected_clients.set(signed(traffic.clients));
+        self.inbox_peer_messages.set(signed(traffic.inbox.peers));
+        self.inbox_client_messages.set(signed(traffic.inbox.clients));
+        self.inbox_bytes.set(signed(traffic.inbox.bytes));
         let connected = traffic.links.iter().filter(|link| link.is_connected).count();
-        gauges.connected_peers.set(signed(connected));
+        self.connected_peers.set(signed(connected));
         for link in &traffic.links {
             let label = PeerLabel { peer: u64::from(link.peer.0) };
-            gauges.outbox_bytes.get_or_create(&label).set(signed(link.outbox_bytes));
+            self.outbox_bytes.get_or_create(&label).set(signed(link.outbox_bytes));
             raise(&self.dropped_messages.get_or_create(&label), link.dropped);
         }
         for (to, bytes) in traffic.sent_bytes {
@@ -363,135 +296,29 @@ impl Metrics {
             raise(&self.refused_connections.get_or_create(&CauseLabel { cause }), *count);
         }
     }
-}
-
-impl Gauges {
-    fn register(&self, registry: &mut Registry) {
-        add(
-            registry,
-            "epoch",
-            "Current epoch. It ends when members or parameters change, or a disk was lost",
-            &self.epoch,
-        );
-        add(
-            registry,
-            "change_in_progress",
-            "1 if a change waits for the next epoch, or for a replica that may join",
-            &self.change_in_progress,
-        );
-        add(
-            registry,
-            "view",
-            "Current view, or the view that the replica has asked for",
-            &self.view,
-        );
-        add(
-            registry,
-            "is_primary",
-            "1 if the replica is the primary of its view",
-            &self.is_primary,
-        );
-        add(registry, "is_voting", "1 if the replica may vote", &self.is_voting);
-        add(
-            registry,
-            "is_running",
-            "1 if the replica handles messages; 0 while its log cannot be written",
-            &self.is_running,
-        );
-        add(
-            registry,
-            "can_write_checkpoints",
-            "1 if checkpoints can be written; 0 while the disk is full or read-only",
-            &self.can_write_checkpoints,
-        );
-        add(
-            registry,
-            "pending_checkpoint_writes",
-            "Checkpoints that wait to be written to disk",
-            &self.pending_checkpoint_writes,
-        );
-        add(registry, "executed_seq", "Last executed sequence number", &self.executed);
-        add(
-            registry,
-            "stable_checkpoint_seq",
-            "Sequence number of the stable checkpoint",
-            &self.stable,
-        );
-        add(
-            registry,
-            "execution_lag",
-            "Sequence numbers that the replica is behind the correct peers",
-            &self.lag,
-        );
-        add(
-            registry,
-            "view_change_timeout_seconds",
-            "Current view-change timeout; it doubles with each view without progress",
-            &self.view_change_timeout,
-        );
-        add(registry, "evidence_records", "Evidence records held against replicas", &self.evidence);
-        add(
-            registry,
-            "in_state_transfer",
-            "1 while the replica fetches a state from its peers",
-            &self.in_state_transfer,
-        );
-        add(
-            registry,
-            "connected_peers",
-            "Peers that this replica is connected to",
-            &self.connected_peers,
-        );
-        add(registry, "connected_clients", "Clients that are connected", &self.connected_clients);
-        add(registry, "service", "Numbers about the data of the service, by name", &self.service);
-        add(
-            registry,
-            "inbox_peer_messages",
-            "Messages of peers that wait to be handled",
-            &self.inbox_peer_messages,
-        );
-        add(
-            registry,
-            "inbox_client_messages",
-            "Messages of clients that wait to be handled",
-            &self.inbox_client_messages,
-        );
-        add(
-            registry,
-            "inbox_bytes",
-            "Bytes of all messages that wait to be handled",
-            &self.inbox_bytes,
-        );
-        add(registry, "outbox_bytes", "Bytes that wait to be sent to a peer", &self.outbox_bytes);
-    }
 
     fn set_status(&self, status: &Status) {
-        let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        self.epoch.set(number(status.epoch));
+        self.epoch.set(signed(status.epoch));
         self.change_in_progress.set(i64::from(status.change.is_some()));
-        self.view.set(number(status.view));
+        self.view.set(signed(status.view));
         self.is_primary.set(i64::from(status.is_primary()));
         self.is_voting.set(i64::from(status.is_voting()));
         self.is_running.set(i64::from(status.run_state == RUNNING && !status.is_stalled()));
         self.can_write_checkpoints.set(i64::from(status.checkpoint_write_error.is_none()));
-        self.executed.set(number(status.executed));
-        self.stable.set(number(status.stable));
-        self.lag.set(number(status.lag()));
-        self.view_change_timeout.set(status.view_change_timeout_ms as f64 / 1e3);
-        self.evidence.set(signed(status.evidence.len()));
+        self.executed_seq.set(signed(status.executed));
+        self.stable_checkpoint_seq.set(signed(status.stable));
+        self.execution_lag.set(signed(status.lag()));
+        self.view_change_timeout_seconds.set(status.view_change_timeout_ms as f64 / 1e3);
+        self.evidence_records.set(signed(status.evidence.len()));
         self.in_state_transfer.set(i64::from(status.in_state_transfer));
         for (name, value) in &status.service {
-            self.service.get_or_create(&NameLabel { name: name.clone() }).set(number(*value));
+            self.service.get_or_create(&NameLabel { name: name.clone() }).set(signed(*value));
         }
     }
 }
 
-fn add(registry: &mut Registry, name: &str, help: &str, metric: &(impl Metric + Clone)) {
-    registry.register(name, help, metric.clone());
-}
-
-fn signed(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
+fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }
 
 /// Raises a counter to a total that is counted elsewhere.

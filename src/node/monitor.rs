@@ -66,8 +66,8 @@ impl Monitor {
                 latest.status = Some((status.view.0, status.executed.0, status.stable.0));
             }
             VerifiedPeerMessage::Part(.., part) => {
-                self.metrics.received_parts.inc();
-                self.metrics.received_part_bytes.inc_by(part.encoded_bytes() as u64);
+                self.metrics.state_transfer_received_parts.inc();
+                self.metrics.state_transfer_received_bytes.inc_by(part.encoded_bytes() as u64);
             }
             _ => {}
         }
