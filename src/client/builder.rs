@@ -1,6 +1,6 @@
 //! Configures and starts a client.
 
-use super::client::{Client, micros};
+use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
 use super::session_file::SessionFile;
@@ -86,7 +86,7 @@ impl ClientBuilder {
 
     /// Sets how long each request waits for its outcome. Default: `settings.timeout` of the file.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
-        self.settings.timeout = Span(micros(timeout).max(1));
+        self.settings.timeout = Span::from(timeout).max(Span(1));
         self
     }
 
@@ -168,7 +168,7 @@ impl ClientBuilder {
         connections.links.update_from_directory(&connections.endpoint, Some(&connections.frames));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
-        let timeout = Duration::from_micros(self.settings.timeout.0);
+        let timeout = Duration::from(self.settings.timeout);
         let driver = Driver::new(session, file, connections, &genesis, began, self.observer);
         tokio::spawn(driver.run(receiver, frames));
         Ok(Client { id: self.client, commands, began, timeout })

@@ -3,7 +3,7 @@
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
 use super::task::Command;
-use quorate_core::types::{ClientId, Instant};
+use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{CommandResult, SignedCommand};
 use quorate_session::{
@@ -45,7 +45,7 @@ impl Client {
         command: impl FnOnce(Instant, ReplyTo<T>) -> Command,
     ) -> Result<T, Error> {
         let (reply, receiver) = oneshot::channel();
-        let deadline = Instant(micros(self.began.elapsed() + self.timeout));
+        let deadline = Instant(Span::from(self.began.elapsed() + self.timeout).0);
         self.commands.send(command(deadline, reply)).await.map_err(|_| Error::Closed)?;
         receiver.await.unwrap_or(Err(Error::Closed))
     }
@@ -143,8 +143,4 @@ impl Client {
             clients.extend(found.0);
         }
     }
-}
-
-pub(super) fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }

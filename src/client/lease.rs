@@ -52,14 +52,14 @@ fn uptime() -> Instant {
 
 /// How long to sleep before the next check whether a time has come.
 fn pause_before(time: Instant) -> Duration {
-    Duration::from_micros(time.since(uptime()).0).min(MAX_SLEEP)
+    Duration::from(time.since(uptime())).min(MAX_SLEEP)
 }
 
 impl Lease {
     pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
         let id = getrandom::u64().map_err(|_| Error::Closed)?.max(1);
         let mut time = LeaseTime::new(uptime());
-        let span = Span(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX));
+        let span = Span::from(ttl);
         let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
         time.on_answer(uptime(), Renewal::Confirmed(ttl));
         let (sender, time) = watch::channel(time);

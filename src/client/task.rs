@@ -4,7 +4,6 @@
 use super::builder::MessageObserver;
 use super::bundling::Bundler;
 use super::callers::{Call, Pending, ReplyTo, error_of_outcomes, share_outcomes, share_results};
-use super::client::micros;
 use super::error::{DisconnectedReplicas, Error};
 use super::session_file::SessionFile;
 use bytes::Bytes;
@@ -175,7 +174,7 @@ impl Driver {
     }
 
     fn now(&self) -> Instant {
-        Instant(micros(self.began.elapsed()))
+        Instant(Span::from(self.began.elapsed()).0)
     }
 
     fn moment(&self, due: Instant) -> Option<tokio::time::Instant> {

@@ -6,30 +6,29 @@ use std::time::Duration;
 
 /// A duration in a file, such as `"200ms"` or `"1m 30s"`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Time(pub Duration);
+pub struct Time(Span);
 
 impl From<Span> for Time {
     fn from(span: Span) -> Time {
-        Time(Duration::from_micros(span.0))
+        Time(span)
     }
 }
 
 impl From<Duration> for Time {
     fn from(duration: Duration) -> Time {
-        Time(duration)
+        Time(duration.into())
     }
 }
 
 impl From<Time> for Duration {
     fn from(time: Time) -> Duration {
-        time.0
+        time.0.into()
     }
 }
 
 impl From<Time> for Span {
     fn from(time: Time) -> Span {
-        // A number that does not fit means no time limit.
-        Span(u64::try_from(time.0.as_micros()).unwrap_or(u64::MAX))
+        time.0
     }
 }
 
@@ -44,7 +43,7 @@ impl<'de> Deserialize<'de> for Time {
         if parsed > MAX_TIME {
             return Err(D::Error::custom(format!("{text:?} is longer than a year")));
         }
-        Ok(Time(parsed))
+        Ok(parsed.into())
     }
 }
 

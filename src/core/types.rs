@@ -5,6 +5,7 @@
 
 use bincode::{Decode, Encode};
 use std::fmt;
+use std::time::Duration;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
@@ -196,6 +197,19 @@ impl Span {
     /// Half of this span.
     pub fn halved(self) -> Span {
         Span(self.0 / 2)
+    }
+}
+
+/// Rounds down to whole microseconds, and saturates.
+impl From<Duration> for Span {
+    fn from(duration: Duration) -> Span {
+        Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
+    }
+}
+
+impl From<Span> for Duration {
+    fn from(span: Span) -> Duration {
+        Duration::from_micros(span.0)
     }
 }
 

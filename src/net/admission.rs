@@ -15,8 +15,7 @@ const BURST: Span = Span::seconds(4);
 
 /// Converts a time to the clock of [`RateLimit`].
 pub(super) fn rate_limit_time(start: Instant, now: Instant) -> types::Instant {
-    let since = now.saturating_duration_since(start).as_micros();
-    types::Instant(u64::try_from(since).unwrap_or(u64::MAX))
+    types::Instant(Span::from(now.saturating_duration_since(start)).0)
 }
 
 /// Open connections and limits of one node.

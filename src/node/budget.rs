@@ -182,7 +182,7 @@ impl Budgets {
     pub(super) fn excess(&self, source: Source) -> Duration {
         let (now, reserve) = (self.clock.now().instant, self.reserve_of(source));
         let excess = self.with(source, |account| account.used.excess(now, reserve));
-        Duration::from_micros(excess.0)
+        excess.into()
     }
 
     /// Waits until a sender is within its budget. If it is over by at most [`IDLE_GRANT`], an idle
@@ -194,7 +194,7 @@ impl Budgets {
             if excess.is_zero() {
                 return;
             }
-            let unpaid = excess.saturating_sub(Duration::from_micros(grant.0));
+            let unpaid = excess.saturating_sub(grant.into());
             if !unpaid.is_zero() {
                 tokio::time::sleep(unpaid).await;
                 continue;
@@ -272,7 +272,7 @@ fn regain_factor(source: Source) -> u64 {
 /// Processor time used by this thread. It does not include pauses, nor the time of other processes.
 fn processor_time() -> Span {
     let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    Span(u64::try_from(used.as_micros()).unwrap_or(u64::MAX))
+    Span::from(used)
 }
 
 #[cfg(test)]

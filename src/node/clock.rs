@@ -1,7 +1,7 @@
 //! The node's clocks. The monotonic clock drives timers; the wall clock gives batches their
 //! proposed time.
 
-use quorate_core::types::{Instant, Timestamp};
+use quorate_core::types::{Instant, Span, Timestamp};
 use quorate_replica::Now;
 use std::time::{Duration, SystemTime};
 
@@ -21,8 +21,8 @@ impl Clock {
     pub(super) fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Now {
-            instant: Instant(microseconds(self.started.elapsed())),
-            wall: Timestamp(microseconds(wall)),
+            instant: Instant(Span::from(self.started.elapsed()).0),
+            wall: Timestamp(Span::from(wall).0),
         }
     }
 
@@ -33,10 +33,6 @@ impl Clock {
             Instant(after) => self.started.checked_add(Duration::from_micros(after)),
         }
     }
-}
-
-fn microseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

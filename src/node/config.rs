@@ -254,7 +254,7 @@ impl ReplicaConfig {
                         settings.view_change_timeout";
             return Err(what.into());
         }
-        let status_interval = std::time::Duration::from(Time::from(settings.status_interval));
+        let status_interval = std::time::Duration::from(settings.status_interval);
         // An idle replica sends every fifth status.
         if self.limits.replica_idle_timeout < status_interval * 10 {
             return Err("limits.replica_idle_timeout must be at least ten times \

@@ -167,7 +167,7 @@ impl<'a> Data<'a> {
     /// [`Service::timer_expired`](crate::Service::timer_expired) is never called before the duration has
     /// passed, but may be called seconds later.
     pub fn start_timer(&mut self, timer: u64, duration: Duration) {
-        self.timers.push((timer, Some(span_of(duration))));
+        self.timers.push((timer, Some(duration.into())));
     }
 
     /// Stops a timer, if it runs.
@@ -195,8 +195,4 @@ impl<'a> Data<'a> {
         }
         failure.into_inner().map_or(Ok(()), Err)
     }
-}
-
-pub(crate) fn span_of(duration: Duration) -> Span {
-    Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }

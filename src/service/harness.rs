@@ -1,9 +1,10 @@
 //! Runs a service without a cluster.
 
 use crate::adapter::{decode_result, encode_operation, encode_query, into_raw};
-use crate::data::span_of;
 use crate::{Service, ServiceError};
-use quorate_core::types::{ClientId, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::types::{
+    ClientId, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
+};
 use quorate_state::{ClientRecord, ExecutionOutcome, Limits, Moment, RequestRef, State};
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
@@ -62,7 +63,7 @@ impl<S: Service> Harness<S> {
     ///
     /// Timers that the service starts meanwhile run from the new time, and expire in a later call.
     pub fn advance(&mut self, duration: Duration) {
-        self.now = Timestamp(self.now.0.saturating_add(span_of(duration).0));
+        self.now = Timestamp(self.now.0.saturating_add(Span::from(duration).0));
         let timers = self.state.timers_since(None).map(|(id, timer)| {
             let started_at = self.times[timer.started.0 as usize];
             (started_at.0.saturating_add(timer.span.0), id, timer.started)
