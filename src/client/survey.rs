@@ -6,6 +6,7 @@
 
 use super::ClientBuilder;
 use quorate_core::crypto::Ed25519;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::{ActiveEpoch, Member, Verifier};
 use quorate_net::client_query::{ClientQuery, decode_response};
@@ -18,7 +19,7 @@ use quorate_session::links::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -93,7 +94,7 @@ impl Survey {
 
     /// The latest epoch that a replica has proved.
     pub fn epoch(&self) -> Arc<ActiveEpoch> {
-        Arc::clone(&self.epoch.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.epoch.lock())
     }
 
     /// Asks each member of the latest epoch for its status.
@@ -108,7 +109,7 @@ impl Survey {
                 Some(latest) => {
                     let directory = self.endpoint.directory();
                     directory.set_replicas(latest.members.iter().map(Member::contact), &latest);
-                    *self.epoch.lock().unwrap_or_else(PoisonError::into_inner) = latest;
+                    *self.epoch.lock() = latest;
                 }
                 None => {
                     let committee = self.epoch().committee();

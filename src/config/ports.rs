@@ -3,8 +3,8 @@
 //! Ports are allocated in blocks. A process listens on the first port of each of its blocks until
 //! it ends. So no other process with this allocator uses the rest of the block.
 
+use quorate_core::sync::Mutex;
 use std::net::TcpListener;
-use std::sync::{Mutex, PoisonError};
 
 /// First port of the first block. All blocks are below the ports that systems assign by themselves.
 /// So the ports of a stopped replica stay free.
@@ -22,7 +22,7 @@ const MAX_ATTEMPTS: usize = BLOCK_SIZE as usize * BLOCKS as usize;
 /// Finds pairs of free ports; fewer than asked for, if there are too few.
 pub fn free(pairs: usize) -> Vec<(u16, u16)> {
     static BLOCKS_OF_PROCESS: Mutex<Blocks> = Mutex::new(Blocks::none());
-    let mut blocks = BLOCKS_OF_PROCESS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut blocks = BLOCKS_OF_PROCESS.lock();
     let candidates = (0..MAX_ATTEMPTS).map_while(|_| blocks.next());
     let ports: Vec<u16> =
         candidates.filter(|port| listen(*port).is_some()).take(2 * pairs).collect();

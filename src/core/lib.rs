@@ -5,5 +5,6 @@ pub mod crypto;
 pub mod model;
 #[cfg(feature = "testing")]
 pub mod random;
+pub mod sync;
 pub mod types;
 pub mod wire;

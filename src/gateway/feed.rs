@@ -9,10 +9,11 @@ use super::convert::{key_value, signed};
 use super::errors;
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_core::sync::Mutex;
 use quorate_kv::{Content, Event, KvRefusal, Range};
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -116,18 +117,14 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// All changes up to this revision are known.
     pub(super) fn through(&self) -> u64 {
-        self.recent().through
+        self.recent.lock().through
     }
 
     /// The changes of these keys from a revision on, as many as fit into an answer.
     pub(super) fn changes(&self, keys: &KeyRange, next: u64) -> Result<Found, Missing> {
-        let recent = self.recent();
+        let recent = self.recent.lock();
         if recent.is_forbidden {
             return Err(Missing::Forbidden);
         }
@@ -150,7 +147,7 @@ impl Feed {
     }
 
     fn add(&self, changes: Vec<Change>, through: u64) {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
@@ -164,7 +161,7 @@ impl Feed {
 
     /// Forgets the changes before a revision, because their history was deleted.
     fn forget_before(&self, revision: u64) {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         let kept = recent.changes.partition_point(|change| change.revision < revision);
         let forgotten: usize = recent.changes.drain(..kept).map(|change| change.memory()).sum();
         recent.bytes -= forgotten;
@@ -173,11 +170,11 @@ impl Feed {
 
     /// Begins again after a revision.
     fn restart(&self, after: u64) {
-        *self.recent() = Recent { after, through: after, ..Recent::default() };
+        *self.recent.lock() = Recent { after, through: after, ..Recent::default() };
     }
 
     fn forbid(&self) {
-        self.recent().is_forbidden = true;
+        self.recent.lock().is_forbidden = true;
     }
 }
 
@@ -203,7 +200,11 @@ impl Feeds {
 
     /// Forgets the changes before a revision. So watches from there end as they do without a feed.
     pub(super) fn forget_before(&self, revision: u64) {
-        self.feeds().iter().filter_map(Weak::upgrade).for_each(|feed| feed.forget_before(revision));
+        self.feeds
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|feed| feed.forget_before(revision));
     }
 
     /// A feed with the changes of these keys from now on. `latest` is the latest revision.
@@ -223,7 +224,7 @@ impl Feeds {
         let (stop, stopped) = oneshot::channel();
         let feed = Arc::new(Feed { keys: range, recent: Mutex::new(recent), _stop: stop });
         let follow = follow(Arc::downgrade(&feed), self.client.clone(), self.news.clone());
-        self.feeds().push(Arc::downgrade(&feed));
+        self.feeds.lock().push(Arc::downgrade(&feed));
         let kept = Arc::clone(&feed);
         let unused = async move {
             tokio::time::sleep(MIN_LIFETIME).await;
@@ -239,14 +240,10 @@ impl Feeds {
         Ok(feed)
     }
 
-    fn feeds(&self) -> MutexGuard<'_, Vec<Weak<Feed>>> {
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn find(&self, keys: &KeyRange) -> Option<Arc<Feed>> {
-        let mut feeds = self.feeds();
+        let mut feeds = self.feeds.lock();
         feeds.retain(|feed| feed.strong_count() > 0);
-        let covers = |feed: &Arc<Feed>| feed.keys.covers(keys) && !feed.recent().is_forbidden;
+        let covers = |feed: &Arc<Feed>| feed.keys.covers(keys) && !feed.recent.lock().is_forbidden;
         feeds.iter().filter_map(Weak::upgrade).find(covers)
     }
 
@@ -312,7 +309,7 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
             }
         }
         news.send_replace(());
-        if feed.recent().is_forbidden {
+        if feed.recent.lock().is_forbidden {
             return;
         }
     }
@@ -329,9 +326,9 @@ mod tests {
         let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
         let change = |revision| Change { revision, event: mvccpb::Event::default() };
         feed.add((1..=last).map(change).collect(), last);
-        assert!(feed.recent().changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
+        assert!(feed.recent.lock().changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
         assert!(matches!(feed.changes(&KeyRange::all(), 1), Err(Missing::Old)));
         feed.forget_before(last + 1);
-        assert_eq!(feed.recent().bytes, 0);
+        assert_eq!(feed.recent.lock().bytes, 0);
     }
 }

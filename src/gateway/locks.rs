@@ -12,6 +12,7 @@ use super::{Gateway, errors};
 use bytes::Bytes;
 use quorate_client::Error;
 use quorate_client::internal::Entry;
+use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
 use quorate_kv::{
     Action, Compare, Item, KvOperation, KvOutcome, LeaseOperation, Put, Range, Relation, Target,
@@ -19,7 +20,7 @@ use quorate_kv::{
 use quorate_session::lease::{Place, is_in_queue, queue};
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -51,7 +52,7 @@ type Turn = AsyncMutex<()>;
 
 impl Queues {
     fn of(&self, name: &Bytes, group: Group) -> Arc<Turn> {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
         let place = queues.entry((name.clone(), group)).or_default();
         place.upgrade().unwrap_or_else(|| {

@@ -9,9 +9,9 @@ use super::envelope::{VerifiedClientMessage, VerifiedPeerMessage};
 use super::reject::Reject;
 use super::verify::Verifier;
 use quorate_core::crypto::{Check, Scheme};
+use quorate_core::sync::Mutex;
 use quorate_core::types::Epoch;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
 /// A received message that passed all checks that need no state.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ struct SignatureCollector(Mutex<Vec<Check>>);
 
 impl SignatureCollector {
     fn take(&self) -> Vec<Check> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -44,7 +44,7 @@ impl Scheme for SignatureCollector {
     }
 
     fn verify_all(&self, checks: &[Check]) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(checks);
+        self.0.lock().extend_from_slice(checks);
         true
     }
 }

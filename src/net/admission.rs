@@ -3,10 +3,11 @@
 use crate::directory::Party;
 use crate::limits::Limits;
 use crate::refusal::Refusal;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{self, RateLimit, Span};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 
@@ -74,7 +75,7 @@ impl Admission {
     ///
     /// A new connection of a replica replaces its older ones (fault X5). Clients may have several.
     pub fn admit(self: &Arc<Admission>, party: Party, now: Instant) -> Result<Permit, Refusal> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let state = &mut *state;
         let is_client = matches!(party, Party::Client(_));
         let member = state.members.entry(party).or_default();
@@ -108,7 +109,7 @@ impl Admission {
 
     /// Ends all incoming connections of a member that has lost its key.
     pub fn disconnect(&self, party: Party) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let open = state.members.get_mut(&party).map(|member| std::mem::take(&mut member.open));
         for (_, connection) in open.into_iter().flatten() {
             connection.send_replace(true);
@@ -125,7 +126,7 @@ impl Admission {
 
     /// Number of open incoming connections.
     pub fn open_connections(&self) -> usize {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         state.members.values().map(|member| member.open.len()).sum()
     }
 }
@@ -142,7 +143,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut state = self.admission.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.admission.state.lock();
         let member = state.members.get_mut(&self.party);
         let was_open = member.is_some_and(|member| member.open.remove(&self.number).is_some());
         let is_client = matches!(self.party, Party::Client(_));

@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::sync::RwLock;
 use quorate_core::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
 use quorate_core::wire;
 use quorate_message::genesis::{BadGenesis, Genesis, Parameters, VerifiedGenesis};
@@ -9,8 +10,8 @@ use quorate_message::{ActiveEpoch, Contact, Member};
 use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A member that may connect: a replica or a client.
@@ -203,7 +204,7 @@ impl Directory {
             }
         }
         let next = Replicas::new(listed, &epoch.parameters, epoch.committee());
-        *self.replicas.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.replicas.write() = next;
     }
 
     fn address_in_file(&self, key: &PublicKey) -> Option<&str> {
@@ -214,7 +215,7 @@ impl Directory {
 
     /// The replicas that may connect.
     pub fn replicas(&self) -> BTreeMap<ReplicaId, Listed> {
-        self.read().listed.clone()
+        self.replicas.read().listed.clone()
     }
 
     /// Replaces the TLS keys of some clients. If these are all clients, there are no others any more.
@@ -224,7 +225,7 @@ impl Directory {
         changed: impl IntoIterator<Item = (ClientId, ClientRecord)>,
         are_all: bool,
     ) -> Vec<ClientId> {
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.write();
         let ClientKeys { by_key, by_client, names } = &mut *clients;
         let mut changed: BTreeMap<ClientId, ClientRecord> = changed.into_iter().collect();
         if are_all {
@@ -256,20 +257,16 @@ impl Directory {
 
     /// The name of a client, and the number of clients that are not revoked.
     pub fn client_name_and_count(&self, client: ClientId) -> Option<(String, usize)> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         Some((clients.names.get(&client)?.clone(), clients.names.len()))
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Replicas> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The replica or client with this TLS key.
     pub fn party_of(&self, tls_key: &PublicKey) -> Option<Party> {
-        if let Some(replica) = self.read().by_key.get(tls_key) {
+        if let Some(replica) = self.replicas.read().by_key.get(tls_key) {
             return Some(Party::Replica(*replica));
         }
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         let key = clients.by_key.get(tls_key)?;
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let is_valid = key.until.is_none_or(|until| now().as_micros() <= u128::from(until.0));
@@ -278,24 +275,24 @@ impl Directory {
 
     /// The TLS key of a replica.
     pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {
-        self.read().listed.get(&replica).map(|replica| replica.tls_key)
+        self.replicas.read().listed.get(&replica).map(|replica| replica.tls_key)
     }
 
     /// The address of a replica: `host:port`.
     pub fn address_of(&self, replica: ReplicaId) -> Option<String> {
-        self.read().listed.get(&replica).map(|replica| replica.address.clone())
+        self.replicas.read().listed.get(&replica).map(|replica| replica.address.clone())
     }
 
     /// The address of a replica in the cluster file, if it is another one.
     ///
     /// The file can be newer than the latest known epoch, in which the replica was elsewhere.
     pub fn other_address_of(&self, replica: ReplicaId) -> Option<String> {
-        let Listed { address, tls_key } = self.read().listed.get(&replica)?.clone();
+        let Listed { address, tls_key } = self.replicas.read().listed.get(&replica)?.clone();
         self.address_in_file(&tls_key).filter(|other| *other != address).map(str::to_owned)
     }
 
     pub fn addresses(&self) -> Vec<String> {
-        self.read().listed.values().map(|replica| replica.address.clone()).collect()
+        self.replicas.read().listed.values().map(|replica| replica.address.clone()).collect()
     }
 
     /// The cluster ID, which every signature covers.
@@ -315,14 +312,14 @@ impl Directory {
 
     /// The protocol version that the cluster uses at present.
     pub fn protocol_version(&self) -> u16 {
-        self.read().protocol_version
+        self.replicas.read().protocol_version
     }
 
     /// Maximum bytes of a frame from this member: the largest message of a correct one.
     pub fn max_frame_bytes(&self, party: Party) -> usize {
         match party {
-            Party::Replica(_) => self.read().max_replica_frame,
-            Party::Client(_) => self.read().max_client_frame,
+            Party::Replica(_) => self.replicas.read().max_replica_frame,
+            Party::Client(_) => self.replicas.read().max_client_frame,
         }
     }
 }

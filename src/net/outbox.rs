@@ -3,8 +3,8 @@
 //! A full queue drops its oldest frames; the protocol repeats lost messages.
 
 use bytes::Bytes;
+use quorate_core::sync::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Maximum frames per write.
@@ -53,7 +53,7 @@ impl Outbox {
 
     /// Adds a frame. Drops the oldest frames if the outbox is full.
     pub fn push(&self, frame: Bytes) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.make_room(1, frame.len());
         queue.bytes += frame.len();
         queue.frames.push_back(frame);
@@ -63,14 +63,14 @@ impl Outbox {
 
     /// Changes the capacity. Drops the oldest frames if there are too many.
     pub fn resize(&self, room: Room) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.room = room;
         queue.make_room(0, 0);
     }
 
     /// Drops all frames.
     pub fn clear(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.frames.clear();
         queue.bytes = 0;
     }
@@ -80,7 +80,7 @@ impl Outbox {
     /// Only one task may call this.
     pub async fn take(&self) -> Vec<Bytes> {
         loop {
-            let taken = self.lock().take();
+            let taken = self.queue.lock().take();
             if !taken.is_empty() {
                 return taken;
             }
@@ -90,24 +90,20 @@ impl Outbox {
 
     /// Number of queued frames, and their bytes.
     pub fn depth(&self) -> (usize, usize) {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         (queue.frames.len(), queue.bytes)
     }
 
     /// Whether the queued bytes exceed a quarter of the capacity. Then less urgent data should
     /// wait.
     pub fn is_busy(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         queue.bytes > queue.room.bytes / 4
     }
 
     /// Total number of dropped frames.
     pub fn dropped(&self) -> u64 {
-        self.lock().dropped
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().dropped
     }
 }
 

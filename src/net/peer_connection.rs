@@ -7,9 +7,10 @@ use super::outbox::{Outbox, Room};
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
+use quorate_core::sync::Mutex;
 use quorate_core::types::ReplicaId;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -86,7 +87,7 @@ impl PeerConnection {
 
     /// The state of the connection.
     pub fn state(&self) -> ConnectionState {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.lock().clone()
     }
 
     /// Keeps the link connected, forever, and passes received frames to `received`.
@@ -187,7 +188,7 @@ impl PeerConnection {
     }
 
     fn set_state(&self, state: ConnectionState) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
+        *self.state.lock() = state;
     }
 }
 

@@ -2,10 +2,11 @@
 
 use super::{Endpoint, Listed, Party, PeerConnection, Received};
 use quorate_core::crypto::PublicKey;
+use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -37,7 +38,7 @@ impl PeerConnections {
         if let Party::Replica(own) = endpoint.party() {
             listed.remove(&own);
         }
-        let mut links = self.running.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.running.write();
         let key_of = |id: &ReplicaId| listed.get(id).map(|listed| listed.tls_key);
         links.retain(|id, running| key_of(id) == Some(running.tls_key));
         for (id, Listed { tls_key, .. }) in listed {
@@ -52,10 +53,6 @@ impl PeerConnections {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ReplicaId, Running>> {
-        self.running.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether there ever was a connection, also of a former link. Before that, nothing was sent.
     pub fn were_connected(&self) -> bool {
         self.was_connected.load(Ordering::SeqCst)
@@ -63,17 +60,17 @@ impl PeerConnections {
 
     /// Calls a function with each link.
     pub fn for_each(&self, mut call: impl FnMut(&PeerConnection)) {
-        self.read().values().for_each(|running| call(&running.link));
+        self.running.read().values().for_each(|running| call(&running.link));
     }
 
     /// All links, in the order of the replicas.
     pub fn all(&self) -> Vec<Arc<PeerConnection>> {
-        self.read().values().map(|running| Arc::clone(&running.link)).collect()
+        self.running.read().values().map(|running| Arc::clone(&running.link)).collect()
     }
 
     /// The link to a replica.
     pub fn to(&self, replica: ReplicaId) -> Option<Arc<PeerConnection>> {
-        self.read().get(&replica).map(|running| Arc::clone(&running.link))
+        self.running.read().get(&replica).map(|running| Arc::clone(&running.link))
     }
 
     /// Links without tasks, for tests that need no connections.

@@ -2,8 +2,8 @@
 
 use crate::directory::Party;
 use quorate_core::crypto::PublicKey;
+use quorate_core::sync::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Why a connection was refused or failed. The codes in brackets are faults in `docs/faults.md`.
@@ -159,7 +159,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 impl Counters {
     /// Counts an event. If it should be logged, returns the number of suppressed log lines.
     pub fn count(&self, cause: &'static str) -> Option<u64> {
-        let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.0.lock();
         let counter = counters.entry(cause).or_default();
         counter.count += 1;
         if counter.logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
@@ -172,7 +172,7 @@ impl Counters {
 
     /// The counts so far.
     pub fn read(&self) -> BTreeMap<&'static str, u64> {
-        let counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.0.lock();
         counters.iter().map(|(cause, counter)| (*cause, counter.count)).collect()
     }
 }

@@ -8,12 +8,13 @@
 use super::budget::{Budgets, cost_of_message};
 use super::interceptor::Interceptor;
 use super::outboxes::Outboxes;
+use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_message::Author;
 use quorate_net::Party;
 use quorate_replica::DeferredAnswer;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 /// Maximum waiting answers for one recipient. Further ones are dropped; the recipient asks again,
@@ -67,14 +68,14 @@ impl AnswerWorker {
             Author::Replica(id) => Party::Replica(id),
             Author::Client(id) => Party::Client(id),
         };
-        self.0.lock().put(party, answer, Instant::now());
+        self.0.queues.lock().put(party, answer, Instant::now());
         self.0.changed.notify_one();
     }
 }
 
 impl Drop for AnswerWorker {
     fn drop(&mut self) {
-        self.0.lock().is_closed = true;
+        self.0.queues.lock().is_closed = true;
         self.0.changed.notify_one();
     }
 }
@@ -98,7 +99,7 @@ impl Worker {
 
     /// Waits for an answer whose recipient is ready. None when the node stops.
     fn next(&self) -> Option<(Party, DeferredAnswer)> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         while !queues.is_closed {
             let old = queues.take_old(Instant::now());
             let next = queues.take(|party| self.is_ready(party));
@@ -109,14 +110,14 @@ impl Worker {
                 if next.is_some() {
                     return next;
                 }
-                queues = self.lock();
+                queues = self.queues.lock();
                 continue;
             }
             queues = if queues.turns.is_empty() {
-                self.changed.wait(queues).unwrap_or_else(PoisonError::into_inner)
+                ignore_poison(self.changed.wait(queues))
             } else {
                 let waited = self.changed.wait_timeout(queues, RETRY_INTERVAL);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+                ignore_poison(waited).0
             };
         }
         None
@@ -125,10 +126,6 @@ impl Worker {
     /// Whether a recipient is within its budget and reads fast enough.
     fn is_ready(&self, party: Party) -> bool {
         !self.outboxes.is_busy(party) && self.budgets.excess(party.into()).is_zero()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues<DeferredAnswer>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

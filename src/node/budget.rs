@@ -21,12 +21,13 @@
 
 use super::clock::Clock;
 use super::inbox::Source;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, RateLimit, Span};
 use quorate_message::ActiveEpoch;
 use quorate_net::Party;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
@@ -136,11 +137,11 @@ impl Budgets {
 
     /// Adapts the reserves to the members and parameters of a new epoch.
     pub(super) fn follow(&self, epoch: &ActiveEpoch) {
-        *self.reserves.lock().unwrap_or_else(PoisonError::into_inner) = Reserves::of(epoch);
+        *self.reserves.lock() = Reserves::of(epoch);
     }
 
     fn reserves(&self) -> Reserves {
-        *self.reserves.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.reserves.lock()
     }
 
     /// Charges a sender for some work.
@@ -252,11 +253,7 @@ impl Budgets {
             bad_signatures: watch::Sender::new(()),
             long_work: Arc::new(Semaphore::new(1)),
         };
-        operation(self.accounts().entry(source).or_insert_with(account))
-    }
-
-    fn accounts(&self) -> MutexGuard<'_, BTreeMap<Source, Account>> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
+        operation(self.accounts.lock().entry(source).or_insert_with(account))
     }
 }
 

@@ -4,11 +4,12 @@
 //! clients together get a fixed share of each round, so many clients cannot delay the votes of
 //! peers. The work in one step is limited, in total and for each source.
 
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_net::Party;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -178,13 +179,13 @@ impl<T> Inbox<T> {
 
     /// Adds an event of this node itself, ahead of all messages.
     pub(super) fn put_urgent(&self, item: T) {
-        self.lock().urgent.push_back(item);
+        self.queues.lock().urgent.push_back(item);
         self.filled.notify_one();
     }
 
     /// Drops all waiting messages of a source.
     pub(super) fn discard(&self, source: Source) {
-        self.lock().discard(source);
+        self.queues.lock().discard(source);
     }
 
     /// Takes up to `max` messages, and waits for the first one. A closed inbox returns what is
@@ -200,17 +201,17 @@ impl<T> Inbox<T> {
 
     /// Whether any message waits.
     pub(super) fn has_waiting(&self) -> bool {
-        !self.lock().is_empty()
+        !self.queues.lock().is_empty()
     }
 
     /// Current length of the queues.
     pub(super) fn depth(&self) -> Depth {
-        self.lock().depth
+        self.queues.lock().depth
     }
 
     /// Whether the inbox is closed.
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+        self.queues.lock().is_closed
     }
 
     /// Waits until the inbox is closed, for at most `max`; returns whether it is. Only the task
@@ -226,7 +227,7 @@ impl<T> Inbox<T> {
 
     /// Closes the inbox: further messages are refused, also those that wait for room.
     pub(super) fn close(&self) {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         queues.is_closed = true;
         queues.clients_room.notify_waiters();
         queues.by_source.values().for_each(|queue| queue.room.notify_waiters());
@@ -235,23 +236,19 @@ impl<T> Inbox<T> {
 
     /// Takes the waiting messages. None if the inbox is empty and not closed.
     fn take_now(&self, max: usize) -> Option<Vec<T>> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         let is_ready = queues.is_closed || !queues.is_empty();
         is_ready.then(|| queues.take(max))
     }
 
     fn offer(&self, source: Source, item: T, weight: Weight) -> Offered<T> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         let was_empty = queues.is_empty();
         let offered = queues.offer(source, item, weight);
         if was_empty {
             self.filled.notify_one();
         }
         offered
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues<T>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,14 @@
 //! Outgoing messages: an outbox for each peer, and for each connected client.
 
 use bytes::Bytes;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_core::wire;
 use quorate_net::{Outbox, Party, PeerConnections, Room};
 use quorate_replica::{Outgoing, To};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// The outboxes of one node.
@@ -35,7 +36,7 @@ impl Outboxes {
             Outgoing::Peer(to, epoch, message) => {
                 let frame = Bytes::from(message.to_frame(epoch));
                 let mut sent = 0;
-                let excluded = self.excluded.lock().unwrap_or_else(PoisonError::into_inner);
+                let excluded = self.excluded.lock();
                 self.links.for_each(|link| {
                     let is_for_all = to == To::Everyone && !excluded.contains(&link.to());
                     if is_for_all || to == To::Peer(link.to()) {
@@ -47,7 +48,8 @@ impl Outboxes {
                 sent
             }
             Outgoing::Client(client, message) => {
-                let outbox = self.clients().get(&client).map(|client| Arc::clone(&client.outbox));
+                let outbox =
+                    self.clients.lock().get(&client).map(|client| Arc::clone(&client.outbox));
                 let Some(outbox) = outbox else { return 0 };
                 let frame = Bytes::from(wire::encode(&message));
                 let sent = frame.len();
@@ -61,12 +63,12 @@ impl Outboxes {
 
     /// Sends these replicas only messages to them alone.
     pub(super) fn exclude(&self, replicas: impl Iterator<Item = ReplicaId>) {
-        *self.excluded.lock().unwrap_or_else(PoisonError::into_inner) = replicas.collect();
+        *self.excluded.lock() = replicas.collect();
     }
 
     /// Whether this client is connected.
     pub(super) fn has_client(&self, client: ClientId) -> bool {
-        self.clients().contains_key(&client)
+        self.clients.lock().contains_key(&client)
     }
 
     /// Whether messages to this party pile up, because it reads too slowly.
@@ -74,7 +76,7 @@ impl Outboxes {
         match party {
             Party::Replica(id) => self.links.to(id).is_some_and(|link| link.outbox().is_busy()),
             Party::Client(id) => {
-                self.clients().get(&id).is_some_and(|client| client.outbox.is_busy())
+                self.clients.lock().get(&id).is_some_and(|client| client.outbox.is_busy())
             }
         }
     }
@@ -90,18 +92,18 @@ impl Outboxes {
         let outbox = Arc::new(Outbox::new(Room::CLIENT));
         let (connection, replaced) = oneshot::channel();
         let entry = ClientOutbox { outbox: Arc::clone(&outbox), _connection: connection };
-        self.clients().insert(client, entry);
+        self.clients.lock().insert(client, entry);
         (outbox, replaced)
     }
 
     /// Ends the connection of a client.
     pub(super) fn disconnect(&self, client: ClientId) {
-        self.clients().remove(&client);
+        self.clients.lock().remove(&client);
     }
 
     /// Removes the outbox of a closed connection, unless a newer connection replaced it.
     pub(super) fn close(&self, client: ClientId, outbox: &Arc<Outbox>) {
-        let mut clients = self.clients();
+        let mut clients = self.clients.lock();
         if clients.get(&client).is_some_and(|current| Arc::ptr_eq(&current.outbox, outbox)) {
             clients.remove(&client);
         }
@@ -116,10 +118,6 @@ impl Outboxes {
     }
 
     pub(super) fn connected_clients(&self) -> usize {
-        self.clients().len()
-    }
-
-    fn clients(&self) -> MutexGuard<'_, BTreeMap<ClientId, ClientOutbox>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clients.lock().len()
     }
 }

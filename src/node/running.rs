@@ -3,10 +3,11 @@
 use crate::NodeError;
 use crate::event::Event;
 use crate::inbox::Inbox;
+use quorate_core::sync::Mutex;
 use quorate_net::status::{EvidenceRecord, Status};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -130,10 +131,10 @@ impl Published {
     }
 
     pub(crate) fn evidence(&self) -> Arc<Vec<EvidenceRecord>> {
-        Arc::clone(&self.evidence.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.evidence.lock())
     }
 
     pub(crate) fn set_evidence(&self, evidence: Vec<EvidenceRecord>) {
-        *self.evidence.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(evidence);
+        *self.evidence.lock() = Arc::new(evidence);
     }
 }

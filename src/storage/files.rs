@@ -11,10 +11,11 @@
 
 use crate::file_system::{FileSystem, Handle};
 use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Bytes of a page. Free space is counted in pages.
 const PAGE_BYTES: usize = 4096;
@@ -118,13 +119,9 @@ impl Files {
         Files { machine: Arc::new(Mutex::new(machine)), process: 0 }
     }
 
-    fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the machine, if this process is still running.
     fn running(&self) -> io::Result<MutexGuard<'_, Machine>> {
-        let machine = self.machine();
+        let machine = self.machine.lock();
         if machine.process == self.process { Ok(machine) } else { Err(ended()) }
     }
 
@@ -147,7 +144,7 @@ impl Files {
 
     /// Ends the current process, and returns the file system for the next one.
     pub fn restart(&self) -> Files {
-        let mut machine = self.machine();
+        let mut machine = self.machine.lock();
         machine.process += 1;
         machine.operations_left = None;
         Files { machine: Arc::clone(&self.machine), process: machine.process }
@@ -155,13 +152,13 @@ impl Files {
 
     /// Ends the process during the operation after this many.
     pub fn end_after(&self, operations: u64) {
-        self.machine().operations_left = Some(operations);
+        self.machine.lock().operations_left = Some(operations);
     }
 
     /// Simulates a power failure. `kept` is the share of unsynced sectors and names that remain,
     /// per thousand.
     pub fn lose_power(&self, kept: u64) {
-        let machine = &mut *self.machine();
+        let machine = &mut *self.machine.lock();
         machine.process += 1;
         (machine.operations_left, machine.ignores_syncs) = (None, false);
         for change in std::mem::take(&mut machine.changes) {
@@ -186,7 +183,7 @@ impl Files {
 
     /// Copies the disk. The seed decides which data faults destroy on the copy.
     pub fn copy(&self, seed: u64) -> Files {
-        let machine = Machine { random: Random::new(seed), ..self.machine().clone() };
+        let machine = Machine { random: Random::new(seed), ..self.machine.lock().clone() };
         let process = machine.process;
         Files { machine: Arc::new(Mutex::new(machine)), process }
     }
@@ -195,23 +192,23 @@ impl Files {
     ///
     /// With `copies_on_write`, overwriting a page needs a free page too.
     pub fn set_free(&self, pages: Option<usize>, copies_on_write: bool) {
-        let mut machine = self.machine();
+        let mut machine = self.machine.lock();
         (machine.free, machine.copies_on_write) = (pages, copies_on_write);
     }
 
     /// Makes the sync after this many fail; none for no failure.
     pub fn fail_sync(&self, after: Option<u64>) {
-        self.machine().good_syncs = after;
+        self.machine.lock().good_syncs = after;
     }
 
     /// Makes the operation after this many fail, not counting syncs; none for no failure.
     pub fn fail_operation(&self, after: Option<u64>) {
-        self.machine().good_operations = after;
+        self.machine.lock().good_operations = after;
     }
 
     /// Makes the disk ignore syncs. `false` writes everything and ends that.
     pub fn ignore_syncs(&self, ignores: bool) {
-        let machine = &mut *self.machine();
+        let machine = &mut *self.machine.lock();
         if machine.ignores_syncs && !ignores {
             machine.files.values_mut().for_each(File::sync);
             for change in std::mem::take(&mut machine.changes) {
@@ -223,7 +220,7 @@ impl Files {
 
     /// Damages a random sector of a file in this path: flips a bit or fills it with zeros.
     pub fn corrupt(&self, path: &Path) {
-        let machine = &mut *self.machine();
+        let machine = &mut *self.machine.lock();
         let below = machine.names.iter().filter(|(name, _)| name.starts_with(path));
         let mut used: Vec<(u64, usize)> = Vec::new();
         for id in below.filter_map(|(_, entry)| entry.file()) {
@@ -249,12 +246,12 @@ impl Files {
 
     /// Returns the number of syncs so far.
     pub fn syncs(&self) -> u64 {
-        self.machine().syncs
+        self.machine.lock().syncs
     }
 
     /// Returns the paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
-        let machine = self.machine();
+        let machine = self.machine.lock();
         let files = machine.names.iter().filter(|(_, entry)| entry.file().is_some());
         files.map(|(path, _)| path.clone()).collect()
     }
@@ -609,7 +606,7 @@ impl FileSystem for Files {
     }
 
     fn randomize(&self, bytes: &mut [u8]) {
-        let mut machine = self.machine();
+        let mut machine = self.machine.lock();
         bytes.iter_mut().for_each(|byte| *byte = machine.random.below(256) as u8);
     }
 }

@@ -5,8 +5,9 @@
 use super::backlog::Backlog;
 use super::error::StorageError;
 use super::states::{Job, States};
+use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::{Digest, Seq};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -94,7 +95,7 @@ impl StateWriter {
         {
             self.queue.shut_down();
         }
-        !self.queue.lock().backlog.is_empty()
+        !self.queue.state.lock().backlog.is_empty()
     }
 
     /// Queues a job. After a reported failure, jobs are ignored.
@@ -104,7 +105,7 @@ impl StateWriter {
 
     /// Number of queued states.
     pub(super) fn waiting(&self) -> usize {
-        self.queue.lock().backlog.states()
+        self.queue.state.lock().backlog.states()
     }
 }
 
@@ -128,12 +129,8 @@ impl QueueState {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn push(&self, job: Job) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return;
         }
@@ -149,13 +146,13 @@ impl Queue {
 
     /// Accepts no more jobs. Queued ones are still done.
     fn finish(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// Accepts no more jobs, and drops the queued ones.
     fn shut_down(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.backlog.clear();
     }
@@ -163,16 +160,16 @@ impl Queue {
     /// Waits for jobs and takes them. Returns none if the queue is closed and empty.
     fn take(&self) -> Vec<Job> {
         let waiting = |state: &mut QueueState| state.backlog.is_empty() && !state.is_closed;
-        let state = self.changed.wait_while(self.lock(), waiting);
-        state.unwrap_or_else(PoisonError::into_inner).backlog.take(MAX_JOBS)
+        let state = self.changed.wait_while(self.state.lock(), waiting);
+        ignore_poison(state).backlog.take(MAX_JOBS)
     }
 
     /// Returns jobs to the queue and waits for a retry. Returns whether the queue is still open.
     fn wait_for_room(&self, jobs: Vec<Job>, pause: Duration) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.backlog.put_back(jobs);
         let waited = self.changed.wait_timeout_while(state, pause, |state| !state.is_closed);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
+        !ignore_poison(waited).0.is_closed
     }
 }
 
@@ -194,7 +191,7 @@ impl<'a> Throttle<'a> {
         let left = if states > 1 {
             Duration::ZERO
         } else {
-            MAX_PAUSE.min(queue.lock().interval / INTERVAL_DIVISOR)
+            MAX_PAUSE.min(queue.state.lock().interval / INTERVAL_DIVISOR)
         };
         Throttle { queue, since: Instant::now(), left }
     }
@@ -209,13 +206,13 @@ impl<'a> Throttle<'a> {
     }
 
     fn pause(&mut self, worked: Duration) {
-        let state = self.queue.lock();
+        let state = self.queue.state.lock();
         if state.may_pause() {
             let pause = (worked * PAUSE_FACTOR).min(self.left);
             self.left -= pause;
             let waited =
                 self.queue.changed.wait_timeout_while(state, pause, |state| state.may_pause());
-            drop(waited.unwrap_or_else(PoisonError::into_inner));
+            drop(ignore_poison(waited));
         }
     }
 }
@@ -269,7 +266,7 @@ impl Writer {
         let opened = if self.is_full { self.reopen() } else { Outcome::Done };
         let outcome = match opened {
             Outcome::Done => {
-                let jobs = queue.lock().backlog.take(MAX_JOBS);
+                let jobs = queue.state.lock().backlog.take(MAX_JOBS);
                 self.carry_out(jobs, &mut || ())
             }
             Outcome::Full(_) | Outcome::Failed => opened,
@@ -277,7 +274,7 @@ impl Writer {
         match outcome {
             Outcome::Done => true,
             Outcome::Full(jobs) => {
-                queue.lock().backlog.put_back(jobs);
+                queue.state.lock().backlog.put_back(jobs);
                 true
             }
             Outcome::Failed => false,
@@ -380,12 +377,12 @@ mod tests {
         assert_eq!(left(&[save_job(1)]), Duration::ZERO, "the interval is unknown yet");
         std::thread::sleep(Duration::from_millis(8));
         queue.push(save_job(2));
-        let interval = queue.lock().interval;
+        let interval = queue.state.lock().interval;
         assert!(interval >= Duration::from_millis(8));
         let jobs = [Job::Forget(Seq(1)), save_job(2)];
         assert_eq!(left(&jobs), (interval / INTERVAL_DIVISOR).min(MAX_PAUSE));
         assert_eq!(left(&[save_job(1), save_job(2)]), Duration::ZERO, "the thread is late");
-        queue.lock().interval = LONG;
+        queue.state.lock().interval = LONG;
         assert_eq!(left(&jobs), MAX_PAUSE);
     }
 
@@ -408,7 +405,7 @@ mod tests {
             let queue = Queue::default();
             std::thread::scope(|scope| {
                 let pausing = scope.spawn(|| throttle(&queue, LONG).pause(LONG));
-                while !pausing.is_finished() && queue.lock().may_pause() {
+                while !pausing.is_finished() && queue.state.lock().may_pause() {
                     std::thread::sleep(Duration::from_millis(5));
                     interrupt(&queue);
                 }
