@@ -45,11 +45,11 @@ struct RawClient {
 }
 
 table!(RawSettings of Settings {
-    retry_interval: Time,
+    retry_interval: Time > 0,
     max_retry_interval: Time,
-    timeout: Time,
-    read_timeout: Time,
-    proof_timeout: Time,
+    timeout: Time > 0,
+    read_timeout: Time > 0,
+    proof_timeout: Time > 0,
 });
 
 impl ClientConfig {
@@ -61,17 +61,8 @@ impl ClientConfig {
         let cluster = ClusterFile::load(&cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ClientId(raw.id);
+        raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
         let settings: Settings = raw.settings.into();
-        let times = [
-            ("retry_interval", settings.retry_interval),
-            ("timeout", settings.timeout),
-            ("read_timeout", settings.read_timeout),
-            ("proof_timeout", settings.proof_timeout),
-        ];
-        if let Some((name, _)) = times.iter().find(|(_, time)| time.0 == 0) {
-            let what = format!("settings.{name} must be greater than 0, e.g. 500ms or 5s");
-            return Err(wrong(path, what));
-        }
         if settings.max_retry_interval < settings.retry_interval {
             let what = "settings.max_retry_interval must not be less than settings.retry_interval";
             return Err(wrong(path, what.to_string()));

@@ -8,13 +8,8 @@
 use super::ClusterFile;
 use super::text::written;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{Epoch, Span};
+use quorate_core::types::Epoch;
 use quorate_net::Listed;
-use std::time::Duration;
-
-fn span(span: Span) -> String {
-    written(Duration::from_micros(span.0))
-}
 
 /// Quotes a text for TOML.
 fn quoted(text: &str) -> String {
@@ -94,8 +89,8 @@ rotation = {rotation}
         result_bytes = parameters.result_bytes,
         data_bytes = parameters.data_bytes,
         history_bytes = parameters.history_bytes,
-        time_tolerance = span(parameters.time_tolerance),
-        recovery_spacing = span(parameters.recovery_spacing),
+        time_tolerance = written(parameters.time_tolerance),
+        recovery_spacing = written(parameters.recovery_spacing),
         rotation = parameters.rotation,
     );
     text += "

@@ -5,7 +5,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 use std::time::Duration;
 
 /// A duration in a file, such as `"200ms"` or `"1m 30s"`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Time(Span);
 
 impl From<Span> for Time {
@@ -56,13 +56,30 @@ pub fn written(time: impl Into<Duration>) -> String {
 }
 
 /// Declares a table of settings in a file. Missing settings have their defaults.
+///
+/// `require_positive` refuses a zero in each setting that is declared with `> 0`.
 #[macro_export]
 macro_rules! table {
-    ($raw:ident of $target:ty { $($field:ident: $kind:ty),* $(,)? }) => {
+    ($raw:ident of $target:ty { $($field:ident: $kind:ty $(> $zero:literal)?),* $(,)? }) => {
         #[derive(serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         struct $raw {
             $($field: $kind),*
+        }
+
+        #[allow(dead_code, unused_variables)]
+        impl $raw {
+            fn require_positive(&self, table: &str) -> Result<(), String> {
+                $($(if self.$field == <$kind>::default() {
+                    return Err(format!(
+                        "{table}.{} must be greater than {}: write a larger value, or remove the \
+                         line for the default",
+                        stringify!($field),
+                        $zero
+                    ));
+                })?)*
+                Ok(())
+            }
         }
 
         impl Default for $raw {

@@ -138,31 +138,31 @@ struct RawReplica {
 table!(RawLog of Log { format: LogFormat, level: String });
 
 table!(RawSettings of Settings {
-    view_change_timeout: Time,
+    view_change_timeout: Time > 0,
     max_view_change_timeout: Time,
-    status_interval: Time,
-    fetch_timeout: Time,
-    pipeline: u64,
-    eager_batches: u64,
+    status_interval: Time > 0,
+    fetch_timeout: Time > 0,
+    pipeline: u64 > 0,
+    eager_batches: u64 > 0,
     batching_delay: Time,
     shared_checks_min_requests: usize,
-    shared_checks_timeout: Time,
+    shared_checks_timeout: Time > 0,
     vote_reservation: u64,
-    slow_primary_factor: u64,
-    slow_primary_min_delay: Time,
+    slow_primary_factor: u64 > 0,
+    slow_primary_min_delay: Time > 0,
 });
 
 table!(RawLimits of Limits {
-    handshake_timeout: Time,
-    max_handshakes: usize,
-    max_handshakes_per_address: usize,
-    max_client_connections: usize,
-    max_connections_per_client: usize,
-    max_replica_connections_per_second: u32,
-    max_client_connections_per_second: u32,
+    handshake_timeout: Time > 0,
+    max_handshakes: usize > 0,
+    max_handshakes_per_address: usize > 0,
+    max_client_connections: usize > 0,
+    max_connections_per_client: usize > 0,
+    max_replica_connections_per_second: u32 > 0,
+    max_client_connections_per_second: u32 > 0,
     replica_idle_timeout: Time,
     client_keepalive: Time,
-    message_timeout: Time,
+    message_timeout: Time > 0,
 });
 
 table!(RawStorage of StorageSettings { segment_bytes: u64 });
@@ -186,6 +186,8 @@ impl ReplicaConfig {
                 ),
             ));
         };
+        raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
+        raw.limits.require_positive("limits").map_err(|what| wrong(path, what))?;
         let config = ReplicaConfig {
             path: path.to_path_buf(),
             cluster,
@@ -215,36 +217,6 @@ impl ReplicaConfig {
         self.log.filter()?;
         self.require_separate_data()?;
         let settings = &self.settings;
-        let positive = [
-            ("settings.view_change_timeout", settings.view_change_timeout.0),
-            ("settings.status_interval", settings.status_interval.0),
-            ("settings.fetch_timeout", settings.fetch_timeout.0),
-            ("settings.pipeline", settings.pipeline),
-            ("settings.eager_batches", settings.eager_batches),
-            ("settings.shared_checks_timeout", settings.shared_checks_timeout.0),
-            ("settings.slow_primary_factor", settings.slow_primary_factor),
-            ("settings.slow_primary_min_delay", settings.slow_primary_min_delay.0),
-            ("limits.max_handshakes", self.limits.max_handshakes as u64),
-            ("limits.max_handshakes_per_address", self.limits.max_handshakes_per_address as u64),
-            ("limits.max_client_connections", self.limits.max_client_connections as u64),
-            ("limits.max_connections_per_client", self.limits.max_connections_per_client as u64),
-            (
-                "limits.max_client_connections_per_second",
-                u64::from(self.limits.max_client_connections_per_second),
-            ),
-            (
-                "limits.max_replica_connections_per_second",
-                u64::from(self.limits.max_replica_connections_per_second),
-            ),
-            ("limits.handshake_timeout", self.limits.handshake_timeout.as_micros() as u64),
-            ("limits.message_timeout", self.limits.message_timeout.as_micros() as u64),
-        ];
-        if let Some((name, _)) = positive.iter().find(|(_, value)| *value == 0) {
-            return Err(format!(
-                "{name} must be greater than 0: write a larger value, or remove the line for the \
-                 default"
-            ));
-        }
         // TCP sends probes in intervals of a third of this time, in whole seconds.
         if self.limits.client_keepalive.as_secs() < 3 {
             return Err("limits.client_keepalive must be at least 3s".to_string());
