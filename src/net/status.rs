@@ -6,6 +6,7 @@ use quorate_core::wire::{self, List};
 use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The status of a node at a recent moment. All times are in milliseconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -37,17 +38,13 @@ pub struct Status {
     pub active: bool,
     /// Primary of that view.
     pub primary: u16,
-    /// `primary` or `backup`.
-    pub role: String,
-    /// `starting`, `awaiting_next_epoch`, `voting` or `halted`.
-    pub participation: String,
-    /// `running`, or why the replica handles no messages: `disk full`, `disk read-only`, `stopped`,
-    /// or `stopped: ` and the error.
-    pub run_state: String,
-    /// Why checkpoints cannot be written: `disk full` or `disk read-only`. Meanwhile the replica
-    /// signs none. Absent if they can be written.
+    pub role: Role,
+    pub participation: Participation,
+    pub run_state: RunState,
+    /// Why checkpoints cannot be written. Meanwhile the replica signs none. Absent if they can be
+    /// written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checkpoint_write_error: Option<String>,
+    pub checkpoint_write_error: Option<DiskProblem>,
     /// Last executed sequence number.
     pub executed: u64,
     /// Sequence number of the stable checkpoint.
@@ -84,6 +81,63 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<ClientsStatus>,
 }
+
+/// The role of a replica in its view.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    Primary,
+    Backup,
+}
+
+/// Whether a replica may vote, or why not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Participation {
+    /// The replica queries its peers before it votes.
+    Starting,
+    /// The replica has no voting key in this epoch.
+    AwaitingNextEpoch,
+    Voting,
+    /// The replica has lost data, runs on an old copy of its data, or runs twice.
+    Halted,
+    /// Reported by another version, or by a faulty replica.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Whether a replica handles messages, or why not.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunState {
+    Running,
+    /// The replica waits until it can write its log.
+    #[serde(untagged)]
+    Blocked(DiskProblem),
+    /// Holds a text for people: `stopped`, followed by the error if there was one.
+    #[serde(untagged)]
+    Stopped(String),
+}
+
+/// Why a replica cannot write to its disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DiskProblem {
+    #[serde(rename = "disk full")]
+    Full,
+    #[serde(rename = "disk read-only")]
+    ReadOnly,
+}
+
+macro_rules! display_as_in_json {
+    ($($name:ident),*) => {$(
+        impl fmt::Display for $name {
+            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.serialize(out)
+            }
+        }
+    )*};
+}
+display_as_in_json!(Role, Participation, RunState, DiskProblem);
 
 /// The clients, as a replica reports them to one of them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -228,7 +282,7 @@ impl Status {
 
     /// Whether the replica may vote.
     pub fn is_voting(&self) -> bool {
-        self.participation == VOTING
+        self.participation == Participation::Voting
     }
 
     /// How many sequence numbers the replica is behind the highest one that a correct peer has
@@ -244,7 +298,7 @@ impl Status {
     /// replicas, itself included.
     pub fn not_ready_reasons(&self, quorum: usize) -> Vec<String> {
         let mut reasons = Vec::new();
-        if self.run_state != RUNNING {
+        if self.run_state != RunState::Running {
             reasons.push(format!("it handles no messages: {}", self.run_state));
         } else if self.is_stalled() {
             let seconds = self.age_ms / 1_000;
@@ -284,12 +338,6 @@ pub fn highest_credible(reported: impl Iterator<Item = u64>, max_faulty: usize) 
 /// Milliseconds without a step, after a timer has expired, from which a replica counts as stalled.
 /// The usual cause is a disk that hangs.
 const STALLED_MS: u64 = 10_000;
-
-/// Value of [`Status::run_state`] while the replica handles messages.
-pub const RUNNING: &str = "running";
-
-/// Value of [`Status::participation`] while the replica may vote.
-pub const VOTING: &str = "voting";
 
 impl EvidenceSummary {
     /// Summarises evidence.
@@ -350,6 +398,27 @@ pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+
+    #[test]
+    fn run_state_has_the_same_text_in_json_and_on_screen() {
+        for (text, state) in [
+            ("running", RunState::Running),
+            ("disk full", RunState::Blocked(DiskProblem::Full)),
+            ("disk read-only", RunState::Blocked(DiskProblem::ReadOnly)),
+            ("stopped: why", RunState::Stopped("stopped: why".to_owned())),
+        ] {
+            assert_eq!(status_with(0, &json!({ "run_state": text })).run_state, state);
+            assert_eq!(json!(state), text);
+            assert_eq!(state.to_string(), text);
+        }
+    }
+
+    #[test]
+    fn replica_with_unknown_participation_does_not_count_as_voting() {
+        let status = status_with(0, &json!({ "participation": "all is well" }));
+        assert!(!status.is_voting());
+        assert_eq!(status.participation.to_string(), "unknown");
+    }
 
     #[test]
     fn lag_ignores_numbers_that_only_faulty_peers_report() {

@@ -22,7 +22,7 @@ use super::{NodeError, Published};
 use quorate_core::types::{Digest, Epoch, Instant, Seq, Span};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
-use quorate_net::status::{self, PeerStatus, Status, TimerStatus};
+use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
 use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
 use quorate_replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
 use quorate_storage::{Storage, StorageError};
@@ -88,7 +88,7 @@ pub(super) struct EventLoop {
     pub(super) published: Arc<Published>,
     pub(super) publish_due: Instant,
     /// Why checkpoints cannot be written, if the disk is full or read-only.
-    pub(super) checkpoint_write_error: Option<&'static str>,
+    pub(super) checkpoint_write_error: Option<DiskProblem>,
     pub(super) verifier: Arc<CurrentVerifier>,
     pub(super) check_worker: CheckWorker,
     pub(super) answer_worker: AnswerWorker,
@@ -108,11 +108,11 @@ impl EventLoop {
     /// Runs until the inbox is closed or an error stops the node.
     pub(super) async fn run(mut self, first: Effects) -> Result<(), NodeError> {
         let result = self.run_steps(first).await;
-        let run_state = match &result {
+        let text = match &result {
             Ok(()) => "stopped".to_owned(),
             Err(error) => format!("stopped: {error}"),
         };
-        self.publish_now(&run_state);
+        self.publish_now(RunState::Stopped(text));
         result
     }
 
@@ -123,7 +123,7 @@ impl EventLoop {
             if *self.replica.participation() == Participation::Halted {
                 return Err(NodeError::RolledBack);
             }
-            self.publish_if_due(status::RUNNING);
+            self.publish_if_due();
             let deadline = self.next_deadline();
             let events = tokio::select! {
                 biased;
@@ -385,7 +385,7 @@ impl EventLoop {
                         );
                     }
                     was_full = true;
-                    self.publish_now(report::disk_problem(&error));
+                    self.publish_now(RunState::Blocked(report::disk_problem(&error)));
                     if self.inbox.wait_until_closed(DISK_FULL_RETRY).await {
                         return Err(NodeError::DiskFullAtStop(error));
                     }
@@ -437,21 +437,21 @@ impl EventLoop {
         }
     }
 
-    fn publish_if_due(&mut self, run_state: &str) {
+    fn publish_if_due(&mut self) {
         let now = self.clock.now().instant;
         if now >= self.publish_due {
             self.publish_due = now.plus(PUBLISH_INTERVAL);
-            self.publish_now(run_state);
+            self.publish_now(RunState::Running);
         }
     }
 
-    fn publish_now(&mut self, run_state: &str) {
+    fn publish_now(&mut self, run_state: RunState) {
         let now = self.clock.now().instant;
         let primary = self.replica.epoch().committee().primary(self.replica.view()).0;
         self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
         let status = Status {
-            run_state: run_state.to_owned(),
-            checkpoint_write_error: self.checkpoint_write_error.map(str::to_owned),
+            run_state,
+            checkpoint_write_error: self.checkpoint_write_error,
             uptime_ms: milliseconds(Span(now.0)),
             next_deadline_ms: milliseconds(self.replica.next_deadline().since(now)),
             view_change_timer: self.replica.view_change_due().map(|due| TimerStatus {

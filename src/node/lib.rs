@@ -83,7 +83,7 @@ mod tests;
 pub use builder::NodeBuilder;
 pub use error::NodeError;
 pub use quorate_config::ConfigError;
-pub use quorate_net::status::Status;
+pub use quorate_net::status::{DiskProblem, Participation, Role, RunState, Status};
 pub use running::Node;
 
 /// For Quorate's own binary and tests. Not part of the public API.

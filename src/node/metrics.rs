@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_message::Reject;
 use quorate_net::Party;
-use quorate_net::status::{RUNNING, Status};
+use quorate_net::status::{RunState, Status};
 use quorate_replica::ViewChangeReason;
 use std::sync::atomic::AtomicU64;
 
@@ -303,7 +303,8 @@ impl Metrics {
         self.view.set(signed(status.view));
         self.is_primary.set(i64::from(status.is_primary()));
         self.is_voting.set(i64::from(status.is_voting()));
-        self.is_running.set(i64::from(status.run_state == RUNNING && !status.is_stalled()));
+        self.is_running
+            .set(i64::from(status.run_state == RunState::Running && !status.is_stalled()));
         self.can_write_checkpoints.set(i64::from(status.checkpoint_write_error.is_none()));
         self.executed_seq.set(signed(status.executed));
         self.stable_checkpoint_seq.set(signed(status.stable));

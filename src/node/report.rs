@@ -7,8 +7,8 @@ use quorate_message::genesis::PROTOCOL_VERSIONS;
 use quorate_message::{EpochProof, Evidence, SavedEvidence, Verified};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
-    ChangeStatus, ClientsStatus, EvidenceRecord, EvidenceSummary, MemoryStatus, RUNNING, Status,
-    VOTING, hex,
+    self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
+    Role, RunState, Status, hex,
 };
 use quorate_replica::{NextEpoch, Participation, Replica};
 use quorate_storage::StorageError;
@@ -44,9 +44,9 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16) -> Sta
         view: replica.view().0,
         active: replica.is_active(),
         primary,
-        role: if id == primary { "primary" } else { "backup" }.to_owned(),
-        participation: participation_name(replica.participation()).to_owned(),
-        run_state: RUNNING.to_owned(),
+        role: if id == primary { Role::Primary } else { Role::Backup },
+        participation: participation_of(replica),
+        run_state: RunState::Running,
         checkpoint_write_error: None,
         executed: replica.executed().0,
         stable: replica.stable().0,
@@ -106,17 +106,16 @@ pub(super) fn evidence_of(replica: &Replica) -> Vec<EvidenceRecord> {
     replica.evidence().iter().map(record).collect()
 }
 
-/// Why the disk takes no data, in two words.
-pub(super) fn disk_problem(error: &StorageError) -> &'static str {
-    if error.is_read_only() { "disk read-only" } else { "disk full" }
+pub(super) fn disk_problem(error: &StorageError) -> DiskProblem {
+    if error.is_read_only() { DiskProblem::ReadOnly } else { DiskProblem::Full }
 }
 
-fn participation_name(participation: &Participation) -> &'static str {
-    match participation {
-        Participation::Starting { .. } => "starting",
-        Participation::AwaitingNextEpoch => "awaiting_next_epoch",
-        Participation::Voting => VOTING,
-        Participation::Halted => "halted",
+fn participation_of(replica: &Replica) -> status::Participation {
+    match replica.participation() {
+        Participation::Starting { .. } => status::Participation::Starting,
+        Participation::AwaitingNextEpoch => status::Participation::AwaitingNextEpoch,
+        Participation::Voting => status::Participation::Voting,
+        Participation::Halted => status::Participation::Halted,
     }
 }
 

@@ -38,7 +38,7 @@ async fn node_reports_health_status_and_metrics() {
     assert_eq!(code, 200);
     let status: Status = serde_json::from_str(&status).expect("a status");
     let role = if status.primary == 1 { "primary" } else { "backup" };
-    assert_eq!((status.id, status.role.as_str()), (1, role));
+    assert_eq!((status.id, status.role.to_string().as_str()), (1, role));
     assert_eq!(status.peers.len(), 3);
     assert!(status.executed >= 20);
     assert!(status.stable_certificate.is_some());

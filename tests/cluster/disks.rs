@@ -6,6 +6,7 @@ use crate::support::{
     replica_processes, status_of, until,
 };
 use quorate_client::KeyValueClient;
+use quorate_node::{DiskProblem, RunState};
 use quorate_testkit::internal::{ProcessError, Processes, admin};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -239,7 +240,7 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
         let key = (number % 4).to_be_bytes();
         client.put(&key, &[7; 100_000]).await.expect("a quorum runs");
         let status = tokio::task::block_in_place(|| admin::status(processes.admin(FAULTY)));
-        status.is_ok_and(|status| status.run_state == "disk full")
+        status.is_ok_and(|status| status.run_state == RunState::Blocked(DiskProblem::Full))
     })
     .await;
     for number in 0..5u32 {

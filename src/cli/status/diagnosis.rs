@@ -4,7 +4,7 @@
 use super::row::Row;
 use crate::cli::duration::span;
 use quorate_core::types::Committee;
-use quorate_net::status::Status;
+use quorate_net::status::{RunState, Status};
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(rows: &[Row], committee: Committee) -> Vec<String> {
@@ -45,7 +45,7 @@ fn pending_step<'a>(
         1 => "1 client request pending".to_owned(),
         count => format!("{count} client requests pending"),
     };
-    if status.run_state != quorate_net::status::RUNNING {
+    if status.run_state != RunState::Running {
         return format!("replica {id} processes nothing: {}", status.run_state);
     }
     if status.is_stalled() {

@@ -8,8 +8,8 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Wire};
 use quorate_message::{CheckpointCertificate, EpochProof, Verifier};
-use quorate_net::status::Status;
 use quorate_net::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
+use quorate_net::status::{DiskProblem, Participation, RunState, Status};
 use quorate_session::links::verifier_after;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -269,14 +269,14 @@ pub(in crate::cli) fn problem(
     if status.id != id.0 {
         return Some(format!("claims to be replica {}", status.id));
     }
-    if status.run_state != quorate_net::status::RUNNING {
-        return Some(status.run_state.clone());
+    if status.run_state != RunState::Running {
+        return Some(status.run_state.to_string());
     }
     if status.is_stalled() {
         return Some(STALLED.to_owned());
     }
     if !status.is_voting() {
-        return Some(status.participation.clone());
+        return Some(status.participation.to_string());
     }
     if status.diverged {
         return Some("diverged".to_owned());
@@ -289,7 +289,7 @@ pub(in crate::cli) fn problem(
     if connected < needed && status.peers.len() >= needed {
         return Some(CUT_OFF.to_owned());
     }
-    status.checkpoint_write_error.clone()
+    status.checkpoint_write_error.map(|disk| disk.to_string())
 }
 
 fn last_view_change_text(status: &Status) -> Option<String> {
@@ -328,8 +328,11 @@ fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> 
                  whether its host is compromised"
             )
         }
-        Ok(status) if status.run_state != quorate_net::status::RUNNING => {
-            format!("replica {id}: {}", disk_advice(&status.run_state))
+        Ok(Status { run_state: RunState::Blocked(disk), .. }) => {
+            format!("replica {id}: {}", disk_advice(*disk))
+        }
+        Ok(Status { run_state: RunState::Stopped(_), .. }) => {
+            format!("replica {id}: it has stopped; its log has the reason")
         }
         Ok(_) if problem == STALLED => format!(
             "replica {id} answers but processes nothing: check its disk, which may hang, and its \
@@ -338,16 +341,16 @@ fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> 
         Ok(_) if problem == CUT_OFF => format!(
             "replica {id} reaches too few of the others to take part: restore the network between them"
         ),
-        Ok(status) if status.participation == "starting" => format!(
+        Ok(status) if status.participation == Participation::Starting => format!(
             "replica {id} queries the others before it votes: wait; if that does not end, start \
              the \
              missing replicas"
         ),
-        Ok(status) if status.participation == "awaiting_next_epoch" => format!(
+        Ok(status) if status.participation == Participation::AwaitingNextEpoch => format!(
             "replica {id} lost its disk and votes again in the next epoch: wait; the end of this \
              epoch needs {quorum} other replicas"
         ),
-        Ok(status) if status.participation == "halted" => format!(
+        Ok(status) if status.participation == Participation::Halted => format!(
             "replica {id} has lost data, runs on an old copy of its data, or runs twice: make sure \
              that no other process uses its keys, then start it once with 'quorate node --recover'"
         ),
@@ -361,8 +364,8 @@ fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> 
              check \
              its log"
         ),
-        Ok(Status { checkpoint_write_error: Some(error), .. }) if problem == error => {
-            format!("replica {id} cannot write checkpoints: {}", disk_advice(error))
+        Ok(Status { checkpoint_write_error: Some(disk), .. }) if *problem == disk.to_string() => {
+            format!("replica {id} cannot write checkpoints: {}", disk_advice(*disk))
         }
         Ok(_) => format!(
             "replica {id} is faulty ({problem}): run 'quorate evidence list', stop the replica, \
@@ -373,13 +376,12 @@ fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> 
 }
 
 /// Recommended action for a replica that cannot write to its disk.
-fn disk_advice(error: &str) -> &'static str {
-    match error {
-        "disk full" => "its disk is full; free some space, and it continues by itself",
-        "disk read-only" => {
+fn disk_advice(problem: DiskProblem) -> &'static str {
+    match problem {
+        DiskProblem::Full => "its disk is full; free some space, and it continues by itself",
+        DiskProblem::ReadOnly => {
             "its disk is read-only; mount it writable, and the replica continues by itself"
         }
-        _ => "it has stopped; its log has the reason",
     }
 }
 

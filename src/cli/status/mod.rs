@@ -221,7 +221,7 @@ fn cells(row: &Row) -> Vec<String> {
     vec![
         row.id.to_string(),
         state,
-        status.role.clone(),
+        status.role.to_string(),
         view,
         status.executed.to_string(),
         row.lag.map_or_else(none, |lag| lag.to_string()),
