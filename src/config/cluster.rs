@@ -22,9 +22,7 @@ pub struct ClusterFile {
     pub parameters: Parameters,
     /// The first administrators.
     pub admins: Admins,
-    /// The replicas.
     pub replicas: Vec<ReplicaEntry>,
-    /// The clients.
     pub clients: Vec<ClientEntry>,
     /// Replicas that joined later. They only help to find the cluster.
     pub joined: Vec<(ReplicaId, Listed)>,

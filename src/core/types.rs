@@ -95,7 +95,6 @@ impl Epoch {
     /// The first epoch of a cluster.
     pub const FIRST: Epoch = Epoch(0);
 
-    /// The next epoch.
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
     }
@@ -107,7 +106,6 @@ impl Seq {
     /// The state before the first batch.
     pub const GENESIS: Seq = Seq(0);
 
-    /// The next sequence number.
     pub fn next(self) -> Seq {
         Seq(self.0.saturating_add(1))
     }

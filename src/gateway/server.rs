@@ -74,12 +74,7 @@ pub enum ServeError {
     Listen(#[from] std::io::Error),
     /// A key or certificate cannot be used.
     #[error("cannot use the certificate or key in {file}: {reason}")]
-    Certificate {
-        /// The file.
-        file: String,
-        /// The reason.
-        reason: String,
-    },
+    Certificate { file: String, reason: String },
 }
 
 /// The address that a client has used, with its scheme.

@@ -38,7 +38,6 @@ pub struct Store {
 /// A client, with the rights that matter for leases.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// The client.
     pub id: ClientId,
     /// Whether it may read and write all keys.
     pub has_all_rights: bool,

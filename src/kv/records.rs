@@ -80,7 +80,6 @@ pub struct Record<'a> {
     pub lease: u64,
     /// The client that wrote the key last.
     pub owner: ClientId,
-    /// The value.
     pub value: &'a [u8],
 }
 
@@ -129,7 +128,6 @@ impl<'a> Record<'a> {
 pub(super) struct Usage {
     /// The bytes of the keys that it wrote last.
     pub(super) bytes: u64,
-    /// Its leases.
     pub(super) leases: u64,
 }
 

@@ -59,7 +59,6 @@ impl<T: Body> Signed<T> {
 /// A client's request: one or more operations under one signature.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Request {
-    /// The client.
     pub client: ClientId,
     /// The key that signs the request. Whether the client has this key follows from the replicated
     /// state.
@@ -115,7 +114,6 @@ pub const MAX_REPORTED_TIMERS: usize = 256;
 /// A replica reports agreed timers that have ended by its own clock (TM-2).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
-    /// The replica.
     pub replica: ReplicaId,
     /// Its permanent key, which signs the report.
     pub identity: PublicKey,
@@ -141,7 +139,6 @@ pub struct PrePrepare {
 pub struct Prepare {
     /// The view of the pre-prepare.
     pub view: View,
-    /// The sequence number.
     pub seq: Seq,
     /// The digest of the batch.
     pub digest: Digest,
@@ -154,11 +151,9 @@ pub struct Prepare {
 pub struct Commit {
     /// The view of the prepared certificate.
     pub view: View,
-    /// The sequence number.
     pub seq: Seq,
     /// The digest of the batch.
     pub digest: Digest,
-    /// The replica.
     pub by: ReplicaId,
 }
 
@@ -169,7 +164,6 @@ pub struct Checkpoint {
     pub seq: Seq,
     /// The digest of the state.
     pub digest: Digest,
-    /// The replica.
     pub by: ReplicaId,
 }
 
@@ -178,7 +172,6 @@ pub struct Checkpoint {
 pub struct ViewChange {
     /// The requested view.
     pub view: View,
-    /// The replica.
     pub by: ReplicaId,
     /// The latest stable checkpoint; none for the start of the epoch.
     pub stable: Option<CheckpointCertificate>,
@@ -222,18 +215,15 @@ pub struct Receipt {
     pub operation: Digest,
     /// The digest of the result.
     pub result: Digest,
-    /// The replica.
     pub by: ReplicaId,
 }
 
 /// A member confirms its epoch to a client (EP-14).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Confirmation {
-    /// The client.
     pub client: ClientId,
     /// The nonce of the question.
     pub nonce: Nonce,
-    /// The replica.
     pub by: ReplicaId,
 }
 

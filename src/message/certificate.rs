@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 pub struct Endorsement {
     /// The member.
     pub by: ReplicaId,
-    /// The signature.
     pub signature: Signature,
 }
 
@@ -128,7 +127,6 @@ impl PreparedCertificate {
         self.proposal.body.view
     }
 
-    /// The sequence number.
     pub fn seq(&self) -> Seq {
         self.proposal.body.seq
     }

@@ -76,7 +76,6 @@ pub struct Command {
 /// A command with the signatures of administrators.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SignedCommand {
-    /// The command.
     pub command: Command,
     /// The administrators' keys in ascending order, with their signatures.
     pub signatures: List<(PublicKey, Signature)>,

@@ -95,45 +95,26 @@ impl PeerMessage {
 /// A verified [`PeerMessage`]. Rules that need state are not checked yet.
 #[derive(Clone, Debug)]
 pub enum VerifiedPeerMessage {
-    /// See [`PeerMessage::Relay`].
     Relay(Verified<Signed<Request>>),
-    /// See [`PeerMessage::NextKey`].
     NextKey(Verified<Signed<NextKey>>),
-    /// See [`PeerMessage::TimerReport`].
     TimerReport(Verified<Signed<TimerReport>>),
     /// See [`PeerMessage::Propose`]. The clients' signatures in the batch are not verified yet.
     Propose(Verified<Signed<PrePrepare>>, Proposed),
-    /// See [`PeerMessage::Prepare`].
     Prepare(Verified<Signed<Prepare>>),
-    /// See [`PeerMessage::Commit`].
     Commit(Verified<Signed<Commit>>),
-    /// See [`PeerMessage::Checkpoint`].
     Checkpoint(Verified<Signed<Checkpoint>>),
-    /// See [`PeerMessage::ViewChange`].
     ViewChange(Verified<Signed<ViewChange>>),
-    /// See [`PeerMessage::NewView`].
     NewView(Verified<Signed<NewView>>),
-    /// See [`PeerMessage::Stable`].
     Stable(Verified<CheckpointCertificate>),
-    /// See [`PeerMessage::Status`].
     Status(Status),
-    /// See [`PeerMessage::Fetch`].
     Fetch(Fetch),
-    /// See [`PeerMessage::Batch`].
     Batch(Batch),
-    /// See [`PeerMessage::Decided`].
     Decided(Verified<CommitCertificate>, Option<Batch>),
-    /// See [`PeerMessage::Part`].
     Part(Seq, Path, Part),
-    /// See [`PeerMessage::NoState`].
     NoState(Seq),
-    /// See [`PeerMessage::StartQuery`].
     StartQuery(Nonce),
-    /// See [`PeerMessage::StartAnswer`].
     StartAnswer(Box<VerifiedStartAnswer>),
-    /// See [`PeerMessage::Evidence`].
     Evidence(Verified<Evidence>),
-    /// See [`PeerMessage::EpochProofs`].
     EpochProofs(Vec<VerifiedEpochProof>),
     /// Any message of another epoch. Its content is not decoded.
     OtherEpoch,
@@ -206,15 +187,10 @@ pub struct StartAnswer {
 /// A verified [`StartAnswer`].
 #[derive(Clone, Debug)]
 pub struct VerifiedStartAnswer {
-    /// See [`StartAnswer::nonce`].
     pub nonce: Nonce,
-    /// See [`StartAnswer::view`].
     pub view: View,
-    /// See [`StartAnswer::highest`].
     pub highest: Option<Verified<PreparedCertificate>>,
-    /// See [`StartAnswer::stable`].
     pub stable: Option<Verified<CheckpointCertificate>>,
-    /// See [`StartAnswer::held`].
     pub held: Vec<Verified<SignedVote>>,
 }
 
@@ -240,19 +216,12 @@ pub enum ClientMessage {
 /// A verified [`ClientMessage`]. Rules that need state are not checked yet.
 #[derive(Clone, Debug)]
 pub enum VerifiedClientMessage {
-    /// See [`ClientMessage::Request`].
     Request(Verified<Signed<Request>>),
-    /// See [`ClientMessage::Read`].
     Read(RequestNumber, Blob),
-    /// See [`ClientMessage::Prove`].
     Prove(RequestNumber, Blob),
-    /// See [`ClientMessage::Session`].
     Session(Nonce),
-    /// See [`ClientMessage::Receipt`].
     Receipt(RequestNumber),
-    /// See [`ClientMessage::EpochProofs`].
     EpochProofs(Epoch),
-    /// See [`ClientMessage::Confirm`].
     Confirm(Nonce),
 }
 
@@ -269,7 +238,6 @@ pub enum ToClient {
         epoch: Epoch,
         /// The digest of the operation.
         operation: Digest,
-        /// The result.
         result: Blob,
         /// The sequence number at which the data last changed.
         changed: Seq,
@@ -335,7 +303,6 @@ impl ToClient {
 /// The result of one operation, as one replica reports it.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Reply {
-    /// The client.
     pub client: ClientId,
     /// The number of the operation.
     pub number: RequestNumber,

@@ -246,7 +246,6 @@ impl EpochProof {
 /// A verified link, and the epoch that it proves.
 #[derive(Clone, Debug)]
 pub struct VerifiedEpochProof {
-    /// The link.
     pub link: Arc<EpochProof>,
     /// The epoch that begins with the link's checkpoint.
     pub epoch: Arc<ActiveEpoch>,

@@ -13,7 +13,6 @@ use quorate_core::wire::{self, List, Malformed};
 pub struct SavedEvidence {
     /// The links from epoch 0 to the epoch of the evidence.
     pub links: List<EpochProof>,
-    /// The evidence.
     pub evidence: Evidence,
 }
 

@@ -161,7 +161,6 @@ impl VerifiedBatch {
         UnverifiedBatch(self.0.clone())
     }
 
-    /// The batch.
     pub fn into_batch(self) -> Batch {
         self.0
     }

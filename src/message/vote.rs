@@ -63,12 +63,10 @@ macro_rules! vote_kinds {
         )*}
 
         impl SignedVote {
-            /// See [`Vote::id`].
             pub fn id(&self) -> VoteId {
                 match self { $(SignedVote::$kind(vote) => vote.body.id(),)* }
             }
 
-            /// See [`Vote::digest`].
             pub fn digest(&self) -> Digest {
                 match self { $(SignedVote::$kind(vote) => vote.body.digest(),)* }
             }

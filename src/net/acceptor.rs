@@ -82,7 +82,6 @@ impl Acceptor {
         Ok(Acceptor { address, ready, task, closed: Some(closed) })
     }
 
-    /// The local address.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }

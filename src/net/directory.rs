@@ -17,9 +17,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// A member that may connect: a replica or a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub enum Party {
-    /// A replica.
     Replica(ReplicaId),
-    /// A client.
     Client(ClientId),
 }
 

@@ -49,9 +49,7 @@ pub enum DialError {
          the network allows connections"
     )]
     Unreachable {
-        /// The replica.
         replica: ReplicaId,
-        /// Its address.
         address: String,
         /// The error of the system.
         error: io::Error,
@@ -59,9 +57,7 @@ pub enum DialError {
     /// One side refused the other.
     #[error("connection to replica {replica} at {address} refused: {refusal}")]
     Refused {
-        /// The replica.
         replica: ReplicaId,
-        /// Its address.
         address: String,
         /// The reason.
         refusal: Refusal,

@@ -11,7 +11,6 @@ pub(crate) const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 
 
 /// A member with its TLS key.
 pub struct Identity {
-    /// The member.
     pub party: Party,
     secret: SecretKey,
 }

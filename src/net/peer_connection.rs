@@ -33,7 +33,6 @@ pub struct Received {
     pub from: ReplicaId,
     /// The sender's TLS key. Later, another replica may have the same number.
     pub tls_key: PublicKey,
-    /// The frame.
     pub frame: Bytes,
     _permit: OwnedSemaphorePermit,
 }

@@ -27,7 +27,6 @@ pub(crate) fn decode_key(raw_key: &[u8]) -> Result<PublicKey, Refusal> {
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub directory: Arc<Directory>,
-    /// The local member.
     pub local: Party,
     /// The only accepted member, for outgoing connections.
     pub expected: Option<Party>,

@@ -53,7 +53,6 @@ const HEAD: &[u8; 14] = b"quorate proof2";
 pub struct SavedProof {
     /// The client that asked. A service may give different answers to different clients.
     pub client: ClientId,
-    /// The operation.
     pub operation: Blob,
     /// The links from epoch 0 to the epoch of the certificate.
     pub links: List<EpochProof>,

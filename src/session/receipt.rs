@@ -118,7 +118,6 @@ pub enum SigningKey {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ProvedOperation {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The epoch in which the replicas signed.
     pub epoch: Epoch,

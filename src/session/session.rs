@@ -66,7 +66,6 @@ pub enum Start {
 
 /// The identity of a client and the cluster that it uses.
 pub struct Setup<S> {
-    /// The client.
     pub client: ClientId,
     /// Signs requests with the client's key.
     pub signer: Box<dyn Signer>,

@@ -62,7 +62,6 @@ pub struct Moment {
 /// A borrowed request with everything that its execution needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestRef<'a> {
-    /// The client.
     pub client: ClientId,
     /// The client's session.
     pub session: SessionId,
@@ -81,7 +80,6 @@ pub struct Executed {
     pub number: RequestNumber,
     /// The digest of the requested operation and its session.
     pub operation: Digest,
-    /// The outcome.
     pub outcome: ExecutionOutcome,
 }
 

@@ -8,7 +8,6 @@ use quorate_replica::{Compaction, Record};
 #[expect(clippy::large_enum_variant, reason = "nearly all are records")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Entry {
-    /// A record.
     Record(Record),
     /// Deletes all earlier records, except those above this number. The given count of following
     /// records replaces them.

@@ -48,7 +48,6 @@ pub enum StorageError {
     OpenToOthers {
         /// The data directory.
         path: PathBuf,
-        /// Its mode.
         mode: u32,
     },
     /// Another user owns the directory.
@@ -60,7 +59,6 @@ pub enum StorageError {
     OtherOwner {
         /// The data directory.
         path: PathBuf,
-        /// Its owner.
         owner: u32,
         /// The user that runs this process.
         ours: u32,
@@ -70,10 +68,7 @@ pub enum StorageError {
         "{} is not a directory: move it away, or set 'data' in the replica's file to another path",
         path.display()
     )]
-    NotADirectory {
-        /// The path.
-        path: PathBuf,
-    },
+    NotADirectory { path: PathBuf },
     /// No directory can be created at this path.
     #[error(
         "{} cannot be created ({error}): set 'data' in the replica's file to a directory on a disk",
@@ -93,7 +88,6 @@ pub enum StorageError {
     Failed {
         /// The operation.
         doing: &'static str,
-        /// The file.
         path: PathBuf,
         /// The error of the operating system.
         error: io::Error,
@@ -104,7 +98,6 @@ pub enum StorageError {
     /// A file does not contain the written data.
     #[error("{} is damaged at byte {offset}: {what}; {RECOVER}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
         /// Position of the damage in the file.
         offset: u64,
@@ -148,7 +141,6 @@ pub enum StorageError {
         path.display()
     )]
     Foreign {
-        /// The file.
         path: PathBuf,
         /// Its owner.
         replica: ReplicaId,
@@ -161,7 +153,6 @@ pub enum StorageError {
         path.display()
     )]
     OtherVersion {
-        /// The file.
         path: PathBuf,
         /// The version found.
         found: u32,

@@ -75,7 +75,6 @@ use std::time::{Duration, Instant, SystemTime};
 /// The owner of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The replica in it.
     pub replica: ReplicaId,

@@ -27,7 +27,6 @@ pub enum Statement {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ProvedKeys {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The epoch in which the replicas signed.
     pub epoch: Epoch,
@@ -47,7 +46,6 @@ pub struct ProvedKeys {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ProvedConflict {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The epoch for which the messages were signed.
     pub epoch: Epoch,

@@ -13,7 +13,6 @@ use std::sync::{Arc, OnceLock};
 /// A value and its stamp.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The value.
     pub value: Blob,
     /// The sequence number that last wrote the value.
     pub changed: Seq,
