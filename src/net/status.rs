@@ -38,8 +38,11 @@ pub struct Status {
     pub active: bool,
     /// Primary of that view.
     pub primary: u16,
+    /// Whether the replica is that primary.
     pub role: Role,
+    /// Whether the replica may vote, or why not.
     pub participation: Participation,
+    /// Whether the replica handles messages, or why not.
     pub run_state: RunState,
     /// Why checkpoints cannot be written. Meanwhile the replica signs none. Absent if they can be
     /// written.
@@ -86,7 +89,9 @@ pub struct Status {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
+    /// Proposes batches.
     Primary,
+    /// Votes on the primary's proposals.
     Backup,
 }
 
@@ -98,6 +103,7 @@ pub enum Participation {
     Starting,
     /// The replica has no voting key in this epoch.
     AwaitingNextEpoch,
+    /// The replica takes part in consensus.
     Voting,
     /// The replica has lost data, runs on an old copy of its data, or runs twice.
     Halted,
@@ -110,6 +116,7 @@ pub enum Participation {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
+    /// The replica handles messages.
     Running,
     /// The replica waits until it can write its log.
     #[serde(untagged)]
@@ -122,8 +129,10 @@ pub enum RunState {
 /// Why a replica cannot write to its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DiskProblem {
+    /// The disk has no free space.
     #[serde(rename = "disk full")]
     Full,
+    /// The file system is mounted read-only.
     #[serde(rename = "disk read-only")]
     ReadOnly,
 }

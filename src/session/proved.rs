@@ -53,6 +53,7 @@ const HEAD: &[u8; 14] = b"quorate proof2";
 pub struct SavedProof {
     /// The client that asked. A service may give different answers to different clients.
     pub client: ClientId,
+    /// The encoded read whose result is proved.
     pub operation: Blob,
     /// The links from epoch 0 to the epoch of the certificate.
     pub links: List<EpochProof>,
