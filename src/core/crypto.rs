@@ -16,11 +16,10 @@
 //! of 2^-128. The cofactorless checks of [`ed25519_dalek`] and `aws-lc-rs` disagree on crafted `R`.
 //! Do not use them.
 
-mod listed;
-mod point_table;
+mod ed25519;
 mod voting;
 
-pub use listed::Listed;
+pub use ed25519::Ed25519;
 pub use voting::{SignerFactory, VotingSecret, ed25519_signer};
 
 use crate::types::Digest;
@@ -178,7 +177,7 @@ pub struct Check {
     pub signature: Signature,
 }
 
-/// A signature scheme. Nodes always use [`Listed`]; simulations may use a cheaper scheme.
+/// A signature scheme. Nodes always use [`Ed25519`]; simulations may use a cheaper scheme.
 pub trait Scheme: Send + Sync {
     /// Whether this signature is valid.
     fn verify(&self, check: &Check) -> bool;
@@ -206,20 +205,6 @@ impl<S: Scheme + ?Sized> Scheme for Arc<S> {
 
     fn verify_all(&self, checks: &[Check]) -> bool {
         (**self).verify_all(checks)
-    }
-}
-
-/// Ed25519 by ZIP 215, without precomputed values; see the module documentation.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Ed25519;
-
-impl Scheme for Ed25519 {
-    fn verify(&self, check: &Check) -> bool {
-        Listed::default().verify(check)
-    }
-
-    fn verify_all(&self, checks: &[Check]) -> bool {
-        Listed::default().verify_all(checks)
     }
 }
 

@@ -1,19 +1,19 @@
-//! The verifier of the present epoch, which all threads share.
+//! The verifier of the current epoch, which all threads share.
 
-use quorate_core::crypto::Listed;
+use quorate_core::crypto::Ed25519;
 use quorate_message::{ActiveEpoch, Verifier};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Holds the verifier of the replica's present epoch.
-pub(super) struct CurrentVerifier(RwLock<Arc<Verifier<Arc<Listed>>>>);
+/// Holds the verifier of the replica's current epoch.
+pub(super) struct CurrentVerifier(RwLock<Arc<Verifier<Ed25519>>>);
 
 impl CurrentVerifier {
-    pub(super) fn new(epoch: Arc<ActiveEpoch>, keys: Listed) -> CurrentVerifier {
-        CurrentVerifier(RwLock::new(Arc::new(Verifier::for_epoch(epoch, Arc::new(keys)))))
+    pub(super) fn new(epoch: Arc<ActiveEpoch>) -> CurrentVerifier {
+        CurrentVerifier(RwLock::new(Arc::new(Verifier::for_epoch(epoch, Ed25519))))
     }
 
-    /// Returns the present verifier.
-    pub(super) fn get(&self) -> Arc<Verifier<Arc<Listed>>> {
+    /// Returns the current verifier.
+    pub(super) fn get(&self) -> Arc<Verifier<Ed25519>> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -23,8 +23,7 @@ impl CurrentVerifier {
         if before.epoch().number() == epoch.number() {
             return false;
         }
-        let keys = before.scheme().with_replicas(&epoch.voting_keys());
-        let verifier = Verifier::for_epoch(Arc::clone(epoch), Arc::new(keys));
+        let verifier = Verifier::for_epoch(Arc::clone(epoch), Ed25519);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(verifier);
         true
     }

@@ -16,7 +16,7 @@ use super::monitor::Monitor;
 use super::outboxes::Outboxes;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
-use quorate_core::crypto::{ClusterId, Listed, VotingSecret, ed25519_signer};
+use quorate_core::crypto::{ClusterId, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
@@ -109,8 +109,7 @@ async fn assemble(
     // only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = first_key.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
-    let listed = Listed::new(&genesis.replicas, &genesis.clients);
-    let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis)), listed));
+    let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis))));
     let disk = DiskContents::verify(genesis, found.records, found.links, found.states, |epoch| {
         verifier.follow(epoch);
         Verifier::clone(&verifier.get())

@@ -1,7 +1,7 @@
 //! Maximum cost of each kind of message: CPU time, memory and response size. Prints a table.
 #![allow(missing_docs)]
 
-use quorate_core::crypto::Listed;
+use quorate_core::crypto::Ed25519;
 use quorate_core::types::{
     ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View,
 };
@@ -64,7 +64,7 @@ impl Cost {
 
 struct Bench {
     world: World,
-    verifier: Verifier<Listed>,
+    verifier: Verifier<Ed25519>,
     /// The digest of the state to which the measured part belongs.
     fetched_state: Digest,
 }
@@ -379,8 +379,7 @@ fn main() {
     let mut world = filled();
     let mut fetches = fetches_of_parts(&world);
     fetches.extend(fetches_of_large_batches(&mut world));
-    let rule = Listed::new(&world.genesis.replicas, &world.genesis.clients);
-    let verifier = Verifier::new(Arc::clone(&world.genesis), rule);
+    let verifier = Verifier::new(Arc::clone(&world.genesis), Ed25519);
     let state = dense_state();
     let fetched_state = state.digest();
     let kinds = kinds(&world, fetches, &state);
