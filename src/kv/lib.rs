@@ -84,7 +84,7 @@ impl RawService for KeyValue {
         proved_keys(operation, data).map(|keys| history::present_range(&keys))
     }
 
-    fn touches(&self, operation: &[u8]) -> Vec<Touched> {
+    fn touches(&self, _: ClientId, operation: &[u8]) -> Vec<Touched> {
         checked(operation).map_or_else(|_| Vec::new(), |operation| operation.touches())
     }
 

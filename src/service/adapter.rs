@@ -71,7 +71,7 @@ impl<S: Service> Adapter<S> {
         data: &mut raw::Data<'_>,
     ) -> Result<Vec<u8>, ServiceError> {
         let time = Duration::from_micros(context.time.0);
-        let mut data = Data::new(data, self.0.operation_keys(&operation));
+        let mut data = Data::new(data, self.0.operation_keys(context.client.0, &operation));
         let result =
             self.0.apply(&Context { client: context.client.0, time }, operation, &mut data);
         let encoded = codec::encode_readable(&result).map(|bytes| [&[RESULT], &bytes[..]].concat());
@@ -122,9 +122,9 @@ impl<S: Service> RawService for Adapter<S> {
         self.0.query_keys(&query).filter(|keys| fits(&keys.from) && keys.until.iter().all(fits))
     }
 
-    fn touches(&self, request: &[u8]) -> Vec<Touched> {
+    fn touches(&self, client: ClientId, request: &[u8]) -> Vec<Touched> {
         match Request::<S>::decode(request) {
-            Some(Request::Operation(operation)) => self.0.operation_keys(&operation),
+            Some(Request::Operation(operation)) => self.0.operation_keys(client.0, &operation),
             Some(Request::Query(query)) => self.keys_of(&query),
             None => Vec::new(),
         }

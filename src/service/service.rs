@@ -67,7 +67,7 @@ pub trait Service: Send + Sync + 'static {
     /// Any other access fails the operation.
     ///
     /// By default, these are all keys, so only clients with full access can send operations.
-    fn operation_keys(&self, _operation: &Self::Operation) -> Vec<Touched> {
+    fn operation_keys(&self, _client: u32, _operation: &Self::Operation) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 

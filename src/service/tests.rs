@@ -215,7 +215,7 @@ impl Service for Narrow {
         data.get::<Nest>(key).is_some()
     }
 
-    fn operation_keys(&self, _: &Access) -> Vec<Touched> {
+    fn operation_keys(&self, _: u32, _: &Access) -> Vec<Touched> {
         vec![Touched::written(KeyRange::single(b"a"))]
     }
 

@@ -111,7 +111,7 @@ pub trait RawService: Send + Sync {
     ///
     /// By default, these are all keys. So only clients with all rights can use a service that does not
     /// implement this. Return nothing for malformed operations, which the service refuses itself.
-    fn touches(&self, _operation: &[u8]) -> Vec<Touched> {
+    fn touches(&self, _client: ClientId, _operation: &[u8]) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 

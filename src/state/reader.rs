@@ -69,7 +69,7 @@ impl Reader {
     pub fn require_rights(&self, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
         let record = record.ok_or(Denial::Unlisted)?;
-        record.require(|| self.service.touches(operation))
+        record.require(|| self.service.touches(client, operation))
     }
 
     /// The keys of the tree that prove the answer; none if the operation cannot be proved.

@@ -486,7 +486,7 @@ impl State {
         }
         let result = result.or_else(|| clients::answer(&self.tree, operation));
         let result = result.unwrap_or_else(|| {
-            let is_allowed = client.require(|| self.service.touches(operation));
+            let is_allowed = client.require(|| self.service.touches(context.client, operation));
             let is_renewal = || self.service.is_renewal(operation);
             match is_allowed.and_then(|()| clients::require_rate(session, context.time, is_renewal))
             {

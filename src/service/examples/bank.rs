@@ -7,7 +7,7 @@
 //!
 //! Each client owns the account with its number. Only client 0, the teller, can deposit money.
 
-use quorate_service::{Context, Data, KeyRange, Service, Snapshot};
+use quorate_service::{Context, Data, KeyRange, Service, Snapshot, Touched};
 use serde::{Deserialize, Serialize};
 use std::process::ExitCode;
 
@@ -74,6 +74,16 @@ impl Service for Bank {
                 data.range::<u64>(&KeyRange::all()).map(|(_, balance)| u128::from(balance)).sum()
             }
         }
+    }
+
+    /// Optional: lets clients with access to only some accounts send operations.
+    fn operation_keys(&self, client: u32, operation: &Operation) -> Vec<Touched> {
+        let accounts = match *operation {
+            Operation::Deposit { to, .. } => vec![to],
+            Operation::Transfer { to, .. } => vec![client, to],
+        };
+        let keys = accounts.into_iter().map(|account| KeyRange::single(&account.to_be_bytes()));
+        keys.flat_map(|key| [Touched::read(key.clone()), Touched::written(key)]).collect()
     }
 
     /// Optional: lets a single replica prove a balance.
