@@ -4,9 +4,7 @@ use super::duration::span;
 use super::{Exit, Failure, binary_name, files};
 use clap::{Args, ValueEnum};
 use quorate_client::internal::ClientConfig;
-use quorate_client::{
-    Client, ClientBuilder, ConnectError, Error, KeyValueClient, ReadMode, Receipted, Written,
-};
+use quorate_client::{Client, ClientBuilder, Error, KeyValueClient, ReadMode, Receipted, Written};
 use quorate_core::types::{Span, Timestamp};
 use quorate_kv::{Item, KvOperation, KvOutcome};
 use quorate_net::status::hex;
@@ -120,8 +118,7 @@ impl KeyAndValue {
         match (&self.key_hex, &self.key, &self.value) {
             (Some(hex), Some(value), None) => Ok((hex.0.clone(), value)),
             (None, Some(key), Some(value)) => Ok((bytes(key), value)),
-            _ => Err(Failure::new(
-                Exit::Usage,
+            _ => Err(Failure::usage(
                 "no value given: add it after the key, or write - to read it from standard input",
             )),
         }
@@ -166,8 +163,7 @@ impl Age {
                     .map_or(Timestamp(0), |age| Timestamp(now_us().saturating_sub(micros(age)))),
                 ..Freshness::default()
             })),
-            (_, Some(_)) => Err(Failure::new(
-                Exit::Usage,
+            (_, Some(_)) => Err(Failure::usage(
                 "--max-age applies only to proved reads: add --read proved, or omit --max-age to \
                  read the latest value",
             )),
@@ -206,7 +202,7 @@ impl CommonArgs {
     ) -> Result<T, Failure> {
         let builder = self.client_builder()?;
         on_runtime(async {
-            let client = builder.connect().await.map_err(failure_to_connect)?;
+            let client = builder.connect().await?;
             let result = work(&client).await;
             // After a timeout, the next session skips some request numbers, which does no harm.
             let _ = tokio::time::timeout(MAX_CLOSE, client.close()).await;
@@ -215,13 +211,13 @@ impl CommonArgs {
     }
 
     /// Runs one request of the key-value service.
-    pub fn run<T>(
+    pub fn run<T, E: Into<Failure>>(
         &self,
-        request: impl AsyncFnOnce(&KeyValueClient) -> Result<T, Error>,
+        request: impl AsyncFnOnce(&KeyValueClient) -> Result<T, E>,
     ) -> Result<T, Failure> {
         self.with_client(async |client| {
             let client = KeyValueClient::new(client.clone());
-            request(&client).await.map_err(failure)
+            request(&client).await.map_err(E::into)
         })
     }
 
@@ -242,17 +238,17 @@ impl CommonArgs {
             self.run(async |client| client.execute_with_receipt(operation).await)?;
         let saved = match receipt {
             Ok(receipt) => files::write_new(file, &receipt.to_bytes()),
-            Err(error) => Err(Failure::new(Exit::NoQuorum, error)),
+            Err(error) => Err(Failure::no_quorum(error)),
         };
         if let (Err(_), Err(unsaved)) = (&answer, &saved) {
             note!("quorate: no receipt was saved: {}", unsaved.message);
         }
-        Ok((answer.map_err(failure)?, saved.map_err(Failure::beside_answer)))
+        Ok((answer?, saved.map_err(Failure::beside_answer)))
     }
 
     /// Loads the client's configuration.
     pub fn config(&self) -> Result<ClientConfig, Failure> {
-        ClientConfig::load(&self.config).map_err(Failure::local)
+        Ok(ClientConfig::load(&self.config)?)
     }
 
     /// Loads the client's configuration and keys, and applies the options.
@@ -260,7 +256,7 @@ impl CommonArgs {
         let mut config = self.config()?;
         config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
         let timeout = self.timeout.unwrap_or(Duration::from_micros(config.settings.timeout.0));
-        let builder = ClientBuilder::from_config(&config).map_err(Failure::local)?;
+        let builder = ClientBuilder::from_config(&config)?;
         Ok(builder.timeout(timeout).session_lock_timeout(timeout))
     }
 
@@ -277,56 +273,48 @@ impl CommonArgs {
 
 /// Runs a future on a new runtime.
 pub(super) fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = builder.worker_threads(2).enable_all().build();
-    let runtime = runtime
-        .map_err(|error| Failure::local(format!("cannot start the async runtime: {error}")))?;
+    let runtime = super::runtime(Some(2))?;
     let result = runtime.block_on(work);
     // Abandon tasks that still run.
     runtime.shutdown_background();
     result
 }
 
-pub(super) fn failure_to_connect(error: ConnectError) -> Failure {
-    Failure::local(error)
-}
-
-pub(super) fn failure(error: Error) -> Failure {
-    let exit = match &error {
-        Error::Service(_)
-        | Error::Refused(_)
-        | Error::PartlyExecuted { .. }
-        | Error::InvalidRequest(_) => Exit::Refused,
-        Error::ReadFailure(ReadFailure::Refused(_) | ReadFailure::NumbersEnd) => Exit::Refused,
-        Error::Unknown { .. }
-        | Error::NotSent { .. }
-        | Error::NoQuorum { .. }
-        | Error::Closed
-        | Error::ReadFailure(
-            ReadFailure::TimedOut
-            | ReadFailure::NoProof
-            | ReadFailure::TooOld { .. }
-            | ReadFailure::Declined(_),
-        ) => Exit::NoQuorum,
-        Error::NotAuthorised(_) => Exit::NotAuthorised,
-        Error::Unreadable => Exit::NotVerified,
-        Error::SessionFile(_) => Exit::Local,
-    };
-    let name = match &error {
-        Error::Unknown { .. } | Error::Closed => "unknown_outcome",
-        Error::NotSent { .. } => "not_sent",
-        _ => exit.name(),
-    };
-    let failure = match error {
-        Error::Unknown { declined: None, .. } | Error::NotSent { .. } | Error::NoQuorum { .. } => {
-            Failure::new(
-                exit,
-                format!("{error}; run 'quorate status' to see which replicas are missing"),
-            )
-        }
-        error => Failure::new(exit, error),
-    };
-    failure.named(name)
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let exit = match &error {
+            Error::Service(_)
+            | Error::Refused(_)
+            | Error::PartlyExecuted { .. }
+            | Error::InvalidRequest(_) => Exit::Refused,
+            Error::ReadFailure(ReadFailure::Refused(_) | ReadFailure::NumbersEnd) => Exit::Refused,
+            Error::Unknown { .. }
+            | Error::NotSent { .. }
+            | Error::NoQuorum { .. }
+            | Error::Closed
+            | Error::ReadFailure(
+                ReadFailure::TimedOut
+                | ReadFailure::NoProof
+                | ReadFailure::TooOld { .. }
+                | ReadFailure::Declined(_),
+            ) => Exit::NoQuorum,
+            Error::NotAuthorised(_) => Exit::NotAuthorised,
+            Error::Unreadable => Exit::NotVerified,
+            Error::SessionFile(_) => Exit::Local,
+        };
+        let name = match &error {
+            Error::Unknown { .. } | Error::Closed => "unknown_outcome",
+            Error::NotSent { .. } => "not_sent",
+            _ => exit.name(),
+        };
+        let advice = match &error {
+            Error::Unknown { declined: None, .. }
+            | Error::NotSent { .. }
+            | Error::NoQuorum { .. } => "; run 'quorate status' to see which replicas are missing",
+            _ => "",
+        };
+        Failure { name, ..Failure::new(exit, format!("{error}{advice}")) }
+    }
 }
 
 /// The bytes of a command-line argument.
@@ -346,7 +334,7 @@ pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if value.len() as u64 == limit {
         let message =
             format!("the value on standard input exceeds the limit of {} bytes", limit - 1);
-        return Err(Failure::new(Exit::Refused, message));
+        return Err(Failure::refused(message));
     }
     Ok(value)
 }

@@ -1,8 +1,8 @@
 //! `quorate client`: the clients of a running cluster.
 
-use super::access::{CommonArgs, failure};
+use super::Failure;
+use super::access::CommonArgs;
 use super::member::{Signatures, overview};
-use super::{Exit, Failure};
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_config::NewClient;
@@ -191,7 +191,7 @@ impl Command {
                 if rights.allowed.is_empty() {
                     let message =
                         "this replaces all rights: name them with --allow, e.g. 'rw:' for all keys";
-                    return Err(Failure::new(Exit::Usage, message));
+                    return Err(Failure::usage(message));
                 }
                 authority.change(name, |id| ClientChange::SetRights(id, rights.rights()))?;
                 let rights = describe(&rights.rights());
@@ -204,7 +204,7 @@ impl Command {
 
 /// Asks for all clients.
 pub(super) fn ask(common: &CommonArgs) -> Result<Vec<(ClientId, ClientRecord)>, Failure> {
-    common.with_client(async |client| client.clients().await.map_err(failure))
+    common.with_client(async |client| client.clients().await.map_err(Failure::from))
 }
 
 /// Finds a client that was not revoked.
@@ -217,7 +217,7 @@ fn find<'a>(
     };
     clients.iter().find(is_found).ok_or_else(|| {
         let message = format!("no client has the name {name:?}: see 'quorate client list'");
-        Failure::new(Exit::Refused, message)
+        Failure::refused(message)
     })
 }
 
@@ -228,9 +228,7 @@ impl Check {
         let (_, record) = find(&clients, name)?;
         let is_written = *access == Access::Write;
         let touched = Touched { keys: KeyRange::single(key.as_bytes()), is_written };
-        record
-            .require(|| vec![touched])
-            .map_err(|why| Failure::new(Exit::Refused, why.to_string()))?;
+        record.require(|| vec![touched]).map_err(Failure::refused)?;
         let decides = |right: &&Right| {
             right.keys.contains(key.as_bytes()) && if is_written { right.write } else { right.read }
         };
@@ -316,21 +314,21 @@ impl Authority {
                 let command = Changes { after, changes };
                 let signatures = self.signatures.sign(&command, &cluster)?;
                 let signed = SignedCommand { command, signatures: signatures.into() };
-                match client.command(&signed).await.map_err(failure)? {
+                match client.command(&signed).await? {
                     Ok(overview) => {
                         let changed = overview.clients.first().copied();
                         return changed.ok_or_else(|| Failure::local("no client was changed"));
                     }
                     // Another administrator was faster, or another client submitted a copy of this command.
                     Err(CommandRefusal::Outdated) => {
-                        let clients = client.clients().await.map_err(failure)?;
+                        let clients = client.clients().await?;
                         if let Some((id, _)) =
                             clients.iter().find(|client| is_made(&change, client))
                         {
                             return Ok(*id);
                         }
                     }
-                    Err(refusal) => return Err(Failure::new(Exit::Refused, refusal)),
+                    Err(refusal) => return Err(Failure::refused(refusal)),
                 }
             }
         })

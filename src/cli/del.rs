@@ -1,7 +1,7 @@
 //! `quorate del`: deletes a key.
 
 use super::Failure;
-use super::access::{CommonArgs, Key, failure};
+use super::access::{CommonArgs, Key};
 use clap::Args;
 use quorate_client::Error;
 use quorate_kv::{KvOperation, KvOutcome};
@@ -34,7 +34,7 @@ impl Del {
         let operation = KvOperation::delete(&self.key.bytes());
         let ((at, outcome), saved) = self.common.execute(operation, self.receipt.as_deref())?;
         let KvOutcome::Deleted { count, .. } = outcome else {
-            return Err(failure(Error::Unreadable));
+            return Err(Error::Unreadable.into());
         };
         let has_existed = count > 0;
         let text = if has_existed {

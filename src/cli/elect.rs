@@ -1,13 +1,13 @@
 //! `quorate elect`: campaigns in an election, or prints its leader.
 
 use super::access::{
-    CommonArgs, Output, Reader, bytes, display_bytes, failure, json_bytes, print_to_reader,
+    CommonArgs, Output, Reader, bytes, display_bytes, json_bytes, print_to_reader,
 };
 use super::signals::Stops;
 use super::watch::wait_for_lock;
 use super::{Exit, Failure};
 use clap::Args;
-use quorate_client::{Client, Error, KeyValueClient};
+use quorate_client::{Client, KeyValueClient};
 use quorate_kv::Item;
 use serde_json::json;
 use std::ffi::OsString;
@@ -51,7 +51,7 @@ impl Elect {
             return self.common.with_client(async |client| self.lead(client, &name, &value).await);
         }
         if self.follow {
-            return self.common.run(async |client| self.follow(client, &name).await)?;
+            return self.common.run(async |client| self.follow(client, &name).await);
         }
         let leader = self.common.run(async |client| client.election(&name).leader().await)?;
         if leader.is_some() || self.common.output() == Output::Json {
@@ -59,7 +59,7 @@ impl Elect {
         }
         if leader.is_none() {
             let message = format!("the election {} has no leader", display_bytes(&name));
-            return Err(Failure::new(Exit::Refused, message).beside_answer());
+            return Err(Failure::refused(message).beside_answer());
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Elect {
     async fn lead(&self, client: &Client, name: &[u8], value: &[u8]) -> Result<(), Failure> {
         let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::all_fatal()?);
         let lock = wait_for_lock(&client, name, value, self.ttl, &mut stops).await;
-        let Some(lock) = lock.map_err(failure)? else { return Ok(()) };
+        let Some(lock) = lock? else { return Ok(()) };
         let (token, (value, value_hex)) = (lock.token(), json_bytes(value));
         let json = json!({ "token": token, "value": value, "value_hex": value_hex });
         self.common.output().print(&format!("{token}\n"), &json)?;
@@ -78,7 +78,7 @@ impl Elect {
             }),
             () = lock.lost() => self.report_loss(),
         };
-        ended.map_err(|message| Failure::new(Exit::NoQuorum, message).beside_answer())
+        ended.map_err(|message| Failure::no_quorum(message).beside_answer())
     }
 
     /// Exits without closing the client, which would wait for a stalled disk while another process leads.
@@ -89,18 +89,10 @@ impl Elect {
         std::process::exit(Exit::NoQuorum as i32)
     }
 
-    async fn follow(
-        &self,
-        client: &KeyValueClient,
-        name: &[u8],
-    ) -> Result<Result<(), Failure>, Error> {
+    async fn follow(&self, client: &KeyValueClient, name: &[u8]) -> Result<(), Failure> {
         let mut leaders = client.election(name).observe().await?;
-        loop {
-            match self.print(leaders.next().await?.as_ref()) {
-                Ok(Reader::Open) => {}
-                ended => return Ok(ended.map(drop)),
-            }
-        }
+        while self.print(leaders.next().await?.as_ref())? == Reader::Open {}
+        Ok(())
     }
 
     fn print(&self, leader: Option<&Item>) -> Result<Reader, Failure> {

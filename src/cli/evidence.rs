@@ -206,7 +206,7 @@ impl List {
              is stolen or it runs twice; run 'quorate evidence show ID' for details",
             faulty.join(", ")
         );
-        Err(Failure::new(Exit::NotVerified, message).beside_answer())
+        Err(Failure::not_verified(message).beside_answer())
     }
 }
 
@@ -221,7 +221,7 @@ impl Show {
                  see the IDs",
                 self.id
             );
-            return Err(Failure::new(Exit::Refused, message));
+            return Err(Failure::refused(message));
         };
         let holders: Vec<ReplicaId> = found.holders.iter().copied().collect();
         let report = found.conflict.report().with_holders(&holders);
@@ -239,9 +239,8 @@ impl Verify {
     pub fn run(&self) -> Result<(), Failure> {
         let verifier = verifier(&self.cluster)?;
         let bytes = super::files::read(&self.file)?;
-        let conflict = statement::verify_evidence(&verifier, &bytes).map_err(|error| {
-            Failure::new(Exit::NotVerified, format!("{}: {error}", self.file.display()))
-        })?;
+        let conflict = statement::verify_evidence(&verifier, &bytes)
+            .map_err(|error| Failure::not_verified(format!("{}: {error}", self.file.display())))?;
         let report = conflict.report();
         self.output.print(&report.to_text(), &report.to_json())
     }
@@ -249,7 +248,7 @@ impl Verify {
 
 /// A signature verifier for the members listed in a cluster file.
 pub(super) fn verifier(cluster: &Path) -> Result<Verifier<Ed25519>, Failure> {
-    let file = ClusterFile::load(cluster).map_err(Failure::local)?;
+    let file = ClusterFile::load(cluster)?;
     let genesis = file.genesis().checked().map_err(Failure::local)?;
     Ok(Verifier::new(genesis, Ed25519))
 }

@@ -1,9 +1,8 @@
 //! `quorate gateway`.
 
-use super::access::failure_to_connect;
+use super::Failure;
 use super::serve::{raise_file_limit, start_logging};
 use super::signals::Stops;
-use super::{Exit, Failure};
 use clap::Args;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_gateway::{Gateway, Options, Security, ServeError};
@@ -51,17 +50,15 @@ impl Serve {
     pub fn run(&self) -> Result<(), Failure> {
         start_logging(&Log::default())?;
         raise_file_limit();
-        let builder = ClientBuilder::from_file(&self.config).map_err(Failure::local)?;
+        let builder = ClientBuilder::from_file(&self.config)?;
         let security = match (&self.tls_cert, &self.tls_key, &self.tls_client_ca) {
             (Some(cert), Some(key), Some(authority)) => {
                 Security::load(cert, key, authority).map_err(Failure::local)?
             }
             _ => Security::Plain,
         };
-        security.require_for(self.listen).map_err(failure)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|error| Failure::local(format!("cannot start threads: {error}")))?;
+        security.require_for(self.listen)?;
+        let runtime = super::runtime(None)?;
         let served = runtime.block_on(async {
             let mut stops = Stops::new()?;
             let listener = TcpListener::bind(self.listen).await.map_err(|error| {
@@ -72,13 +69,13 @@ impl Serve {
             })?;
             let address = listener.local_addr().map_err(Failure::local)?;
             let cluster = builder.directory().cluster();
-            let client = builder.connect().await.map_err(failure_to_connect)?;
+            let client = builder.connect().await?;
             let options = Options { advertise: self.advertise.clone(), has_json: self.json };
             let client = KeyValueClient::new(client);
             let gateway = Gateway::new(client.clone(), cluster, options);
             say!("Serving etcd clients at {address}.");
             let served = tokio::select! {
-                served = gateway.serve(listener, security) => served.map_err(failure),
+                served = gateway.serve(listener, security) => served.map_err(Failure::from),
                 () = stops.next() => Ok(()),
             };
             client.close().await;
@@ -89,9 +86,11 @@ impl Serve {
     }
 }
 
-fn failure(error: ServeError) -> Failure {
-    match error {
-        ServeError::Exposed(_) => Failure::new(Exit::Usage, error),
-        ServeError::Listen(_) | ServeError::Certificate { .. } => Failure::local(error),
+impl From<ServeError> for Failure {
+    fn from(error: ServeError) -> Failure {
+        match error {
+            ServeError::Exposed(_) => Failure::usage(error),
+            ServeError::Listen(_) | ServeError::Certificate { .. } => Failure::local(error),
+        }
     }
 }

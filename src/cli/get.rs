@@ -1,11 +1,11 @@
 //! `quorate get`: reads the value of a key.
 
 use super::access::{
-    Age, CommonArgs, Key, Output, ReadFrom, Saved, failure, json_bytes, json_how, print_age,
-    print_json, print_value,
+    Age, CommonArgs, Key, Output, ReadFrom, Saved, json_bytes, json_how, print_age, print_json,
+    print_value,
 };
 use super::list::List;
-use super::{Exit, Failure, files};
+use super::{Failure, files};
 use clap::Args;
 use quorate_client::{Error, ReadMode, ReadResult};
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
@@ -91,7 +91,7 @@ impl Get {
                     format!("key {key:?} does not exist")
                 }
             };
-            return Err(Failure::new(Exit::Refused, message).beside_answer());
+            return Err(Failure::refused(message).beside_answer());
         };
         match self.common.output() {
             Output::Json => Ok(()),
@@ -110,8 +110,7 @@ impl Get {
                 let read = self.common.run(async |client| client.range(range, how).await)?;
                 Ok((first(read.found.items, read.how), Ok(())))
             }
-            (ReadMode::Quorum, Some(_)) => Err(Failure::new(
-                Exit::Usage,
+            (ReadMode::Quorum, Some(_)) => Err(Failure::usage(
                 "a quorum read has no receipt: add --read ordered or --read proved",
             )),
             (ReadMode::Proved(freshness), Some(file)) => {
@@ -126,7 +125,7 @@ impl Get {
                 let operation = KvOperation::Do(Action::Range(range));
                 let ((at, outcome), saved) = self.common.execute(operation, Some(file))?;
                 let KvOutcome::Range { items, .. } = outcome else {
-                    return Err(failure(Error::Unreadable));
+                    return Err(Error::Unreadable.into());
                 };
                 Ok((first(items.0, ReadSource::Ordered { seq: at.seq }), saved))
             }

@@ -1,6 +1,6 @@
 //! `quorate init`: creates the files of a new cluster.
 
-use super::{Exit, Failure};
+use super::Failure;
 use clap::Args;
 use quorate_config as config;
 use quorate_config::{InitError, InitOptions, Ports};
@@ -59,7 +59,7 @@ impl Init {
         };
         let layout = config::init(&options).map_err(|error| match error {
             InitError::Host(_) | InitError::Ports(_) | InitError::Config(_) => {
-                Failure::new(Exit::Usage, error)
+                Failure::usage(error)
             }
             other => Failure::local(other),
         })?;

@@ -45,6 +45,8 @@ mod watch;
 
 use access::Output;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate_client::ConnectError;
+use quorate_config::{ConfigError, KeyError};
 use quorate_kv::KeyValue;
 use quorate_state::RawService;
 use serde_json::json;
@@ -52,6 +54,7 @@ use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
+use tokio::runtime::Runtime;
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 success, 1 refused or not found, 2 usage, 3 no quorum or unknown outcome,
@@ -196,19 +199,28 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure with this exit code and message.
     pub fn new(exit: Exit, message: impl fmt::Display) -> Failure {
         Failure { exit, name: exit.name(), message: message.to_string(), has_answer: false }
     }
 
-    /// A failure of the local configuration, keys or files.
-    pub fn local(message: impl fmt::Display) -> Failure {
-        Failure::new(Exit::Local, message)
+    pub fn refused(message: impl fmt::Display) -> Failure {
+        Failure::new(Exit::Refused, message)
     }
 
-    /// Replaces the name by a more specific one.
-    fn named(self, name: &'static str) -> Failure {
-        Failure { name, ..self }
+    pub fn usage(message: impl fmt::Display) -> Failure {
+        Failure::new(Exit::Usage, message)
+    }
+
+    pub fn no_quorum(message: impl fmt::Display) -> Failure {
+        Failure::new(Exit::NoQuorum, message)
+    }
+
+    pub fn not_verified(message: impl fmt::Display) -> Failure {
+        Failure::new(Exit::NotVerified, message)
+    }
+
+    pub fn local(message: impl fmt::Display) -> Failure {
+        Failure::new(Exit::Local, message)
     }
 
     /// Marks that the command has already printed its result.
@@ -237,6 +249,31 @@ impl Failure {
         note!("quorate: {}", self.message);
         ExitCode::from(self.exit as u8)
     }
+}
+
+macro_rules! local_errors {
+    ($($error:ty),*) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Failure {
+                Failure::local(error)
+            }
+        }
+    )*};
+}
+
+local_errors!(ConfigError, ConnectError, KeyError);
+#[cfg(feature = "testing")]
+local_errors!(quorate_testkit::internal::ProcessError);
+
+/// Builds a runtime with this many worker threads; by default, one per core.
+fn runtime(threads: Option<usize>) -> Result<Runtime, Failure> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = threads {
+        builder.worker_threads(threads);
+    }
+    builder.enable_all().build().map_err(|error| {
+        Failure::local(format!("cannot start threads ({error}): check 'ulimit -u' and 'ulimit -n'"))
+    })
 }
 
 fn print_line(message: fmt::Arguments) {

@@ -2,7 +2,7 @@
 
 use super::access::{CommonArgs, OUTPUT_HELP, Output};
 use super::evidence::verifier;
-use super::{Exit, Failure, clients, files};
+use super::{Failure, clients, files};
 use clap::{Args, Subcommand};
 use quorate_core::wire::Blob;
 use quorate_session::receipt::{ProvedOperation, SigningKey};
@@ -60,9 +60,8 @@ impl Verify {
     pub fn run(&self) -> Result<(), Failure> {
         let verifier = verifier(&self.cluster)?;
         let bytes = files::read(&self.file)?;
-        let statement = statement::verify(&verifier, &bytes).map_err(|error| {
-            Failure::new(Exit::NotVerified, format!("{}: {error}", self.file.display()))
-        })?;
+        let statement = statement::verify(&verifier, &bytes)
+            .map_err(|error| Failure::not_verified(format!("{}: {error}", self.file.display())))?;
         let mut report = statement.report();
         if let (Statement::Executed(receipt), Some(config)) = (&statement, &self.config)
             && let Some(name) = ask_for_name(receipt, config)?
@@ -81,7 +80,7 @@ fn ask_for_name(receipt: &ProvedOperation, config: &Path) -> Result<Option<Blob>
     let common = CommonArgs::of(config);
     if common.config()?.cluster.id() != receipt.cluster {
         let message = "--config belongs to another cluster: name a client of --cluster";
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let found = clients::ask(&common)?.into_iter().find(|(id, _)| *id == receipt.client);
     Ok(found.map(|(_, record)| record.name))

@@ -38,7 +38,7 @@ pub struct ServeArgs {
 impl ServeArgs {
     /// Loads the replica's configuration.
     pub fn config(&self) -> Result<ReplicaConfig, Failure> {
-        ReplicaConfig::load(&self.config).map_err(Failure::local)
+        Ok(ReplicaConfig::load(&self.config)?)
     }
 
     /// Runs the replica with the options that `customize` sets.
@@ -53,9 +53,7 @@ impl ServeArgs {
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
         raise_file_limit();
         check_file_limit(&config);
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|error| Failure::local(format!("cannot start threads: {error}")))?;
+        let runtime = super::runtime(None)?;
         runtime.block_on(run(customize(node).recover(self.recover), self.until_stdin_closes))
     }
 }
@@ -77,10 +75,10 @@ async fn stdin_closed(is_enabled: bool) {
 
 async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure> {
     let mut stops = Stops::new()?;
-    let mut node = node.start().await.map_err(failure)?;
+    let mut node = node.start().await?;
     tokio::select! {
         error = node.ended() => {
-            let NodeError::Removed(_) = &error else { return Err(failure(error)) };
+            let NodeError::Removed(_) = &error else { return Err(error.into()) };
             tracing::info!("stopped: {error}");
             return Ok(());
         }
@@ -88,7 +86,7 @@ async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure>
         () = stdin_closed(until_stdin_closes) => {}
     }
     tracing::info!("stopping");
-    node.stop().await.map_err(failure)?;
+    node.stop().await?;
     tracing::info!("stopped");
     Ok(())
 }
@@ -117,22 +115,24 @@ fn check_file_limit(config: &ReplicaConfig) {
     }
 }
 
-fn failure(error: NodeError) -> Failure {
-    let exit = match &error {
-        NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
-        NodeError::RolledBack | NodeError::NoVotingKey => Exit::NotVerified,
-        NodeError::Storage(_)
-        | NodeError::Version(_)
-        | NodeError::Removed(_)
-        | NodeError::Start(_)
-        | NodeError::Endpoint(_) => Exit::Local,
-        NodeError::DiskFullAtStart(_)
-        | NodeError::DiskFullAtStop(_)
-        | NodeError::Listen { .. }
-        | NodeError::System { .. }
-        | NodeError::Bug => Exit::Temporary,
-    };
-    Failure::new(exit, error)
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Failure {
+        let exit = match &error {
+            NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
+            NodeError::RolledBack | NodeError::NoVotingKey => Exit::NotVerified,
+            NodeError::Storage(_)
+            | NodeError::Version(_)
+            | NodeError::Removed(_)
+            | NodeError::Start(_)
+            | NodeError::Endpoint(_) => Exit::Local,
+            NodeError::DiskFullAtStart(_)
+            | NodeError::DiskFullAtStop(_)
+            | NodeError::Listen { .. }
+            | NodeError::System { .. }
+            | NodeError::Bug => Exit::Temporary,
+        };
+        Failure::new(exit, error)
+    }
 }
 
 /// Starts to write the log to standard error.

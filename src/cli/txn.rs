@@ -1,7 +1,7 @@
 //! `quorate txn` and `quorate compact`: transactions, and the end of old history.
 
-use super::access::{CommonArgs, failure, json_item, quote_truncated};
-use super::{Exit, Failure, files};
+use super::access::{CommonArgs, json_item, quote_truncated};
+use super::{Failure, files};
 use clap::Args;
 use quorate_client::{KeyValueClient, TxnResult};
 use quorate_kv::{
@@ -85,10 +85,10 @@ impl Txn {
                 String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
             }
         };
-        let block = parse(&lines).map_err(|problem| Failure::new(Exit::Usage, problem))?;
+        let block = parse(&lines).map_err(Failure::usage)?;
         let operation = KvOperation::Txn(vec![block].into());
         let (outcome, saved) = self.common.execute(operation, self.receipt.as_deref())?;
-        let result = TxnResult::from_outcome(outcome).map_err(failure)?;
+        let result = TxnResult::from_outcome(outcome)?;
         let json = json!({
             "succeeded": result.has_matched,
             "revision": result.at.revision,
@@ -100,7 +100,7 @@ impl Txn {
         if result.has_matched {
             return Ok(());
         }
-        Err(Failure::new(Exit::Refused, "a condition did not hold").beside_answer())
+        Err(Failure::refused("a condition did not hold").beside_answer())
     }
 }
 

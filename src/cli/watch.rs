@@ -1,11 +1,11 @@
 //! `quorate watch`, `quorate lease` and `quorate lock`.
 
+use super::Failure;
 use super::access::{
     CommonArgs, Output, RETRY, Reader, bytes, display_bytes, json_bytes, print_to_reader,
 };
 use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
-use super::{Exit, Failure};
 use clap::{Args, Subcommand};
 use quorate_client::{Error, KeyValueClient, Lock as LockGuard};
 use quorate_core::types::Span;
@@ -161,11 +161,10 @@ pub struct Lock {
 impl Watch {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
-        let printed = self.common.run(async |client| self.print_changes(client).await)?;
-        printed.map(|_| ())
+        self.common.run(async |client| self.print_changes(client).await)
     }
 
-    async fn print_changes(&self, client: &KeyValueClient) -> Result<Result<(), Failure>, Error> {
+    async fn print_changes(&self, client: &KeyValueClient) -> Result<(), Failure> {
         let keys = KeyRange::prefix(&bytes(&self.prefix));
         let mut changes = match self.from {
             Some(from) => client.watch_after(keys, from - 1),
@@ -184,10 +183,8 @@ impl Watch {
                         is_last,
                     )),
                 };
-                match print_to_reader(format!("{line}\n").as_bytes()) {
-                    Ok(Reader::Open) => {}
-                    Ok(Reader::Closed) => return Ok(Ok(())),
-                    Err(failure) => return Ok(Err(failure)),
+                if print_to_reader(format!("{line}\n").as_bytes())? == Reader::Closed {
+                    return Ok(());
                 }
             }
         }
@@ -263,7 +260,7 @@ impl Lease {
                 (common, LeaseOperation::Grant(id, ttl))
             }
             Lease::KeepAlive { once: false, lease } => {
-                return lease.common.run(async |client| self.keep_alive(client, lease).await)?;
+                return lease.common.run(async |client| self.keep_alive(client, lease).await);
             }
             Lease::KeepAlive { once: true, lease } => {
                 (&lease.common, LeaseOperation::KeepAlive(lease.lease))
@@ -287,21 +284,19 @@ impl Lease {
         &self,
         client: &KeyValueClient,
         OneLease { lease, common }: &OneLease,
-    ) -> Result<Result<(), Failure>, Error> {
+    ) -> Result<(), Failure> {
         loop {
             let sent = tokio::time::Instant::now();
             let interval = match client.lease(LeaseOperation::KeepAlive(*lease)).await {
                 Ok(answer @ (ttl, ..)) => {
-                    if let Err(failure) = self.print(common, *lease, answer) {
-                        return Ok(Err(failure));
-                    }
+                    self.print(common, *lease, answer)?;
                     Duration::from_micros(ttl.0 / 3)
                 }
                 Err(error) if should_retry_renewal(&error) => {
                     note!("quorate: cannot renew the lease, trying again: {error}");
                     Duration::from_micros(RETRY.0)
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             };
             tokio::time::sleep_until(sent + interval).await;
         }
@@ -342,26 +337,22 @@ fn should_retry_renewal(error: &Error) -> bool {
 impl Lock {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
-        let ended = self.common.run(async |client| {
-            let mut stops = match Stops::all_fatal() {
-                Ok(stops) => stops,
-                Err(failure) => return Ok(Err(failure)),
-            };
+        let status = self.common.run(async |client| {
+            let mut stops = Stops::all_fatal()?;
             let (name, value) = (bytes(&self.name), bytes(&self.value));
             let Some(lock) = wait_for_lock(client, &name, &value, self.ttl, &mut stops).await?
             else {
                 let message =
                     "stopped by a signal before the lock was free: the command did not run";
-                return Ok(Err(Failure::new(Exit::NoQuorum, message)));
+                return Err(Failure::no_quorum(message));
             };
             let ended = self.run_command(&lock, &mut stops).await;
             if lock.lease().is_held() {
                 // If this fails, the lease ends by itself.
                 let _ = lock.unlock().await;
             }
-            Ok(ended)
+            ended
         })?;
-        let status = ended?;
         match status.code() {
             Some(0) => Ok(()),
             code => {
@@ -414,7 +405,7 @@ impl Lock {
                         "the lock was lost, but the command goes on, because it belongs to another \
                          user: end it, because another client may hold the lock"
                     };
-                    return Err(Failure::new(Exit::NoQuorum, message));
+                    return Err(Failure::no_quorum(message));
                 }
             }
         };

@@ -2,8 +2,8 @@
 
 mod signing;
 
-use super::access::{CommonArgs, failure, print};
-use super::{Exit, Failure, files};
+use super::access::{CommonArgs, print};
+use super::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_client::{Client, Error};
@@ -221,15 +221,14 @@ impl SetParameters {
         self.signing.submit(|overview, file| {
             require_no_change(overview)?;
             let configuration = &overview.configuration;
-            let wrong = |wrong: &dyn std::fmt::Display| Failure::new(Exit::Usage, wrong);
             let parameters = file.changed_parameters(&configuration.parameters, &self.changes);
-            let parameters = parameters.map_err(|text| wrong(&text))?;
+            let parameters = parameters.map_err(Failure::usage)?;
             if parameters == configuration.parameters {
-                return Err(wrong(&"the cluster already has these parameters"));
+                return Err(Failure::usage("the cluster already has these parameters"));
             }
             require_safe_times(&configuration.parameters, &parameters)?;
             if let Some(committee) = configuration.committee() {
-                parameters.check_for(committee).map_err(|error| wrong(&error))?;
+                parameters.check_for(committee).map_err(Failure::usage)?;
             }
             Ok(Change::SetParameters(parameters))
         })
@@ -248,9 +247,9 @@ impl SetAdmins {
 
 impl NewKey {
     fn run(&self) -> Result<(), Failure> {
-        keys::require_private_parent(&self.file).map_err(Failure::local)?;
+        keys::require_private_parent(&self.file)?;
         let key = keys::generate().map_err(Failure::local)?;
-        keys::store(&self.file, &key).map_err(Failure::local)?;
+        keys::store(&self.file, &key)?;
         print(format!("{}\n", key.public()).as_bytes())
     }
 }
@@ -263,12 +262,11 @@ fn require_safe_times(present: &Parameters, next: &Parameters) -> Result<(), Fai
         // No command could undo it: backups would accept no batch.
         let message =
             "time_tolerance must be from 1s to 60s: with less, replicas could refuse every batch";
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(Failure::usage(message));
     }
     let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
     if spacing != present.recovery_spacing && !is_safe {
-        return Err(Failure::new(
-            Exit::Usage,
+        return Err(Failure::usage(
             "recovery_spacing must be from 1m to 1d: with less, one faulty replica could end each epoch",
         ));
     }
@@ -279,7 +277,7 @@ fn require_safe_times(present: &Parameters, next: &Parameters) -> Result<(), Fai
 fn require_no_change(overview: &Overview) -> Result<(), Failure> {
     if overview.is_ending {
         let message = "another change is in progress: wait until 'quorate member list' shows none";
-        return Err(Failure::new(Exit::Refused, message));
+        return Err(Failure::refused(message));
     }
     Ok(())
 }
@@ -351,12 +349,12 @@ pub(super) async fn overview(client: &Client) -> Result<Overview, Failure> {
     let unanswered = |error| match error {
         Error::Unknown { .. } => {
             let message = "too few replicas answer: run 'quorate status' to see which are missing";
-            Failure::new(Exit::NoQuorum, message)
+            Failure::no_quorum(message)
         }
-        error => failure(error),
+        error => error.into(),
     };
     let result = client.command(&question).await.map_err(unanswered)?;
-    result.map_err(|refusal| Failure::new(Exit::Refused, refusal))
+    result.map_err(Failure::refused)
 }
 
 fn state_of(overview: &Overview) -> String {

@@ -1,8 +1,8 @@
 //! Signs changes of the members as an administrator, and submits them.
 
-use super::super::access::{CommonArgs, failure, print, quote_full};
+use super::super::access::{CommonArgs, print, quote_full};
 use super::super::status::problem;
-use super::super::{Exit, Failure, files};
+use super::super::{Failure, files};
 use super::overview;
 use clap::Args;
 use quorate_client::Client;
@@ -94,8 +94,9 @@ impl Signing {
         change: impl Fn(&Overview, &ClusterFile) -> Result<Change, Failure>,
     ) -> Result<(), Failure> {
         if self.signatures.by.admin_keys.is_empty() {
-            let message = "name the private key of an administrator with --admin-key";
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(
+                "name the private key of an administrator with --admin-key",
+            ));
         }
         let file = self.common.config()?.cluster;
         self.common.with_client(async |client| {
@@ -118,7 +119,7 @@ impl Signatures {
         cluster: &ClusterId,
     ) -> Result<Vec<(PublicKey, Signature)>, Failure> {
         let sign = |path: &PathBuf| {
-            let key = keys::load(path, false).map_err(Failure::local)?;
+            let key = keys::load(path, false)?;
             Ok((key.public(), command.sign(cluster, &key)))
         };
         let signatures: Result<BTreeSet<_>, Failure> = self.admin_keys.iter().map(sign).collect();
@@ -159,7 +160,7 @@ impl Approval {
                     "only {left} of the other members take part, and {quorum} are needed: see 'quorate \
                      status', repair them first, or use --force"
                 );
-                return Err(Failure::new(Exit::Refused, message));
+                return Err(Failure::refused(message));
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -187,8 +188,8 @@ impl Approval {
             files::write_new(path, &wire::encode(&signed))?;
             text = format!("saved in {}, with signatures of {count}: {text}", path.display());
         } else {
-            let result = client.command(&signed).await.map_err(failure)?;
-            result.map_err(|refusal| Failure::new(Exit::Refused, refusal))?;
+            let result = client.command(&signed).await?;
+            result.map_err(Failure::refused)?;
         }
         let is_saved = self.save.is_some();
         let json = json!({ "changes": changes, "signatures": count, "is_saved": is_saved });
@@ -226,7 +227,7 @@ fn require_free_address(
         None => Ok(()),
         Some(other) => {
             let message = format!("replica {} has this address: choose another one", other.id);
-            Err(Failure::new(Exit::Usage, message))
+            Err(Failure::usage(message))
         }
     }
 }
@@ -274,7 +275,7 @@ async fn require_support(survey: &Survey, version: u16) -> Result<(), Failure> {
          on replica {}, and start it",
         others.join(", ")
     );
-    Err(Failure::new(Exit::Refused, message))
+    Err(Failure::refused(message))
 }
 
 /// Returns how many of the planned members take part and stay, and the quorum after the change.

@@ -1,8 +1,8 @@
 //! `quorate byzantine-node`: runs a replica that misbehaves on purpose.
 
+use crate::cli::Failure;
 use crate::cli::access::print;
 use crate::cli::serve::ServeArgs;
-use crate::cli::{Exit, Failure};
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_sim::byzantine::{behaviours, find_behaviour};
@@ -38,12 +38,12 @@ impl ByzantineNode {
             return print(format!("{}\n", behaviour_table()).as_bytes());
         }
         let name = self.behaviour.as_deref().unwrap_or_default();
-        let role = find_behaviour(name).map_err(|error| Failure::new(Exit::Usage, error))?;
+        let role = find_behaviour(name).map_err(Failure::usage)?;
         let Some(serving) = &self.serving else {
-            return Err(Failure::new(Exit::Usage, "no replica given: add --config FILE"));
+            return Err(Failure::usage("no replica given: add --config FILE"));
         };
         let config = serving.config()?;
-        let keys = config.keys().map_err(Failure::local)?;
+        let keys = config.keys()?;
         let interceptor = ByzantineInterceptor::new(
             &role,
             config.id,

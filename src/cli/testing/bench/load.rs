@@ -9,8 +9,7 @@ use super::fill;
 use super::tally::Tally;
 use super::target::Target;
 use super::work::{Settings, Work, send};
-use crate::cli::access::{failure, failure_to_connect};
-use crate::cli::{Exit, Failure};
+use crate::cli::Failure;
 use quorate_client::{Error, KeyValueClient, ReadMode};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -84,15 +83,12 @@ impl RunState {
 async fn require_quorum(client: &KeyValueClient) -> Result<(), Failure> {
     let read = client.get_as(b"bench", ReadMode::Quorum);
     match tokio::time::timeout(FIRST_ANSWER_TIMEOUT, read).await {
-        Ok(answer) => answer.map(|_| ()).map_err(failure),
-        Err(_) => Err(Failure::new(
-            Exit::NoQuorum,
-            format!(
-                "no quorum answered within {} s: run 'quorate status' to see which replicas are \
+        Ok(answer) => answer.map(|_| ()).map_err(Failure::from),
+        Err(_) => Err(Failure::no_quorum(format!(
+            "no quorum answered within {} s: run 'quorate status' to see which replicas are \
                  missing",
-                FIRST_ANSWER_TIMEOUT.as_secs()
-            ),
-        )),
+            FIRST_ANSWER_TIMEOUT.as_secs()
+        ))),
     }
 }
 
@@ -112,13 +108,13 @@ impl Load {
             let (permits, mut work) = (Arc::clone(&permits), self.work.with_seed(u64::from(id)));
             connecting.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                let client = builder.connect().await.map_err(failure_to_connect)?;
+                let client = builder.connect().await?;
                 let client = KeyValueClient::new(client);
                 if id == 0 {
                     require_quorum(&client).await?;
                 }
-                send(&client, &work.put(0)).await.map_err(failure)?;
-                Ok(client)
+                send(&client, &work.put(0)).await?;
+                Ok::<_, Failure>(client)
             });
         }
         while let Some(client) = connecting.join_next().await {
@@ -131,7 +127,7 @@ impl Load {
     pub(super) async fn fill(&mut self) -> Result<(), Failure> {
         if !self.is_filled {
             let Settings { keys, value_bytes, .. } = self.settings;
-            fill::fill(&self.clients, &self.work, keys, value_bytes).await.map_err(failure)?;
+            fill::fill(&self.clients, &self.work, keys, value_bytes).await?;
             self.is_filled = true;
         }
         Ok(())

@@ -20,10 +20,10 @@ mod traffic;
 mod usage;
 mod work;
 
+use crate::cli::Failure;
 use crate::cli::access::{OUTPUT_HELP, Output};
 use crate::cli::serve::raise_file_limit;
 use crate::cli::signals::Stops;
-use crate::cli::{Exit, Failure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use load::{Load, Pace};
@@ -109,11 +109,7 @@ impl Bench {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         raise_file_limit();
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(self.threads());
-        let runtime = builder.enable_all().build();
-        let runtime =
-            runtime.map_err(|error| Failure::local(format!("cannot start threads: {error}")))?;
+        let runtime = crate::cli::runtime(Some(self.threads()))?;
         // Catch signals before the replicas start, so that they always end with this process.
         let mut stops = runtime.block_on(async { Stops::new() })?;
         let clients = self.clients.iter().copied().max().unwrap_or(1);
@@ -184,7 +180,7 @@ impl Bench {
                 self.seconds,
                 tally.main_error()
             );
-            return Err(Failure::new(Exit::NoQuorum, message));
+            return Err(Failure::no_quorum(message));
         }
         Ok(Run::new(clients, tally, seconds, usage))
     }

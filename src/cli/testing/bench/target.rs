@@ -2,8 +2,8 @@
 
 use super::traffic;
 use super::usage::Usages;
+use crate::cli::Failure;
 use crate::cli::testing::parse_behaviour;
-use crate::cli::{Exit, Failure};
 use clap::Args;
 use quorate_client::ClientBuilder;
 use quorate_config as config;
@@ -45,7 +45,7 @@ impl LocalArgs {
     fn check(&self, replicas: u16) -> Result<(), Failure> {
         let faults = Committee::new(replicas).map_or(0, Committee::faults);
         let faulty: BTreeSet<u16> = self.byzantine.iter().map(|(id, _)| *id).collect();
-        let usage = |message: String| Err(Failure::new(Exit::Usage, message));
+        let usage = |message: String| Err(Failure::usage(message));
         match faulty.last() {
             Some(last) if *last >= replicas => {
                 usage(format!("there is no replica {last}: the IDs are 0 to {}", replicas - 1))
@@ -85,7 +85,7 @@ impl Target {
         if !local.is_default() {
             let message = "--replicas and --byzantine need a local cluster: omit them, or use \
                            --cluster local";
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         Target::find(cluster, clients)
     }
@@ -112,12 +112,12 @@ impl Target {
         allow_clients(&layout, clients)?;
         let directory = directory(&layout)?;
         let admins = admins(&layout)?;
-        let mut processes = Processes::new(program, layout.clone()).map_err(Failure::local)?;
+        let mut processes = Processes::new(program, layout.clone())?;
         for (id, behaviour) in &local.byzantine {
             processes.make_byzantine(*id, behaviour);
         }
         for id in processes.ids() {
-            processes.start(id).map_err(Failure::local)?;
+            processes.start(id)?;
         }
         for id in processes.ids() {
             // A byzantine replica may never become ready, so only its process is awaited.
@@ -125,13 +125,13 @@ impl Target {
                 None => processes.wait_ready(id, START_TIMEOUT),
                 Some(_) => processes.wait_alive(id, START_TIMEOUT),
             };
-            waited.map_err(Failure::local)?;
+            waited?;
         }
         Ok(Target { layout, directory, processes: Some(processes), admins, _folder: Some(folder) })
     }
 
     fn find(folder: &Path, clients: u32) -> Result<Target, Failure> {
-        let layout = existing_layout(folder).map_err(Failure::local)?.ok_or_else(|| {
+        let layout = existing_layout(folder)?.ok_or_else(|| {
             Failure::local(format!(
                 "{} contains no cluster: name a directory created by 'quorate init', or 'local'",
                 folder.display()
@@ -159,10 +159,10 @@ impl Target {
             let path = usize::try_from(id).ok().and_then(|id| self.layout.clients.get(id));
             let path =
                 path.ok_or_else(|| Failure::local(format!("the cluster has no client {id}")))?;
-            return ClientBuilder::from_file(path).map_err(Failure::local);
+            return Ok(ClientBuilder::from_file(path)?);
         }
         let keys = KeyFiles::of_client(&self.layout.directory, id);
-        let keys = keys.load(client).map_err(Failure::local)?;
+        let keys = keys.load(client)?;
         Ok(ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory)))
     }
 
@@ -218,7 +218,7 @@ fn admins(layout: &Layout) -> Result<Vec<SocketAddr>, Failure> {
 }
 
 fn directory(layout: &Layout) -> Result<Arc<Directory>, Failure> {
-    let file = ClusterFile::load(&layout.cluster).map_err(Failure::local)?;
+    let file = ClusterFile::load(&layout.cluster)?;
     file.directory_of(&layout.cluster).map(Arc::new).map_err(Failure::local)
 }
 

@@ -2,8 +2,8 @@
 
 use super::TIMEOUT;
 use super::scenario::{Scenario, ms, status, timed};
+use crate::cli::Failure;
 use crate::cli::evidence;
-use crate::cli::{Exit, Failure};
 use quorate_core::types::ReplicaId;
 use quorate_sim::byzantine::find_behaviour;
 use quorate_testkit::internal::DEVIATION;
@@ -32,7 +32,7 @@ impl Scenario {
         id: u16,
         behaviour: &str,
     ) -> Result<(), Failure> {
-        let role = find_behaviour(behaviour).map_err(|error| Failure::new(Exit::Usage, error))?;
+        let role = find_behaviour(behaviour).map_err(Failure::usage)?;
         self.step(&format!("Byzantine replica: replica {id} is {behaviour}, which {}", role.about));
         let acts_as_new_primary = role.about.starts_with("as new primary");
         if role.about.starts_with("as primary") || acts_as_new_primary {
@@ -134,8 +134,7 @@ impl Scenario {
         for other in &correct {
             for exhibit in admin::evidence(cluster.admin(*other)).unwrap_or_default() {
                 let record = evidence::parse_record(&exhibit.record, &self.verifier);
-                let (_, conflict) =
-                    record.map_err(|error| Failure::new(Exit::NotVerified, error))?;
+                let (_, conflict) = record.map_err(Failure::not_verified)?;
                 records.entry(evidence::describe(&conflict)).or_default().push(*other);
             }
         }

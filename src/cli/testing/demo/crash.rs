@@ -1,9 +1,8 @@
 //! Demonstrates the crash and restart of a replica.
 
+use super::TIMEOUT;
 use super::scenario::{Scenario, ms, status};
-use super::{TIMEOUT, failure as process_failure};
-use crate::cli::access::failure;
-use crate::cli::{Exit, Failure};
+use crate::cli::Failure;
 use quorate_client::{Error, KeyValueClient};
 use quorate_testkit::internal::Processes;
 use std::time::{Duration, Instant};
@@ -55,7 +54,7 @@ impl Scenario {
         let killed_at = Instant::now();
         cluster.kill(id);
         let times = writer.task.await.map_err(|_| Failure::local("the writer task panicked"))?;
-        let times = times.map_err(failure)?;
+        let times = times?;
         let after = times.iter().filter(|(start, duration)| *start + *duration >= killed_at);
         let mut after: Vec<Duration> = after.map(|(_, duration)| *duration).collect();
         after.sort_unstable();
@@ -82,9 +81,9 @@ impl Scenario {
         let goal = others.filter_map(|other| status(cluster, other)).map(|status| status.executed);
         let goal = goal.max().unwrap_or_default();
         let start = Instant::now();
-        cluster.start(id).map_err(process_failure)?;
+        cluster.start(id)?;
         loop {
-            cluster.require_alive(id).map_err(process_failure)?;
+            cluster.require_alive(id)?;
             if let Some(now) = status(cluster, id)
                 && now.executed >= goal
                 && now.is_voting()
@@ -100,7 +99,7 @@ impl Scenario {
             if start.elapsed() > TIMEOUT {
                 let message =
                     format!("replica {id} did not catch up within {TIMEOUT:?}: check its log");
-                return Err(Failure::new(Exit::NoQuorum, message));
+                return Err(Failure::no_quorum(message));
             }
             tokio::time::sleep(Duration::from_millis(15)).await;
         }

@@ -5,10 +5,9 @@ mod byzantine;
 mod crash;
 mod scenario;
 
+use crate::cli::Failure;
 use crate::cli::signals::Stops;
-use crate::cli::{Exit, Failure};
 use clap::Args;
-#[cfg(feature = "gateway")]
 #[cfg(feature = "gateway")]
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_config as config;
@@ -18,7 +17,7 @@ use quorate_core::types::Committee;
 use quorate_gateway::{Gateway, Options, Security};
 use quorate_message::genesis::Parameters;
 use quorate_node::internal::ReplicaConfig;
-use quorate_testkit::internal::{ProcessError, Processes, existing_layout};
+use quorate_testkit::internal::{Processes, existing_layout};
 use scenario::Scenario;
 use std::fs;
 use std::net::TcpListener;
@@ -83,16 +82,13 @@ impl Demo {
         let program = program.map_err(|error| {
             Failure::local(format!("cannot find the path of this program ({error})"))
         })?;
-        let mut cluster = Processes::new(program, layout).map_err(failure)?;
+        let mut cluster = Processes::new(program, layout)?;
         for (id, behaviour) in &self.byzantine {
             cluster.make_byzantine(*id, behaviour);
             // The demonstration prints deviations from the log, and only new ones.
             let _ = fs::remove_file(cluster.log(*id));
         }
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(2).enable_all().build();
-        let runtime =
-            runtime.map_err(|error| Failure::local(format!("cannot start threads: {error}")))?;
+        let runtime = crate::cli::runtime(Some(2))?;
         runtime.block_on(async {
             self.demonstrate(&mut cluster, committee, is_new).await?;
             if self.once {
@@ -111,17 +107,16 @@ impl Demo {
 
     /// The existing cluster in the directory, or a new one; and whether it is new.
     fn files(&self) -> Result<(Layout, bool), Failure> {
-        if let Some(layout) = existing_layout(&self.dir).map_err(Failure::local)? {
+        if let Some(layout) = existing_layout(&self.dir)? {
             let existing = layout.replicas.len();
             return match self.replicas {
-                Some(requested) if usize::from(requested) != existing => Err(Failure::new(
-                    Exit::Usage,
-                    format!(
+                Some(requested) if usize::from(requested) != existing => {
+                    Err(Failure::usage(format!(
                         "the cluster in {} has {existing} replicas: omit --replicas, or choose \
                          another --dir",
                         self.dir.display()
-                    ),
-                )),
+                    )))
+                }
                 _ => Ok((layout, false)),
             };
         }
@@ -149,12 +144,12 @@ impl Demo {
         let size = committee.size();
         if let Some(id) = faulty.iter().find(|id| usize::from(**id) >= size) {
             let message = format!("there is no replica {id}: the IDs are 0 to {}", size - 1);
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         if named > faulty.len() {
             let message =
                 "a replica is named twice: use different replicas for --kill and --byzantine";
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         let tolerated = committee.faults();
         if faulty.len() > tolerated {
@@ -164,7 +159,7 @@ impl Demo {
                 faulty.len(),
                 3 * faulty.len() + 1
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         Ok(())
     }
@@ -202,8 +197,8 @@ impl Demo {
 /// one.
 fn require_free_ports(layout: &Layout) -> Result<(), Failure> {
     for path in &layout.replicas {
-        let config = ReplicaConfig::load(path).map_err(Failure::local)?;
-        let listen = config.listen_address().map_err(Failure::local)?;
+        let config = ReplicaConfig::load(path)?;
+        let listen = config.listen_address()?;
         for address in [listen, config.admin] {
             TcpListener::bind(address).map_err(|error| {
                 Failure::local(format!(
@@ -226,9 +221,9 @@ async fn serve_etcd(layout: &Layout) -> Result<(), Failure> {
             "the cluster has one client, but the gateway needs another: choose another --dir",
         )
     })?;
-    let builder = ClientBuilder::from_file(config).map_err(Failure::local)?;
+    let builder = ClientBuilder::from_file(config)?;
     let cluster = builder.directory().cluster();
-    let client = builder.connect().await.map_err(Failure::local)?;
+    let client = builder.connect().await?;
     // The usual port of etcd, or any other.
     let listener = match tokio::net::TcpListener::bind("127.0.0.1:2379").await {
         Ok(listener) => Ok(listener),
@@ -273,8 +268,4 @@ async fn keep_running(cluster: &mut Processes) -> Result<(), Failure> {
             }
         }
     }
-}
-
-fn failure(error: ProcessError) -> Failure {
-    Failure::local(error)
 }

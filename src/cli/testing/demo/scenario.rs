@@ -1,9 +1,9 @@
 //! Demonstrates writes, reads, a proof and a receipt.
 
+use super::TIMEOUT;
 use super::answers::LatestAnswers;
-use super::{TIMEOUT, failure as process_failure};
-use crate::cli::access::{RETRY, failure, failure_to_connect};
-use crate::cli::{Exit, Failure};
+use crate::cli::Failure;
+use crate::cli::access::RETRY;
 use quorate_client::internal::ClientConfig;
 use quorate_client::{CasResult, ClientBuilder, Error, KeyValueClient, ReadMode};
 use quorate_core::crypto::Ed25519;
@@ -45,20 +45,20 @@ impl Scenario {
     ) -> Result<Scenario, Failure> {
         let start = Instant::now();
         for id in cluster.ids() {
-            cluster.start(id).map_err(process_failure)?;
+            cluster.start(id)?;
         }
         let path = cluster.layout().clients.first().cloned().unwrap_or_default();
-        let mut config = ClientConfig::load(&path).map_err(Failure::local)?;
+        let mut config = ClientConfig::load(&path)?;
         let verifier = Verifier::new(Arc::clone(config.directory.genesis()), Ed25519);
         config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
-        let builder = ClientBuilder::from_config(&config).map_err(Failure::local)?;
+        let builder = ClientBuilder::from_config(&config)?;
         let answers = Arc::new(Mutex::new(LatestAnswers::default()));
         let recorder = Arc::clone(&answers);
         let builder = builder.timeout(TIMEOUT).observer(move |from, message: &ToClient| {
             recorder.lock().unwrap_or_else(PoisonError::into_inner).record(from, message);
         });
         let mut scenario = {
-            let client = builder.connect().await.map_err(failure_to_connect)?;
+            let client = builder.connect().await?;
             let client = KeyValueClient::new(client);
             Scenario { client, verifier, committee, start, steps: 0, answers }
         };
@@ -72,7 +72,7 @@ impl Scenario {
                 None => cluster.wait_ready(id, TIMEOUT),
                 Some(_) => cluster.wait_alive(id, TIMEOUT),
             };
-            waited.map_err(process_failure)?;
+            waited?;
             let config = cluster.layout().replicas[usize::from(id)].display().to_string();
             let process = cluster.process(id).unwrap_or_default();
             let role = match (cluster.behaviour(id), status(cluster, id)) {
@@ -146,10 +146,7 @@ impl Scenario {
         let how = ReadMode::Proved(Freshness::default());
         let (got, duration) = timed(self.client.get_as(b"count/00", how)).await?;
         let ReadSource::Proved(proved) = &got.how else {
-            return Err(Failure::new(
-                Exit::NotVerified,
-                "the answer to a proved read has no proof",
-            ));
+            return Err(Failure::not_verified("the answer to a proved read has no proof"));
         };
         let value = got.found.as_ref().map(|found| String::from_utf8_lossy(&found.value));
         print_result(
@@ -178,14 +175,14 @@ impl Scenario {
         let operations = vec![operation.to_bytes().into()];
         let request = self.client.client().submit_with_receipts(operations);
         let ((_, receipts), duration) = timed(request).await?;
-        let receipts = receipts.map_err(|error| Failure::new(Exit::NoQuorum, error))?;
+        let receipts = receipts.map_err(Failure::no_quorum)?;
         let bytes = receipts.first().map(Receipt::to_bytes).unwrap_or_default();
         print_result("put invoice/7 paid --receipt", duration, &format!("{} bytes", bytes.len()));
         let start = Instant::now();
         let receipt = Receipt::from_bytes(&bytes);
-        let receipt = receipt.map_err(|error| Failure::new(Exit::NotVerified, error))?;
+        let receipt = receipt.map_err(Failure::not_verified)?;
         let proven = receipt::verify(&self.verifier, &receipt);
-        let proven = proven.map_err(|error| Failure::new(Exit::NotVerified, error))?;
+        let proven = proven.map_err(Failure::not_verified)?;
         let signers: Vec<String> = proven.voters.iter().map(|voter| voter.to_string()).collect();
         print_result(
             "receipt verify (offline)",
@@ -200,7 +197,7 @@ impl Scenario {
         let mut forged = receipt;
         forged.result = "another result".into();
         match receipt::verify(&self.verifier, &forged) {
-            Ok(_) => Err(Failure::new(Exit::NotVerified, "a forged receipt passed verification")),
+            Ok(_) => Err(Failure::not_verified("a forged receipt passed verification")),
             Err(error) => {
                 say!("   The same receipt with a different result is rejected: {error}.");
                 Ok(())
@@ -273,7 +270,7 @@ pub(super) async fn timed<T>(
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<(T, Duration), Failure> {
     let start = Instant::now();
-    let answer = request.await.map_err(failure)?;
+    let answer = request.await?;
     Ok((answer, start.elapsed()))
 }
 

@@ -5,7 +5,6 @@ mod expected;
 mod runs;
 mod show;
 
-use crate::cli::Exit;
 use crate::cli::access::{OUTPUT_HELP, Output};
 use clap::{Args, ValueEnum};
 use quorate_sim::byzantine::find_behaviour;
@@ -105,7 +104,7 @@ impl Simulate {
     /// Runs the command.
     pub fn run(&self) -> ExitCode {
         if let Some(Err(error)) = self.behaviour.as_deref().map(find_behaviour) {
-            return crate::cli::Failure::new(Exit::Usage, error).report(self.output);
+            return crate::cli::Failure::usage(error).report(self.output);
         }
         runs::capture_panics();
         let sum = self.run_simulations();
