@@ -16,7 +16,7 @@ use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder, NodeError};
 use quorate_service::Service;
 use quorate_sim::byzantine::{
-    Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
+    ActsAs, Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
 };
 use quorate_state::RawService;
 use std::collections::BTreeMap;
@@ -111,7 +111,8 @@ impl ClusterBuilder {
 
     /// Makes a replica byzantine with a behaviour of your own.
     pub fn behaviour(mut self, id: u16, create: fn() -> Box<dyn Behaviour>) -> ClusterBuilder {
-        let kind = BehaviourKind { name: "custom", about: "a behaviour of this program", create };
+        let (about, acts_as) = ("a user-defined behaviour", ActsAs::AnyReplica);
+        let kind = BehaviourKind { name: "custom", about, acts_as, create };
         self.byzantine.insert(id, Ok(kind));
         self
     }

@@ -276,8 +276,21 @@ pub struct BehaviourKind {
     pub name: &'static str,
     /// A one-line description.
     pub about: &'static str,
+    /// The role that a replica needs before this behaviour has any effect.
+    pub acts_as: ActsAs,
     /// Creates it.
     pub create: fn() -> Box<dyn Behaviour>,
+}
+
+/// The role in which a behaviour deviates from the protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ActsAs {
+    /// Primary or backup.
+    AnyReplica,
+    /// The primary of any view.
+    Primary,
+    /// The primary that completes a view change.
+    NewPrimary,
 }
 
 /// The requested behaviour does not exist.

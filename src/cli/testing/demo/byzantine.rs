@@ -5,7 +5,7 @@ use super::scenario::{Scenario, ms, status, timed};
 use crate::cli::Failure;
 use crate::cli::evidence;
 use quorate_core::types::ReplicaId;
-use quorate_sim::byzantine::find_behaviour;
+use quorate_sim::byzantine::{ActsAs, find_behaviour};
 use quorate_testkit::internal::DEVIATION;
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,9 +34,8 @@ impl Scenario {
     ) -> Result<(), Failure> {
         let role = find_behaviour(behaviour).map_err(Failure::usage)?;
         self.step(&format!("Byzantine replica: replica {id} is {behaviour}, which {}", role.about));
-        let acts_as_new_primary = role.about.starts_with("as new primary");
-        if role.about.starts_with("as primary") || acts_as_new_primary {
-            self.make_primary(cluster, id, acts_as_new_primary).await?;
+        if role.acts_as != ActsAs::AnyReplica {
+            self.make_primary(cluster, id, role.acts_as == ActsAs::NewPrimary).await?;
         }
         let mut longest = Duration::ZERO;
         for index in 0..WRITES {

@@ -14,7 +14,7 @@ mod votes;
 
 pub use alternating::AlternatingBehaviour;
 
-use super::{Behaviour, BehaviourKind, ByzantineReplica, Outbound, OutboundReply};
+use super::{ActsAs, Behaviour, BehaviourKind, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::PeerMessage;
 use std::collections::VecDeque;
@@ -22,7 +22,15 @@ use std::collections::VecDeque;
 pub fn behaviours() -> Vec<BehaviourKind> {
     macro_rules! role {
         ($name:literal, $about:literal, $make:expr) => {
-            BehaviourKind { name: $name, about: $about, create: || Box::new($make) }
+            role!($name, AnyReplica, $about, $make)
+        };
+        ($name:literal, $acts_as:ident, $about:literal, $make:expr) => {
+            BehaviourKind {
+                name: $name,
+                about: $about,
+                acts_as: ActsAs::$acts_as,
+                create: || Box::new($make),
+            }
         };
     }
     vec![
@@ -51,71 +59,89 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!("laggard", "sends everything late", Delays::all(Span::milliseconds(400))),
         role!(
             "equivocating",
+            Primary,
             "as primary, proposes different batches to the two halves of the replicas",
             Stateless(primary::equivocate)
         ),
         role!(
             "alternating-proposer",
+            Primary,
             "as primary, proposes one of two batches, at random in each message",
             Stateless(primary::alternate)
         ),
         role!(
             "two-faced",
+            Primary,
             "like equivocating, and all byzantine replicas vote for both batches",
             Stateless(primary::equivocate_together)
         ),
         role!(
             "wrong-digest",
+            Primary,
             "as primary, proposes a digest that does not match the batch",
             Stateless(primary::wrong_digest)
         ),
         role!(
             "forged-request",
+            Primary,
             "as primary, proposes a request that its client never signed",
             Stateless(primary::forged_request)
         ),
         role!(
             "usurper",
+            Primary,
             "as primary, proposes a request that it signed in the name of a client",
             Stateless(primary::usurped_request)
         ),
         role!(
             "forging-together",
+            Primary,
             "like forged-request, and all byzantine replicas vote for the batch",
             Stateless(primary::forge_together)
         ),
         role!(
             "doubler",
+            Primary,
             "as primary, proposes each request twice, in one batch or in two",
             primary::Doubler::default()
         ),
         role!(
             "sequence-jumper",
+            Primary,
             "as primary, skips numbers and proposes beyond the window",
             Stateless(primary::jump)
         ),
         role!(
             "reserver",
+            Primary,
             "as primary, also proposes empty batches far ahead",
             Stateless(primary::reserve_the_end)
         ),
         role!("withholder", "sends batches to one replica only", Stateless(primary::withhold)),
         role!(
             "censor",
+            Primary,
             "as primary, never proposes requests of client 0",
             Stateless(primary::censor)
         ),
         role!(
             "stale-proposer",
+            Primary,
             "as primary, proposes requests as they were first signed, although they were refused",
             primary::StaleProposer::default()
         ),
         role!(
             "slow-primary",
+            Primary,
             "as primary, delays proposals for almost as long as the others tolerate",
             primary::Slow::default()
         ),
-        role!("time-liar", "as primary, proposes wrong times", Stateless(primary::lie_about_time)),
+        role!(
+            "time-liar",
+            Primary,
+            "as primary, proposes wrong times",
+            Stateless(primary::lie_about_time)
+        ),
         role!(
             "wrong-primary",
             "sends proposals in views of other primaries",
@@ -123,6 +149,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         ),
         role!(
             "self-supporter",
+            Primary,
             "as primary, also sends prepares and commits for its own proposals",
             Stateless(primary::support_itself)
         ),
@@ -187,21 +214,25 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         ),
         role!(
             "bogus-new-view",
+            NewPrimary,
             "as new primary, sends a new-view with wrong proposals",
             Stateless(views::bogus_new_view)
         ),
         role!(
             "stale-new-view",
+            NewPrimary,
             "as new primary, sends a new-view with view-changes for another view",
             Stateless(views::stale_new_view)
         ),
         role!(
             "partial-new-view",
+            NewPrimary,
             "as new primary, sends the new-view to one replica only",
             Stateless(views::partial_new_view)
         ),
         role!(
             "two-new-views",
+            NewPrimary,
             "as new primary, sends two different valid new-views",
             Stateless(views::two_new_views)
         ),
