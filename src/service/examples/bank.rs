@@ -11,7 +11,7 @@ use quorate_service::{Context, Data, KeyRange, Service, Snapshot, Touched};
 use serde::{Deserialize, Serialize};
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     quorate::run(Bank)
 }
 
