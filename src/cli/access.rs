@@ -27,7 +27,7 @@ pub(super) const RETRY: Span = Span::milliseconds(100);
 /// Options of every command that contacts the cluster.
 #[derive(Args)]
 pub struct CommonArgs {
-    /// Configuration file of the client
+    /// Client configuration file
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: PathBuf,
     /// Timeout, e.g. 500ms or 1m [default: from the configuration file]
@@ -47,10 +47,10 @@ object is {\"error\": NAME, \"message\": TEXT}. The error names are stable:
   refused          the cluster refused the operation
   unknown_outcome  the operation may have been executed, or may still be
   not_sent         the operation was not executed and will not be
-  no_quorum        too few replicas answered
+  no_quorum        too few replicas responded
   not_verified     a proof, receipt or response is invalid
   not_authorised   the cluster does not list this client
-  usage            the options do not fit together
+  usage            the options are invalid or conflict
   local            the local configuration, keys or files are unusable
 
 Errors in the syntax of the command line are printed as text only.";
@@ -60,7 +60,7 @@ Errors in the syntax of the command line are printed as text only.";
 pub enum Output {
     /// Text; values are printed as raw bytes
     Table,
-    /// One JSON object with stable names
+    /// One JSON object with stable field names
     Json,
 }
 
@@ -80,7 +80,7 @@ impl Output {
 pub struct Key {
     /// The key
     key: Option<OsString>,
-    /// The key in hexadecimal, for keys that are not text
+    /// The key in hexadecimal, for binary keys
     #[arg(long, value_name = "HEX", value_parser = parse_hex)]
     key_hex: Option<Hex>,
 }
@@ -107,7 +107,7 @@ pub struct KeyAndValue {
         allow_hyphen_values = true
     )]
     value: Option<OsString>,
-    /// The key in hexadecimal, for keys that are not text
+    /// The key in hexadecimal, for binary keys
     #[arg(long, value_name = "HEX", value_parser = parse_hex)]
     key_hex: Option<Hex>,
 }
@@ -119,7 +119,7 @@ impl KeyAndValue {
             (Some(hex), Some(value), None) => Ok((hex.0.clone(), value)),
             (None, Some(key), Some(value)) => Ok((bytes(key), value)),
             _ => Err(Failure::usage(
-                "no value given: add it after the key, or write - to read it from standard input",
+                "no value given: add it after the key, or pass - to read it from standard input",
             )),
         }
     }
@@ -138,11 +138,11 @@ pub fn parse_hex(text: &str) -> Result<Hex, String> {
 /// Which replicas answer a read, and how fresh the result is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum ReadFrom {
-    /// The latest value, from matching answers of a quorum
+    /// Linearizable: the latest value, confirmed by a quorum of replicas
     Quorum,
-    /// The latest value, ordered like a write
+    /// Linearizable: the latest value, ordered through consensus like a write
     Ordered,
-    /// The value at the last checkpoint, with a proof from one replica
+    /// Possibly stale: the value at the last checkpoint, with a proof from one replica
     Proved,
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Add, change or revoke clients of a running cluster
 ///
-/// This needs the key of an administrator, or the configuration of a client that is a manager.
+/// Changes require an admin key, or the configuration of a manager client.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate client add billing --dir billing --admin-key admin/keys/admin-0.key
@@ -29,13 +29,13 @@ pub enum Command {
     List(ListClients),
     /// Add a client, and write its files
     Add(Add),
-    /// Give a client new keys, and write its files
+    /// Rotate a client's keys, and write its new files
     Rotate(Rotate),
-    /// Revoke a client for ever
+    /// Revoke a client permanently
     Revoke(Revoke),
-    /// Replace the rights of a client
+    /// Replace a client's access rights
     Rights(SetRights),
-    /// Tell whether a client may read or write a key
+    /// Check whether a client may read or write a key
     Check(Check),
 }
 
@@ -58,17 +58,17 @@ struct Authority {
 /// What a client may do.
 #[derive(Args)]
 struct RightsArgs {
-    /// Allow to read (r), write (w) or both (rw) all keys with a prefix, e.g. rw:billing/, or rw: for all
-    /// keys. May be repeated. A new client has rw: by default
+    /// Grant read (r), write (w) or read-write (rw) access to a key prefix, e.g. rw:billing/; may be
+    /// repeated. A new client defaults to rw:, which covers all keys
     #[arg(long = "allow", value_name = "ACCESS:PREFIX", value_parser = parse_right)]
     allowed: Vec<Right>,
-    /// Allow to add, change and revoke clients
+    /// Allow the client to add, change and revoke other clients
     #[arg(long)]
     manager: bool,
-    /// Maximum writes in a second, on average
+    /// Rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES")]
     max_rate: Option<NonZeroU32>,
-    /// Maximum bytes of the data that it wrote. It may always delete
+    /// Storage quota in bytes; deletes are always allowed
     #[arg(long, value_name = "BYTES")]
     max_bytes: Option<u64>,
 }
@@ -80,7 +80,7 @@ fn parse_right(text: &str) -> Result<Right, String> {
         "r" => (true, false),
         "w" => (false, true),
         "rw" => (true, true),
-        _ => return Err("the access is r, w or rw".into()),
+        _ => return Err("ACCESS must be r, w or rw, e.g. rw:billing/".into()),
     };
     Ok(Right { keys: KeyRange::prefix(prefix.as_bytes()), read, write })
 }
@@ -99,10 +99,10 @@ impl RightsArgs {
 
 /// Add a client, and write its files
 ///
-/// Copy the folder to the host of the client, and delete it here.
+/// Copy the directory to the client's host, then delete the local copy.
 #[derive(Args)]
 pub struct Add {
-    /// Name of the client, which no other has
+    /// Unique name of the client
     name: String,
     /// Directory for its files
     #[arg(long, value_name = "DIR")]
@@ -113,10 +113,10 @@ pub struct Add {
     authority: Authority,
 }
 
-/// Give a client new keys, and write its files
+/// Rotate a client's keys, and write its new files
 ///
-/// Copy the folder to the host of the client, and restart the client with these files. Until then, it
-/// can use the former keys.
+/// Copy the directory to the client's host, and restart the client with the new files. The previous
+/// keys stay valid for the --overlap period.
 #[derive(Args)]
 pub struct Rotate {
     /// Name of the client
@@ -124,16 +124,16 @@ pub struct Rotate {
     /// Directory for its new files
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// How long the former keys remain valid; 0s if they were stolen
+    /// How long the previous keys stay valid; use 0s if they were compromised
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     overlap: Duration,
     #[command(flatten)]
     authority: Authority,
 }
 
-/// Revoke a client for ever
+/// Revoke a client permanently
 ///
-/// Its connections end, and none of its requests is executed any more.
+/// Its connections are closed, and no further requests from it are executed.
 #[derive(Args)]
 pub struct Revoke {
     /// Name of the client
@@ -142,9 +142,9 @@ pub struct Revoke {
     authority: Authority,
 }
 
-/// Replace the rights of a client
+/// Replace a client's access rights
 ///
-/// They apply from the next operation on.
+/// The new rights take effect with the client's next operation.
 #[derive(Args)]
 pub struct SetRights {
     /// Name of the client
@@ -155,14 +155,14 @@ pub struct SetRights {
     authority: Authority,
 }
 
-/// Tell whether a client may read or write a key
+/// Check whether a client may read or write a key
 ///
-/// Names the right that decides. Exits with 1 if there is none.
+/// Prints the right that grants access, or exits with 1 if access is denied.
 #[derive(Args)]
 pub struct Check {
     /// Name of the client
     name: String,
-    /// The access
+    /// Kind of access to check
     access: Access,
     /// The key
     key: String,
@@ -189,8 +189,8 @@ impl Command {
             }
             Command::Rights(SetRights { name, rights, authority }) => {
                 if rights.allowed.is_empty() {
-                    let message =
-                        "this replaces all rights: name them with --allow, e.g. 'rw:' for all keys";
+                    let message = "no rights given: this command replaces all rights, so list them with \
+                                   --allow, e.g. 'rw:' for all keys";
                     return Err(Failure::usage(message));
                 }
                 authority.change(name, |id| ClientChange::SetRights(id, rights.rights()))?;
@@ -282,8 +282,8 @@ impl Authority {
     fn finish(&self, new: &NewClient, id: ClientId, name: &str) -> Result<(), Failure> {
         let path = new.write_config(id).map_err(Failure::local)?;
         let text = format!(
-            "Wrote the files of {name}.\n\nNext steps:\n  Copy the folder to the host of the client, \
-             and delete it here.\n  There, try it:\n    quorate status --config {}",
+            "Wrote the files of {name}.\n\nNext steps:\n  Copy the directory to the client's host, \
+             then delete the local copy.\n  Test it on that host:\n    quorate status --config {}",
             path.display()
         );
         self.report(&text, name)
@@ -293,7 +293,7 @@ impl Authority {
         self.common.output().print(&format!("{text}\n"), &json!({ "client": name }))
     }
 
-    /// Makes a change of the client with this name. Returns its number.
+    /// Makes a change of the client with this name. Returns its ID.
     fn change(
         &self,
         name: &str,
@@ -317,7 +317,7 @@ impl Authority {
                 match client.command(&signed).await? {
                     Ok(overview) => {
                         let changed = overview.clients.first().copied();
-                        return changed.ok_or_else(|| Failure::local("no client was changed"));
+                        return changed.ok_or_else(|| Failure::local("the cluster reported no changed client: check 'quorate client list'"));
                     }
                     // Another administrator was faster, or another client submitted a copy of this command.
                     Err(CommandRefusal::Outdated) => {

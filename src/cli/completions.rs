@@ -5,11 +5,11 @@ use super::access::print;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-/// Print completions for a shell
+/// Generate shell completions
 #[derive(Args)]
 #[command(after_help = examples("quorate"))]
 pub struct Completions {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 

@@ -14,16 +14,16 @@ use std::path::PathBuf;
 
 /// Validate configuration files
 ///
-/// Checks each file and all files that it names, private keys included.
+/// Checks each file and the files that it references, including private keys.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate config check demo/config/cluster.toml
   quorate config check demo/config/*.toml
   quorate config check demo/config/*.toml -o json | jq .valid
 
-Exit codes: 0 all files are valid, 2 usage, 7 a file is invalid")]
+Exits with 7 if a file is invalid.")]
 pub struct Check {
-    /// Configuration files of clusters, replicas or clients
+    /// Cluster, replica or client configuration files
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Output format

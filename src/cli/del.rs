@@ -14,14 +14,11 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate del --config demo/config/client-0.toml greeting
-  quorate del --config demo/config/client-0.toml --key-hex 00ff
-
-Exit codes: 0 success, 1 refused, 2 usage, 3 no quorum or unknown outcome (the operation may still
-be executed), 6 not authorised, 7 local configuration or keys")]
+  quorate del --config demo/config/client-0.toml --key-hex 00ff")]
 pub struct Del {
     #[command(flatten)]
     key: Key,
-    /// Save a receipt, which proves the operation to others, to a new file
+    /// Write a receipt to this new file, so that third parties can verify the operation
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     #[command(flatten)]

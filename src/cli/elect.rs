@@ -15,28 +15,30 @@ use std::time::Duration;
 
 /// Campaign in an election, or print its leader
 ///
-/// With a value, waits until this process leads, and prints its fencing token. The process leads until a
-/// signal stops it, and then resigns. If it loses the leadership, it immediately prints "lost" and exits with 3.
+/// With a value, campaigns until this process is elected, and prints its fencing token. The process
+/// stays the leader until a signal stops it, and then resigns. If it loses leadership, it immediately
+/// prints "lost" and exits with 3.
 ///
-/// Without a value, prints the value of the leader. The holder of 'quorate lock NAME' is a leader, too.
+/// Without a value, prints the current leader's value. The holder of 'quorate lock NAME' also counts as
+/// the leader.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate elect scheduler host-1 --ttl 15s
   quorate elect scheduler
   quorate elect scheduler --follow -o json
 
-Exit codes: 0 success, or a signal ended the campaign, 1 there is no leader, 2 usage, 3 the leadership was
-lost or the cluster cannot be reached, 6 not authorised, 7 local configuration or keys")]
+Exits with 1 if there is no leader, and with 3 if leadership was lost. A campaign that is stopped by a
+signal exits with 0.")]
 pub struct Elect {
     /// Name of the election
     name: OsString,
-    /// The value that others see while this process leads
+    /// Value to publish while this process is the leader
     value: Option<OsString>,
-    /// Time from a failure of this process or its host until another candidate leads
+    /// Lease TTL: how long after this process or its host fails another candidate is elected
     #[arg(long, value_name = "TIME", default_value = "10s", requires = "value",
           value_parser = humantime::parse_duration)]
     ttl: Duration,
-    /// Also print each later leader, until the command is stopped. An empty line means that no client leads
+    /// Keep printing leader changes; an empty line means that there is no leader
     #[arg(long, conflicts_with = "value")]
     follow: bool,
     #[command(flatten)]
@@ -74,7 +76,7 @@ impl Elect {
         self.common.output().print(&format!("{token}\n"), &json)?;
         let ended = tokio::select! {
             () = stops.next() => lock.unlock().await.map_err(|error| {
-                format!("cannot resign, so the leadership ends with its lease: {error}")
+                format!("cannot resign; leadership ends when the lease expires: {error}")
             }),
             () = lock.lost() => self.report_loss(),
         };
@@ -85,7 +87,9 @@ impl Elect {
     fn report_loss(&self) -> ! {
         // The kernel may delay even the exit until the disk answers, so the line comes first.
         let _ = self.common.output().print("lost\n", &json!({ "lost": true }));
-        note!("quorate: the leadership was lost: another client may lead");
+        note!(
+            "quorate: leadership was lost because the lease was not renewed: another client may be the leader"
+        );
         std::process::exit(Exit::NoQuorum as i32)
     }
 

@@ -26,8 +26,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Inspect evidence against faulty replicas
 ///
-/// A replica that signs two conflicting messages is faulty. The two signatures prove it to
-/// everyone.
+/// A replica that signs two conflicting messages is faulty. Anyone can verify this from the two
+/// signatures.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate evidence list --config demo/config/client-0.toml
@@ -59,8 +59,7 @@ impl Command {
   quorate evidence list --config demo/config/client-0.toml
   quorate evidence list --config demo/config/client-0.toml -o json
 
-Exit codes: 0 no evidence, 2 usage, 3 no replica answered, 4 evidence exists, 6 not authorised,
-7 local configuration or keys")]
+Exits with 4 if there is evidence against a replica.")]
 pub struct List {
     #[command(flatten)]
     common: CommonArgs,
@@ -72,12 +71,11 @@ pub struct List {
   quorate evidence show 5f0c7a12 --config demo/config/client-0.toml
   quorate evidence show 5f0c7a12 --save replica-1.evidence --config demo/config/client-0.toml
 
-Exit codes: 0 success, 1 no such record, 2 usage, 3 no replica answered, 6 not authorised, 7 local
-configuration, keys or files")]
+Exits with 1 if there is no such record.")]
 pub struct Show {
     /// ID of the record, or a unique prefix of it
     id: String,
-    /// Save the record to a new file, as proof for others
+    /// Write the record to this new file, so that third parties can verify it
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     #[command(flatten)]
@@ -89,7 +87,7 @@ pub struct Show {
 #[command(after_help = "Examples:
   quorate evidence verify replica-1.evidence --cluster demo/config/cluster.toml
 
-Exit codes: 0 valid, 2 usage, 4 invalid, 7 a file cannot be read")]
+Exits with 4 if verification fails.")]
 pub struct Verify {
     /// File with the record
     file: PathBuf,
@@ -217,7 +215,7 @@ impl Show {
         let mut matching = found.iter().filter(|(id, _)| id.starts_with(&self.id));
         let (Some((_, found)), None) = (matching.next(), matching.next()) else {
             let message = format!(
-                "no single record has an ID that begins with {:?}: run 'quorate evidence list' to \
+                "ID prefix {:?} matches no record, or more than one: run 'quorate evidence list' to \
                  see the IDs",
                 self.id
             );

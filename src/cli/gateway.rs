@@ -11,33 +11,32 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use tokio::net::TcpListener;
 
-/// Serve applications that use etcd
+/// Run a gateway that serves the etcd v3 API
 ///
-/// Runs beside an application, and offers it the interface of etcd v3. The application trusts only this
-/// gateway, which accepts only matching answers of enough replicas. Each gateway needs a client of its own.
+/// Run the gateway next to your application; existing etcd clients work unchanged. The application
+/// trusts only the gateway, which accepts a response only if enough replicas agree on it. Each gateway
+/// needs its own client configuration.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway --config client-0.toml
-  etcdctl --endpoints 127.0.0.1:2379 put greeting hello
-
-Exit codes: 2 usage, 7 local configuration, keys, or the address is in use")]
+  etcdctl --endpoints 127.0.0.1:2379 put greeting hello")]
 pub struct Serve {
-    /// Address to listen at
+    /// Address to listen on
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379")]
     listen: SocketAddr,
-    /// Address that clients are told to use, e.g. https://10.0.0.7:2379 [default: the one they have used]
+    /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected to]
     #[arg(long, value_name = "URL")]
     advertise: Vec<String>,
-    /// Also serve JSON under /v3/, e.g. for Patroni
+    /// Also serve etcd's JSON API under /v3/, e.g. for Patroni
     #[arg(long)]
     json: bool,
-    /// Certificate of the gateway, in PEM format
+    /// TLS server certificate, in PEM format
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// Private key of the certificate
+    /// Private key of the TLS server certificate
     #[arg(long, value_name = "FILE", requires = "tls_client_ca")]
     tls_key: Option<PathBuf>,
-    /// Authority that signs the certificates of clients
+    /// CA certificate used to verify client certificates
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
     /// Configuration file of the gateway's client

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 /// Read the value of a key
 ///
-/// Prints the raw bytes of the value. For a proved read, its age goes to standard error.
+/// Prints the raw bytes of the value. A proved read also prints the value's age to standard error.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate get --config demo/config/client-0.toml greeting
@@ -28,23 +28,22 @@ use std::path::PathBuf;
   quorate get --config demo/config/client-0.toml greeting --receipt greeting.receipt
   quorate get --config demo/config/client-0.toml --key-hex 00ff -o json
 
-Exit codes: 0 success, 1 the key does not exist, 2 usage, 3 no quorum, 6 not authorised, 7 local
-configuration or keys")]
+Exits with 1 if the key does not exist.")]
 pub struct Get {
     #[command(flatten)]
     key: Key,
-    /// Print all keys that begin with the key, in the format of 'quorate list'
+    /// Get all keys with this prefix, in the format of 'quorate list'
     #[arg(long, conflicts_with = "receipt")]
     prefix: bool,
-    /// Source and freshness of the value [default: quorum; ordered with --receipt]
+    /// Read consistency [default: quorum; ordered with --receipt]
     #[arg(long, value_enum)]
     read: Option<ReadFrom>,
     #[command(flatten)]
     age: Age,
-    /// Read the value at this revision of the store [default: the latest]
+    /// Read the value at this revision [default: the latest]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     revision: u64,
-    /// Save the receipt of an ordered read, or the proof of a proved read, to a new file
+    /// Write the receipt of an ordered read, or the proof of a proved read, to this new file
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     #[command(flatten)]

@@ -17,10 +17,8 @@ use std::path::PathBuf;
   quorate init --dir demo --replicas 7 --clients 20 --name payments
   quorate init --dir demo --host 10.0.0.5 --base-port 9000
 
-Replica N listens at port BASE + N; its admin port is 100 higher. For replicas on several hosts,
-edit the addresses in cluster.toml; they are not part of the cluster's identity.
-
-Exit codes: 0 success, 2 usage, 7 files exist or cannot be written")]
+Replica N listens on port BASE + N; its admin port is 100 higher. For replicas on several hosts,
+edit the addresses in cluster.toml; they are not part of the cluster's identity.")]
 pub struct Init {
     /// Directory for the new files
     #[arg(long, value_name = "DIR")]

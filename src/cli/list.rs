@@ -18,24 +18,22 @@ use std::ffi::OsString;
 
 /// List keys and their values
 ///
-/// Keys are listed in order, all as they were at one revision. With another '--read' than quorum, keys may
-/// change between the parts of a long list.
+/// Lists keys in order, from a snapshot at one revision. With '--read ordered' or '--read proved',
+/// keys may change between the pages of a long list.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate list --config demo/config/client-0.toml
   quorate list --config demo/config/client-0.toml users/ --limit 20 -o json
   quorate list --config demo/config/client-0.toml users/ --from users/mary
-  quorate list --config demo/config/client-0.toml --prefix-hex 00
-
-Exit codes: 0 success, 2 usage, 3 no quorum, 6 not authorised, 7 local configuration or keys")]
+  quorate list --config demo/config/client-0.toml --prefix-hex 00")]
 pub struct List {
     /// Prefix of the keys [default: all keys]
     #[arg(default_value = "", conflicts_with = "prefix_hex")]
     prefix: OsString,
-    /// The prefix in hexadecimal, for keys that are not text
+    /// The prefix in hexadecimal, for binary keys
     #[arg(long, value_name = "HEX", value_parser = parse_hex)]
     prefix_hex: Option<Hex>,
-    /// First key to list, to continue a longer list
+    /// First key to list, for pagination
     #[arg(long, value_name = "KEY", conflicts_with = "from_hex")]
     from: Option<OsString>,
     /// The first key in hexadecimal
@@ -45,12 +43,12 @@ pub struct List {
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Source and freshness of the values
+    /// Read consistency
     #[arg(long, value_enum, default_value_t = ReadFrom::Quorum)]
     read: ReadFrom,
     #[command(flatten)]
     age: Age,
-    /// Read the keys at this revision of the store [default: the latest]
+    /// Read the keys at this revision [default: the latest]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     revision: u64,
     #[command(flatten)]
@@ -126,7 +124,7 @@ impl List {
             let read = client.range(range, how).await?;
             all.items.extend(read.found.items);
             all.next = read.found.next;
-            // The first part is the oldest one.
+            // The first page is the oldest.
             all.how.get_or_insert(read.how);
             if all.next.is_none() || all.items.len() >= limit {
                 return Ok(all);
@@ -135,15 +133,15 @@ impl List {
     }
 }
 
-/// All parts read so far.
+/// All pages read so far.
 #[derive(Default)]
 struct All {
-    /// The revision at which they were read; 0 if each part has its own.
+    /// The revision at which they were read; 0 if each page has its own.
     revision: u64,
     items: Vec<Item>,
     /// The next key, if more follow.
     next: Option<Blob>,
-    /// Source and age of the first part.
+    /// Source and age of the first page.
     how: Option<ReadSource>,
 }
 

@@ -56,10 +56,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-const EXIT_CODES: &str = "\
-Exit codes: 0 success, 1 refused or not found, 2 usage, 3 no quorum or unknown outcome,
-4 verification failed or evidence of a fault, 6 not authorised, 7 local configuration, keys or
-files";
+/// Describes [`Exit`] in the top-level help. A subcommand's help names only its own special cases.
+const EXIT_CODES: &str = "Exit codes:
+  0  success
+  1  the request was refused, or the key or record does not exist
+  2  invalid usage
+  3  no quorum, or the outcome is unknown: a write may still be executed
+  4  verification failed, or there is evidence against a replica
+  6  the cluster does not authorise this client
+  7  the local configuration, keys or files are unusable
+  8  a temporary problem on this host, e.g. a full disk";
 
 /// A replicated key-value store that tolerates Byzantine faults
 #[derive(Parser)]
@@ -150,23 +156,16 @@ enum Config {
     Check(config_check::Check),
 }
 
-/// Exit code of a failed command. `simulate` has its own codes.
+/// Exit code of a failed command; [`EXIT_CODES`] has the meanings. `simulate` has its own codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
-    /// The service refuses the operation.
     Refused = 1,
-    /// The command line is not understood.
     Usage = 2,
-    /// No quorum answered, or the outcome is unknown.
     NoQuorum = 3,
-    /// A proof is invalid, or there is evidence against a replica.
     NotVerified = 4,
-    /// The cluster does not list this client.
     NotAuthorised = 6,
-    /// The local configuration, keys or files are unusable.
     Local = 7,
-    /// A problem of this host that may pass: a full disk, or a name that cannot be resolved.
     Temporary = 8,
 }
 

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 /// Run one replica
 ///
-/// It runs until SIGTERM or Ctrl-C, until it is removed from the cluster, or until an error.
+/// Runs until it receives SIGTERM or Ctrl-C, is removed from the cluster, or fails.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate node --config demo/config/replica-0.toml
   quorate node --config demo/config/replica-0.toml --recover
 
-Exit codes: 0 stopped by a signal or removed, 2 usage, 4 the data was lost or rolled back (restart it
-with --recover), 7 configuration, keys or data, 8 a problem that may pass, e.g. a full disk")]
+Exits with 0 when stopped or removed, with 4 if its data was lost or rolled back (restart it with
+--recover), with 7 if the configuration, keys or data are unusable, and with 8 if a restart may help.")]
 pub struct Run {
     #[command(flatten)]
     args: ServeArgs,

@@ -19,17 +19,14 @@ use std::path::PathBuf;
   quorate put --config demo/config/client-0.toml picture - < picture.png
   quorate put --config demo/config/client-0.toml invoice/7 paid --receipt invoice-7.receipt
   quorate put --config demo/config/client-0.toml --key-hex 00ff - < picture.png
-  quorate put --config demo/config/client-0.toml hosts/7 up --lease 5f0c22a1
-
-Exit codes: 0 written, 1 refused, 2 usage, 3 no quorum or unknown outcome (the write may still be
-executed), 6 not authorised, 7 local configuration or keys")]
+  quorate put --config demo/config/client-0.toml hosts/7 up --lease 5f0c22a1")]
 pub struct Put {
     #[command(flatten)]
     target: KeyAndValue,
-    /// Delete the key when this lease ends
+    /// Attach the key to this lease; the key is deleted when the lease expires
     #[arg(long, value_parser = parse_lease)]
     lease: Option<u64>,
-    /// Save a receipt, which proves the operation to others, to a new file
+    /// Write a receipt to this new file, so that third parties can verify the operation
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     #[command(flatten)]

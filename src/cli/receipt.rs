@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub enum Command {
     /// Verify a receipt or a proof
     ///
-    /// It needs only the cluster file and contacts no replica. The output has two parts: what the file
+    /// Needs only the cluster file, and contacts no replica. The output has two parts: what the file
     /// proves, and what it does not. A client's name is proven only if the request was signed with the
     /// key that the cluster file lists for that client.
     Verify(Verify),
@@ -40,14 +40,14 @@ impl Command {
   quorate get invoice/7 --read proved --receipt invoice-7.proof
   quorate receipt verify invoice-7.proof --cluster demo/config/cluster.toml -o json
 
-Exit codes: 0 valid, 2 usage, 4 invalid, 7 a file cannot be read")]
+Exits with 4 if verification fails.")]
 pub struct Verify {
     /// File with the receipt or proof
     file: PathBuf,
     /// The cluster file, cluster.toml
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
-    /// Ask the cluster for the client's name, with this configuration of any client. The answer is not proven
+    /// Client configuration used to look up the client's name in the cluster; that name is not proven
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Output format
@@ -79,7 +79,8 @@ fn ask_for_name(receipt: &ProvedOperation, config: &Path) -> Result<Option<Blob>
     }
     let common = CommonArgs::of(config);
     if common.config()?.cluster.id() != receipt.cluster {
-        let message = "--config belongs to another cluster: name a client of --cluster";
+        let message =
+            "--config belongs to another cluster: use a client of the cluster in --cluster";
         return Err(Failure::usage(message));
     }
     let found = clients::ask(&common)?.into_iter().find(|(id, _)| *id == receipt.client);

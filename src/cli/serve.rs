@@ -20,17 +20,17 @@ const OTHER_FILES: usize = 64;
 /// Options to start a replica.
 #[derive(Args)]
 pub struct ServeArgs {
-    /// Configuration file of the replica
+    /// Replica configuration file
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: PathBuf,
     /// Recover a replica whose data was lost or rolled back
     ///
     /// Moves the remaining data aside, and fetches the state from the other replicas. The replica
-    /// votes again in the next epoch, which begins within seconds. Use this for one start only, and for one
-    /// replica at a time.
+    /// votes again in the next epoch, which starts within seconds. Pass this flag only once, and recover
+    /// one replica at a time.
     #[arg(long)]
     recover: bool,
-    /// Also stop when standard input closes, e.g. because the parent process ended
+    /// Also stop when standard input closes, e.g. because the parent process exited
     #[arg(long)]
     until_stdin_closes: bool,
 }

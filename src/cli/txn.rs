@@ -1,4 +1,4 @@
-//! `quorate txn` and `quorate compact`: transactions, and the end of old history.
+//! `quorate txn` and `quorate compact`: transactions and compaction.
 
 use super::access::{CommonArgs, json_item, quote_truncated};
 use super::{Failure, files};
@@ -11,10 +11,10 @@ use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Change several keys together, or none of them
+/// Run an atomic transaction
 ///
-/// Each argument or line is one condition or action. All conditions must hold. If one does not, the
-/// actions after 'else' are executed, and the command exits with 1.
+/// Each argument or line is one condition or action. If all conditions hold, the actions before 'else'
+/// are executed. Otherwise the actions after 'else' are executed, and the command exits with 1.
 ///
 ///   if exists KEY              put KEY VALUE
 ///   if absent KEY              get KEY
@@ -22,41 +22,34 @@ use std::path::PathBuf;
 ///   if modified KEY = REVISION list PREFIX
 ///   if version KEY > NUMBER    del-prefix PREFIX
 ///
-/// The fields of a key are value, created, modified and version; the relations are =, !=, < and >. Quote
-/// words that contain blanks.
+/// A condition compares value, created, modified or version, using =, !=, < or >. Quote words that
+/// contain spaces.
 #[derive(Args)]
 #[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
   quorate txn 'if absent leader' 'put leader host-1' 'put epoch 7' else 'get leader'
-  quorate txn --file move.txn
-
-Exit codes: 0 all conditions held, 1 a condition did not hold, or refused, 2 usage, 3 no quorum or
-unknown outcome (the transaction may still be executed), 6 not authorised, 7 local configuration or
-keys")]
+  quorate txn --file move.txn")]
 pub struct Txn {
     /// Conditions and actions
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     lines: Vec<String>,
-    /// File with one condition or action in each line; lines that begin with # are ignored
+    /// File with one condition or action per line; lines starting with # are ignored
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Save a receipt, which proves the operation to others, to a new file
+    /// Write a receipt to this new file, so that third parties can verify the operation
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-/// Delete the history before a revision
+/// Compact the key history up to a revision
 ///
-/// Earlier revisions cannot be read any more. The cluster also deletes the oldest history by itself, if
-/// there is more than the parameter history_bytes allows.
+/// Earlier revisions can no longer be read or watched. The cluster also compacts automatically when
+/// the history exceeds the history_bytes parameter.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate compact 1200
-
-Exit codes: 0 success, 1 refused, 2 usage, 3 no quorum or unknown outcome, 6 not authorised, 7 local
-configuration or keys")]
+  quorate compact 1200")]
 pub struct Compact {
     /// The lowest revision to keep
     revision: u64,
@@ -69,7 +62,7 @@ impl Compact {
     pub fn run(&self) -> Result<(), Failure> {
         let request = async |client: &KeyValueClient| client.compact(self.revision).await;
         let done = self.common.run(request)?;
-        let text = format!("the history begins at {}\n", self.revision);
+        let text = format!("compacted revision {}\n", self.revision);
         let json = json!({ "first": self.revision, "revision": done.revision });
         self.common.output().print(&text, &json)
     }
@@ -136,7 +129,8 @@ fn parse(lines: &[String]) -> Result<Block, String> {
     let mut block = Block::default();
     let mut is_otherwise = false;
     for line in lines.iter().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-        let words = shlex::split(line).ok_or_else(|| format!("unbalanced quotes in: {line}"))?;
+        let words = shlex::split(line)
+            .ok_or_else(|| format!("unbalanced quotes in transaction line: {line}"))?;
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         match &words[..] {
             ["else"] if !is_otherwise => is_otherwise = true,
@@ -153,7 +147,7 @@ fn parse(lines: &[String]) -> Result<Block, String> {
 }
 
 fn unknown(line: &str) -> String {
-    format!("neither a condition nor an action: {line}; see 'quorate txn --help'")
+    format!("invalid condition or action: {line}; see 'quorate txn --help' for the syntax")
 }
 
 fn parse_action(words: &[&str]) -> Option<Action> {

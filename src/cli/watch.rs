@@ -21,44 +21,44 @@ use std::time::Duration;
 use tokio::process::Command as Process;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Time to end the lease of a lock that is not wanted any more.
+/// Timeout for revoking the lease of an abandoned lock attempt.
 const MAX_REVOCATION: Duration = Duration::from_secs(3);
 
 /// Signals whose meaning the command of a lock defines, e.g. to reopen its logs.
 const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
-/// Print each change of keys
+/// Watch keys for changes
 ///
-/// Runs until it is stopped. No change is missing, and each is printed once. Every line has the revision,
-/// 'put' or 'del', the key and the value.
+/// Runs until it is stopped, and prints every event exactly once. Each line has the revision, 'put' or
+/// 'del', the key and the value.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate watch settings/
   quorate watch settings/ --from 1200 -o json
 
-Exit codes: 0 the reader closed the output, 1 refused, or the history was deleted, 2 usage, 6 not
-authorised, 7 local configuration or keys")]
+Exits with 1 if the requested revision has been compacted.")]
 pub struct Watch {
     /// Prefix of the keys [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
-    /// Begin with the changes of this revision [default: from now on]
+    /// Revision to start watching from [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-/// Create, renew and end leases
+/// Grant, renew and revoke leases
 ///
-/// A key that is attached to a lease is deleted when the lease ends: 'quorate put --lease'.
+/// Attach a key to a lease with 'quorate put --lease'. The key is deleted when the lease expires or is
+/// revoked.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate lease grant 30s
   quorate lease keep-alive 5f0c22a1
   quorate lease revoke 5f0c22a1")]
 pub enum Lease {
-    /// Create a lease, and print its number. It ends if it is not renewed for this time
+    /// Grant a lease and print its ID; it expires unless renewed within its TTL
     #[command(after_help = "Examples:
   quorate lease grant 30s
   quorate lease grant 5m -o json")]
@@ -70,16 +70,16 @@ pub enum Lease {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Renew a lease until this command is stopped
+    /// Keep a lease alive until this command is stopped
     ///
-    /// Prints a line for each renewal, and keeps trying during an outage of the cluster or above the client's
-    /// maximum rate. Meanwhile, other commands need the configuration of another client: this one is in use.
+    /// Prints a line for each renewal, and retries during a cluster outage or when rate limited. While it
+    /// runs, other commands must use a different client configuration.
     #[command(after_help = "Examples:
   quorate lease keep-alive 5f0c22a1
   quorate lease keep-alive 5f0c22a1 --once -o json
 
-Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another client, 2 usage, 3 no quorum
-(--once) or the client was revoked meanwhile, 6 not authorised, 7 local configuration or keys")]
+Exits with 1 if the lease has expired or belongs to another client, and with 3 if this client is revoked
+while the command runs.")]
     KeepAlive {
         /// Renew the lease once, and exit
         #[arg(long)]
@@ -88,16 +88,16 @@ Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another clie
         #[command(flatten)]
         lease: OneLease,
     },
-    /// End a lease, and delete its keys
+    /// Revoke a lease and delete its keys
     #[command(after_help = "Examples:
   quorate lease revoke 5f0c22a1")]
     Revoke(OneLease),
-    /// Print the remaining time and the keys of a lease
+    /// Show a lease's remaining TTL and attached keys
     #[command(after_help = "Examples:
   quorate lease show 5f0c22a1
   quorate lease show 5f0c22a1 -o json | jq .remaining_ms")]
     Show(OneLease),
-    /// List the numbers of this client's leases, or of all leases if it has all rights
+    /// List the IDs of this client's leases, or of all leases if the client has full access
     #[command(after_help = "Examples:
   quorate lease list
   quorate lease list -o json")]
@@ -111,7 +111,7 @@ Exit codes: 0 renewed (--once), 1 the lease has ended or belongs to another clie
 /// A lease by its number.
 #[derive(Args)]
 pub struct OneLease {
-    /// Number of the lease
+    /// Lease ID, in hexadecimal
     #[arg(value_parser = parse_lease)]
     lease: u64,
     #[command(flatten)]
@@ -120,16 +120,17 @@ pub struct OneLease {
 
 /// Parses the number of a lease, in hexadecimal.
 pub fn parse_lease(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal number, e.g. 5f0c22a1".into())
+    u64::from_str_radix(text, 16)
+        .map_err(|_| "expected a hexadecimal lease ID, e.g. 5f0c22a1".into())
 }
 
 /// Run a command while holding a lock
 ///
-/// Waits until no other client holds the lock. If the lock is lost, the command is ended, with all processes
-/// that it has started. It finds its fencing token in the environment variable QUORATE_TOKEN: a later holder
-/// has a higher one.
+/// Waits for the lock, then runs the command. If the lock is lost, the command and all its child
+/// processes are killed. The environment variable QUORATE_TOKEN holds the fencing token, which is higher
+/// for each later holder.
 ///
-/// Within the command, use 'quorate' with the configuration of another client: this one is in use.
+/// If the command calls 'quorate', it must use a different client configuration.
 ///
 /// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with SIGTERM, and the
 /// lock is held until it exits. If this process crashes or is killed with SIGKILL, the command continues without
@@ -141,14 +142,14 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
   quorate lock backup -- ./backup.sh
   quorate lock leader --value host-1 --ttl 15s -- ./serve
 
-Exit codes: those of the command; 3 the lock was lost or the cluster cannot be reached")]
+Exits with the command's exit code, or with 3 if the lock was lost or the cluster is unreachable.")]
 pub struct Lock {
     /// Name of the lock
     name: OsString,
-    /// The value that others see while this process holds the lock
+    /// Value to publish while this process holds the lock
     #[arg(long, default_value = "")]
     value: OsString,
-    /// The lock is free this time after the process or its host has failed
+    /// Lease TTL: how long after this process or its host fails the lock is released
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
     ttl: Duration,
     #[command(flatten)]
@@ -312,7 +313,7 @@ impl Lease {
         let text = match self {
             Lease::Show(_) => {
                 let keys: String = keys.iter().map(|key| format!("{key}\n")).collect();
-                format!("ends in {remaining} if it is not renewed\n{keys}")
+                format!("expires in {remaining} unless renewed\n{keys}")
             }
             _ => format!("{id:x}\n"),
         };
@@ -343,12 +344,12 @@ impl Lock {
             let Some(lock) = wait_for_lock(client, &name, &value, self.ttl, &mut stops).await?
             else {
                 let message =
-                    "stopped by a signal before the lock was free: the command did not run";
+                    "stopped by a signal while waiting for the lock: the command did not run";
                 return Err(Failure::no_quorum(message));
             };
             let ended = self.run_command(&lock, &mut stops).await;
             if lock.lease().is_held() {
-                // If this fails, the lease ends by itself.
+                // If this fails, the lease expires.
                 let _ = lock.unlock().await;
             }
             ended
@@ -400,10 +401,10 @@ impl Lock {
                 }
                 () = &mut lost => {
                     let message = if descendants.kill(id) {
-                        "the lock was lost, and the command was ended: another client may hold it"
+                        "the lock was lost, so the command was killed: another client may hold the lock"
                     } else {
-                        "the lock was lost, but the command goes on, because it belongs to another \
-                         user: end it, because another client may hold the lock"
+                        "the lock was lost, but the command is still running because it belongs to another \
+                         user: kill it, because another client may hold the lock"
                     };
                     return Err(Failure::no_quorum(message));
                 }
@@ -411,7 +412,7 @@ impl Lock {
         };
         if !descendants.kill(None) {
             note!(
-                "quorate: processes of another user, which the command has started, go on without the lock"
+                "quorate: child processes owned by another user are still running without the lock: kill them"
             );
         }
         Ok(status)
@@ -440,12 +441,12 @@ pub(super) async fn wait_for_lock(
         let id = lease.id();
         tokio::select! {
             lock = LockGuard::acquire(lease, name, value) => match lock {
-                // The lease has ended during an outage.
+                // The lease expired during an outage.
                 Err(Error::Service(KvRefusal::NoLease { .. })) => {}
                 lock => return lock.map(Some),
             },
             () = stops.next() => {
-                // Others need not wait for this process. If it fails, the lease ends by itself.
+                // Others need not wait for this process. If it fails, the lease expires.
                 let revoked = client.lease(LeaseOperation::Revoke(id));
                 let _ = tokio::time::timeout(MAX_REVOCATION, revoked).await;
                 return Ok(None);

@@ -104,7 +104,7 @@ fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted(
     let got: serde_json::Value = serde_json::from_str(&got).expect("one object");
     assert_eq!(got["items"], serde_json::json!([listed["items"][1]]));
     assert!(run(&["get", "lead", "--prefix"]).1.contains("host-2"));
-    assert_eq!(run(&["compact", "3"]), (Some(0), "the history begins at 3\n".to_owned()));
+    assert_eq!(run(&["compact", "3"]), (Some(0), "compacted revision 3\n".to_owned()));
     assert_eq!(run(&["get", "leader", "--revision", "2"]).0, Some(1));
     assert_eq!(run(&["compact", "9"]).0, Some(1), "it does not exist yet");
 }
@@ -329,7 +329,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     // Replica 2 could be away while it moves, and replicas 0 and 1 are no quorum.
     let unsafe_move = format!("member move 2 --address {address} --admin-key keys/admin-0.key");
     let refusal = processes.expect(1, &unsafe_move);
-    assert!(refusal.contains("of the other members take part, and 3 are needed"), "{refusal}");
+    assert!(refusal.contains("of the other members are healthy, and 3 are needed"), "{refusal}");
     let replace = ["member", "replace", "3", "--by", "4", "--address", &address];
     let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
     assert!(processes.run(&replace).status.success());

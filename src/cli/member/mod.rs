@@ -21,7 +21,7 @@ pub(super) use signing::Signatures;
 use signing::Signing;
 use std::path::PathBuf;
 
-/// Show, add, replace or remove replicas of a running cluster
+/// List, add, replace or remove the members of a running cluster
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate member list --config admin/config/client-0.toml
@@ -30,44 +30,44 @@ use std::path::PathBuf;
       3 --by 4 --address db5:7100 --tls-key KEY
   quorate node --config quorate/config/replica-4.toml")]
 pub enum Command {
-    /// List the members, and the change in progress
+    /// List the members and any pending change
     List(ShowMembers),
-    /// Write the cluster's file with the present addresses
+    /// Export the cluster file with the current addresses
     Export(Export),
     /// Create the files of a replica that joins a running cluster
     New(New),
-    /// Let a new replica join
+    /// Add a new replica to the cluster
     Add(Add),
-    /// Let a new replica join in the place of a member
+    /// Replace a member with a new replica
     Replace(Replace),
     /// Remove a member, or a replica that has not joined yet
     Remove(Remove),
     /// Change the address of a member
     Move(Move),
-    /// Change parameters of the cluster
+    /// Change cluster parameters
     Set(SetParameters),
-    /// Replace the list of administrators
+    /// Replace the list of admin keys
     Admins(SetAdmins),
-    /// Create the private key of an administrator
+    /// Generate an admin key
     Key(NewKey),
-    /// Sign a change that another administrator has saved, and make it
+    /// Co-sign and submit a change that another administrator has saved
     Sign(signing::Sign),
 }
 
-/// List the members, and the change in progress
+/// List the members and any pending change
 #[derive(Args)]
 pub struct ShowMembers {
     #[command(flatten)]
     common: CommonArgs,
 }
 
-/// Write the cluster's file with the present addresses
+/// Export the cluster file with the current addresses
 ///
-/// Give it to new replicas and clients, and to those that were away for long. The keys of the first
-/// day stay in it: they are the id of the cluster, and prove the present members.
+/// Give it to new replicas and clients, and to those that have been offline for a long time. The file
+/// keeps the genesis keys: they identify the cluster, and are needed to verify the current members.
 #[derive(Args)]
 pub struct Export {
-    /// The file, which is replaced if it exists [default: standard output]
+    /// Output file, replaced if it exists [default: standard output]
     file: Option<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,
@@ -81,16 +81,16 @@ pub struct New {
     /// Directory for the new files
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// The cluster's file
+    /// The cluster file, cluster.toml
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
-    /// Number of the new replica, which no present member may have
+    /// ID of the new replica; must not be used by a current member
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..128))]
     id: u16,
     /// Address for replicas and clients, as host:port
     #[arg(long)]
     address: String,
-    /// Port for operators, on this host only
+    /// Admin port for metrics and health checks, on loopback only
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
     admin_port: u16,
 }
@@ -106,10 +106,10 @@ struct NewReplica {
     tls_key: PublicKey,
 }
 
-/// Let a new replica join
+/// Add a new replica to the cluster
 #[derive(Args)]
 pub struct Add {
-    /// Number of the new replica
+    /// ID of the new replica
     id: u16,
     #[command(flatten)]
     replica: NewReplica,
@@ -117,14 +117,14 @@ pub struct Add {
     signing: Signing,
 }
 
-/// Let a new replica join in the place of a member
+/// Replace a member with a new replica
 ///
 /// The old member stays until the new one has copied the state and takes over.
 #[derive(Args)]
 pub struct Replace {
-    /// Number of the member that leaves
+    /// ID of the member to replace
     id: u16,
-    /// Number of the new replica
+    /// ID of the new replica
     #[arg(long, value_name = "N")]
     by: u16,
     #[command(flatten)]
@@ -136,7 +136,7 @@ pub struct Replace {
 /// Remove a member, or a replica that has not joined yet
 #[derive(Args)]
 pub struct Remove {
-    /// Number of the replica
+    /// ID of the replica
     id: u16,
     #[command(flatten)]
     signing: Signing,
@@ -144,10 +144,10 @@ pub struct Remove {
 
 /// Change the address of a member
 ///
-/// Run this while the replica still has the old address. Move it when the next epoch has begun.
+/// Run this while the replica is still at its old address. Move it once the next epoch has started.
 #[derive(Args)]
 pub struct Move {
-    /// Number of the member
+    /// ID of the member
     id: u16,
     /// New address for replicas and clients, as host:port
     #[arg(long)]
@@ -156,9 +156,10 @@ pub struct Move {
     signing: Signing,
 }
 
-/// Change parameters of the cluster
+/// Change cluster parameters
 ///
-/// The names are those in the cluster's file. 'quorate member list -o json' shows the present values.
+/// Parameters have the same names as in cluster.toml. 'quorate member list -o json' shows the current
+/// values.
 #[derive(Args)]
 pub struct SetParameters {
     /// New values, e.g. window=1024
@@ -168,23 +169,23 @@ pub struct SetParameters {
     signing: Signing,
 }
 
-/// Replace the list of administrators
+/// Replace the list of admin keys
 #[derive(Args)]
 pub struct SetAdmins {
-    /// Public keys of all administrators from the next epoch on
+    /// All public admin keys, effective from the next epoch
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<PublicKey>,
-    /// How many of them must sign a change
+    /// Number of admin signatures that a change requires
     #[arg(long, value_name = "N", default_value_t = 1)]
     needed: u16,
     #[command(flatten)]
     signing: Signing,
 }
 
-/// Create the private key of an administrator, and print its public key
+/// Generate an admin key, and print its public key
 #[derive(Args)]
 pub struct NewKey {
-    /// The new file
+    /// File to write the private key to; must not exist
     file: PathBuf,
 }
 
@@ -260,14 +261,13 @@ fn require_safe_times(present: &Parameters, next: &Parameters) -> Result<(), Fai
     let is_safe = (Span::seconds(1)..=Span::seconds(60)).contains(&tolerance);
     if tolerance != present.time_tolerance && !is_safe {
         // No command could undo it: backups would accept no batch.
-        let message =
-            "time_tolerance must be from 1s to 60s: with less, replicas could refuse every batch";
+        let message = "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch";
         return Err(Failure::usage(message));
     }
     let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
     if spacing != present.recovery_spacing && !is_safe {
         return Err(Failure::usage(
-            "recovery_spacing must be from 1m to 1d: with less, one faulty replica could end each epoch",
+            "recovery_spacing must be from 1m to 1d: with a lower value, one faulty replica could force constant epoch changes",
         ));
     }
     Ok(())
@@ -295,7 +295,7 @@ impl New {
         let made = config::init_replica(dir, cluster, *id, address, *admin_port);
         let (path, key) = made.map_err(Failure::local)?;
         let text = format!(
-            "Created the files of replica {id}.\n\nNext steps:\n  Where the key of an administrator is, \
+            "Created the files of replica {id}.\n\nNext steps:\n  On a host with an admin key, \
              run 'quorate member add {id}' or 'quorate member replace OLD --by {id}' with\n    \
              --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
              --config {}\n",
@@ -305,7 +305,6 @@ impl New {
     }
 }
 
-/// Asks for the present members.
 fn ask(common: &CommonArgs) -> Result<Overview, Failure> {
     common.with_client(async |client| overview(client).await)
 }
@@ -342,13 +341,13 @@ impl ShowMembers {
     }
 }
 
-/// Asks for the present members. This needs no administrator.
+/// Queries the current members. This needs no admin key.
 pub(super) async fn overview(client: &Client) -> Result<Overview, Failure> {
     let command = Signable { after: Default::default(), changes: List::default() };
     let question = SignedCommand { command, signatures: List::default() };
     let unanswered = |error| match error {
         Error::Unknown { .. } => {
-            let message = "too few replicas answer: run 'quorate status' to see which are missing";
+            let message = "no quorum: too few replicas responded; run 'quorate status' to see which are missing";
             Failure::no_quorum(message)
         }
         error => error.into(),

@@ -35,7 +35,7 @@ pub(super) struct Signing {
 /// The administrators who sign.
 #[derive(Args)]
 pub(in crate::cli) struct Signatures {
-    /// Private key of an administrator; may be repeated
+    /// Private admin key to sign with; may be repeated
     #[arg(long = "admin-key", value_name = "FILE")]
     admin_keys: Vec<PathBuf>,
 }
@@ -44,15 +44,15 @@ pub(in crate::cli) struct Signatures {
 struct Approval {
     #[command(flatten)]
     by: Signatures,
-    /// Do not make the change, but write it to this file, for the signature of another administrator
+    /// Write the signed change to this file for another administrator to co-sign, instead of submitting it
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Make the change even if too few replicas would be available
+    /// Submit the change even if the cluster would lose its quorum
     #[arg(long)]
     force: bool,
 }
 
-/// Sign a change that another administrator has saved, and make it
+/// Co-sign and submit a change that another administrator has saved
 ///
 /// Without --admin-key, the command only shows the change.
 #[derive(Args)]
@@ -69,13 +69,16 @@ impl Sign {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let saved = files::read(&self.change)?;
         let signed: SignedCommand = wire::decode(&saved, wire::MAX_BYTES).map_err(|_| {
-            Failure::local(format!("{} has no saved change", self.change.display()))
+            Failure::local(format!(
+                "{} is not a saved change: pass a file written by --save",
+                self.change.display()
+            ))
         })?;
         if self.signatures.by.admin_keys.is_empty() {
             let file = self.common.config()?.cluster;
             let changes = signed.command.changes.iter().map(|change| describe(change, &file));
             let changes: Vec<String> = changes.collect();
-            return print(format!("not made yet: {}\n", changes.join("\n")).as_bytes());
+            return print(format!("not submitted yet: {}\n", changes.join("\n")).as_bytes());
         }
         self.common.with_client(async |client| {
             for change in &*signed.command.changes {
@@ -88,14 +91,14 @@ impl Sign {
 }
 
 impl Signing {
-    /// Signs a change and submits it. The change may depend on the present members.
+    /// Signs a change and submits it. The change may depend on the current members.
     pub(super) fn submit(
         &self,
         change: impl Fn(&Overview, &ClusterFile) -> Result<Change, Failure>,
     ) -> Result<(), Failure> {
         if self.signatures.by.admin_keys.is_empty() {
             return Err(Failure::usage(
-                "name the private key of an administrator with --admin-key",
+                "this change must be signed: pass an admin key with --admin-key",
             ));
         }
         let file = self.common.config()?.cluster;
@@ -128,7 +131,7 @@ impl Signatures {
 }
 
 impl Approval {
-    /// Makes a change from the present members. Refuses one that would stop the cluster, or some of its
+    /// Builds a change from the current members. Refuses one that would stop the cluster, or some of its
     /// replicas. After an earlier change, that may take some seconds.
     async fn safe_change(
         &self,
@@ -157,8 +160,8 @@ impl Approval {
             }
             if Instant::now() >= due {
                 let message = format!(
-                    "only {left} of the other members take part, and {quorum} are needed: see 'quorate \
-                     status', repair them first, or use --force"
+                    "the change would break quorum: only {left} of the other members are healthy, and \
+                     {quorum} are needed; check 'quorate status' and repair them first, or use --force"
                 );
                 return Err(Failure::refused(message));
             }
@@ -186,7 +189,7 @@ impl Approval {
         let mut text = changes.join("\n");
         if let Some(path) = &self.save {
             files::write_new(path, &wire::encode(&signed))?;
-            text = format!("saved in {}, with signatures of {count}: {text}", path.display());
+            text = format!("saved to {} with {count} signature(s): {text}", path.display());
         } else {
             let result = client.command(&signed).await?;
             result.map_err(Failure::refused)?;
@@ -226,7 +229,8 @@ fn require_free_address(
     match others.find(has_it) {
         None => Ok(()),
         Some(other) => {
-            let message = format!("replica {} has this address: choose another one", other.id);
+            let message =
+                format!("replica {} already has this address: choose another one", other.id);
             Err(Failure::usage(message))
         }
     }
@@ -261,7 +265,7 @@ fn describe(change: &Change, file: &ClusterFile) -> String {
     }
 }
 
-/// Refuses a protocol version that a member's program does not support: the member would stop.
+/// Refuses a protocol version that a member's binary does not support: the member would stop.
 async fn require_support(survey: &Survey, version: u16) -> Result<(), Failure> {
     let statuses = survey.statuses().await;
     let supports = |status: &Status| status.protocol_version >= version;
@@ -271,8 +275,7 @@ async fn require_support(survey: &Survey, version: u16) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "the programs of all members must support protocol version {version}: install the new release \
-         on replica {}, and start it",
+        "not all members support protocol version {version}: upgrade and restart replica {} first",
         others.join(", ")
     );
     Err(Failure::refused(message))

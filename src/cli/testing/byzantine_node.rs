@@ -17,9 +17,7 @@ use std::sync::Arc;
 #[command(mut_arg("config", |config| config.required(false).required_unless_present("list")))]
 #[command(after_help = "Examples:
   quorate byzantine-node --list
-  quorate byzantine-node --config demo/config/replica-0.toml --behaviour equivocating
-
-Exit codes: as of 'quorate node'")]
+  quorate byzantine-node --config demo/config/replica-0.toml --behaviour equivocating")]
 pub struct ByzantineNode {
     /// How the replica misbehaves
     #[arg(long, value_name = "NAME", required_unless_present = "list")]

@@ -7,7 +7,7 @@
 //! | `fill` | writes all keys before the measurement |
 //! | `load` | the clients: in a closed loop or at a fixed rate |
 //! | `tally` | latencies, pauses and errors |
-//! | `usage` | processor time, memory and disk writes of processes |
+//! | `usage` | CPU time, memory and disk writes of processes |
 //! | `traffic` | bytes sent by replicas |
 //! | `report` | the results as table and JSON |
 
@@ -45,18 +45,16 @@ const MAX_CLIENTS: i64 = 10_000;
   quorate bench                                      4 local replicas, 16 clients
   quorate bench --clients 1,16,64,256                one measurement for each number
   quorate bench --clients 1 --in-flight 256          one client, 256 concurrent requests
-  quorate bench --clients 64 --rate 2000             2000 requests/s, regardless of answers
+  quorate bench --clients 64 --rate 2000             2000 requests/s, regardless of responses
   quorate bench --replicas 7 --byzantine 1=equivocating
   quorate bench --keys 1000000 --fill                writes to a store of a million keys
   quorate bench --cluster demo --clients 4 -o json   a running cluster
 
-Without --rate, each client sends its next request after an answer (closed loop). With --rate,
+Without --rate, each client sends its next request after a response (closed loop). With --rate,
 requests are due at fixed times, and latency counts from the due time. So a stall shows in the
 latency of every request that it delays.
 
-In a running cluster, the written keys remain; they begin with bench/.
-
-Exit codes: 0 success, 2 usage, 3 no quorum answered, 7 local configuration, keys or processes")]
+In a running cluster, the written keys remain; they have the prefix bench/.")]
 pub struct Bench {
     /// 'local' to start replicas in a temporary directory, or the directory of a running cluster
     /// created by 'quorate init'
@@ -79,7 +77,7 @@ pub struct Bench {
     #[arg(long, value_name = "S", default_value_t = 10,
           value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Duration of the warm-up before it, in seconds
+    /// Warm-up before each measurement, in seconds
     #[arg(long, value_name = "S", default_value_t = 3,
           value_parser = clap::value_parser!(u64).range(0..=3_600))]
     warm_up: u64,

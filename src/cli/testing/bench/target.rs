@@ -94,7 +94,9 @@ impl Target {
         let replicas = local.replicas.unwrap_or(MIN_REPLICAS);
         local.check(replicas)?;
         let program = std::env::current_exe().map_err(|error| {
-            Failure::local(format!("cannot find the path of this program ({error})"))
+            Failure::local(format!(
+                "cannot find the path of this binary ({error}): check that /proc is mounted"
+            ))
         })?;
         // If temporary files are in memory, the benchmark does not measure the disk.
         let folder = temporary_folder().map_err(|error| {

@@ -42,9 +42,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
   quorate demo --once --byzantine 2=client-liar
   quorate demo --once --replicas 7 --kill 0 --byzantine 1=equivocating
 
-For the list of behaviours: quorate byzantine-node --list
-
-Exit codes: 0 success, 2 usage, 3 no quorum, 4 a proof is invalid, 7 files, ports or processes")]
+For the list of behaviours: quorate byzantine-node --list")]
 pub struct Demo {
     /// Directory for the cluster; an existing cluster is reused
     #[arg(long, value_name = "DIR", default_value = "quorate-demo")]
@@ -52,7 +50,7 @@ pub struct Demo {
     /// Stop the cluster after the demonstration
     #[arg(long)]
     once: bool,
-    /// Serve applications of etcd, too, while the cluster runs
+    /// Also start an etcd gateway
     #[cfg(feature = "gateway")]
     #[arg(long, conflicts_with = "once")]
     etcd: bool,
@@ -80,7 +78,9 @@ impl Demo {
         require_free_ports(&layout)?;
         let program = std::env::current_exe();
         let program = program.map_err(|error| {
-            Failure::local(format!("cannot find the path of this program ({error})"))
+            Failure::local(format!(
+                "cannot find the path of this binary ({error}): check that /proc is mounted"
+            ))
         })?;
         let mut cluster = Processes::new(program, layout)?;
         for (id, behaviour) in &self.byzantine {
@@ -234,7 +234,7 @@ async fn serve_etcd(layout: &Layout) -> Result<(), Failure> {
     let options = Options { has_json: true, ..Options::default() };
     let gateway = Gateway::new(KeyValueClient::new(client), cluster, options);
     tokio::spawn(async move { gateway.serve(listener, Security::Plain).await });
-    say!("\nApplications of etcd can use the cluster at {address}:");
+    say!("\netcd clients can connect to {address}:");
     say!("  etcdctl --endpoints {address} put greeting hello");
     say!("  etcdctl --endpoints {address} get greeting");
     Ok(())

@@ -47,7 +47,7 @@ pub struct Simulate {
     /// Run the seeds from A to B - 1
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "0..1000")]
     seeds: Range<u64>,
-    /// Search with each seed for short schedules that reach new states, with this number of runs
+    /// Spend this many runs per seed searching for short schedules that reach new states
     #[arg(long, value_name = "RUNS", conflicts_with_all = ["seed", "replicas", "behaviour"])]
     search: Option<u64>,
     /// Run one schedule, by the name that a search printed
@@ -80,7 +80,7 @@ pub struct Simulate {
 enum ViolatedAssumption {
     /// More than f replicas equivocate
     Equivocators,
-    /// All disks report syncs that they did not do
+    /// All disks acknowledge syncs without performing them
     LyingDisks,
 }
 
