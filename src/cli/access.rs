@@ -38,7 +38,6 @@ pub struct CommonArgs {
     output: Output,
 }
 
-/// Long help of `--output`.
 pub const OUTPUT_HELP: &str = "Output format
 
 With json, the command prints one object to standard output. If it fails without a result, the \
@@ -55,7 +54,6 @@ object is {\"error\": NAME, \"message\": TEXT}. The error names are stable:
 
 Errors in the syntax of the command line are printed as text only.";
 
-/// Output format of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Output {
     /// Text; values are printed as raw bytes
@@ -86,7 +84,6 @@ pub struct Key {
 }
 
 impl Key {
-    /// The key as bytes.
     pub fn bytes(&self) -> Vec<u8> {
         let Key { key, key_hex } = self;
         let hex = || key_hex.as_ref().map(|hex| hex.0.clone());
@@ -190,7 +187,6 @@ pub type Saved = Result<(), Failure>;
 const MAX_CLOSE: Duration = Duration::from_secs(1);
 
 impl CommonArgs {
-    /// The default options for this configuration file.
     pub fn of(config: &Path) -> CommonArgs {
         CommonArgs { config: config.to_owned(), timeout: None, output: Output::Table }
     }
@@ -246,7 +242,6 @@ impl CommonArgs {
         Ok((answer?, saved.map_err(Failure::beside_answer)))
     }
 
-    /// Loads the client's configuration.
     pub fn config(&self) -> Result<ClientConfig, Failure> {
         Ok(ClientConfig::load(&self.config)?)
     }
@@ -260,12 +255,10 @@ impl CommonArgs {
         Ok(builder.timeout(timeout).session_lock_timeout(timeout))
     }
 
-    /// The `--timeout` option.
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
 
-    /// The `--output` option.
     pub fn output(&self) -> Output {
         self.output
     }
@@ -339,7 +332,6 @@ pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
-/// Prints one JSON object.
 pub fn print_json(value: &Value) -> Result<(), Failure> {
     print(format!("{}\n", json_in_ascii(value)).as_bytes())
 }
@@ -374,9 +366,7 @@ pub fn print(bytes: &[u8]) -> Result<(), Failure> {
 /// State of the reader of standard output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reader {
-    /// The pipe is open.
     Open,
-    /// The reader closed the pipe.
     Closed,
 }
 
@@ -424,7 +414,6 @@ pub fn json_bytes(bytes: &[u8]) -> (Value, Value) {
     (text, Value::from(hex(bytes)))
 }
 
-/// A key with its value, for JSON.
 pub fn json_item(item: &Item) -> Value {
     let (key, key_hex) = json_bytes(&item.key);
     let (value, value_hex) = json_bytes(&item.value);

@@ -9,13 +9,9 @@ use quorate_config::{ClusterFile, ConfigError, read};
 use quorate_node::internal::ReplicaConfig;
 use std::path::Path;
 
-/// A configuration file of any kind.
 pub enum AnyFile {
-    /// `cluster.toml`.
     Cluster(Box<ClusterFile>),
-    /// `replica-N.toml`.
     Replica(Box<ReplicaConfig>),
-    /// `client-N.toml`.
     Client(Box<ClientConfig>),
 }
 

@@ -177,7 +177,6 @@ enum Access {
 }
 
 impl Command {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::List(command) => command.run(),
@@ -202,7 +201,6 @@ impl Command {
     }
 }
 
-/// Asks for all clients.
 pub(super) fn ask(common: &CommonArgs) -> Result<Vec<(ClientId, ClientRecord)>, Failure> {
     common.with_client(async |client| client.clients().await.map_err(Failure::from))
 }

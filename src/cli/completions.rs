@@ -14,7 +14,6 @@ pub struct Completions {
 }
 
 impl Completions {
-    /// Runs the command.
     pub fn run(&self, mut command: Command) -> Result<(), Failure> {
         let mut text = Vec::new();
         let name = command.get_name().to_owned();

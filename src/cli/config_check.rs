@@ -32,7 +32,6 @@ pub struct Check {
 }
 
 impl Check {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let mut problems = 0;
         let (mut lines, mut rows) = (String::new(), Vec::new());

@@ -26,7 +26,6 @@ pub struct Del {
 }
 
 impl Del {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let operation = KvOperation::delete(&self.key.bytes());
         let ((at, outcome), saved) = self.common.execute(operation, self.receipt.as_deref())?;

@@ -11,7 +11,6 @@ use std::time::Duration;
 /// Attempts to end all processes. Some may start others meanwhile.
 const MAX_ATTEMPTS: usize = 100;
 
-/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// A process, as the system describes it.

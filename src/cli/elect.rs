@@ -46,7 +46,6 @@ pub struct Elect {
 }
 
 impl Elect {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let name = bytes(&self.name);
         if let Some(value) = self.value.as_ref().map(bytes) {

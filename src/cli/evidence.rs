@@ -43,7 +43,6 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::List(command) => command.run(),
@@ -177,7 +176,6 @@ fn no_answer<T>(answers: &Responses<T>, first: &NoResponse, committee: Committee
 }
 
 impl List {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let Collection { found, warnings } = collect(&self.common)?;
         match self.common.output() {
@@ -209,7 +207,6 @@ impl List {
 }
 
 impl Show {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let Collection { found, .. } = collect(&self.common)?;
         let mut matching = found.iter().filter(|(id, _)| id.starts_with(&self.id));
@@ -233,7 +230,6 @@ impl Show {
 }
 
 impl Verify {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let verifier = verifier(&self.cluster)?;
         let bytes = super::files::read(&self.file)?;

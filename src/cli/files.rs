@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Maximum size of a file to read, in bytes.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Writes a new file; fails if it exists.
@@ -60,7 +59,6 @@ fn write_failure(path: &Path, error: &io::Error, effect: &str) -> Failure {
     }
 }
 
-/// Reads a file.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let failed = |error| {
         let path = path.display();

@@ -45,7 +45,6 @@ pub struct Serve {
 }
 
 impl Serve {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         start_logging(&Log::default())?;
         raise_file_limit();

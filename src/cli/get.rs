@@ -51,7 +51,6 @@ pub struct Get {
 }
 
 impl Get {
-    /// Runs the command.
     pub fn run(self) -> Result<(), Failure> {
         let key = self.key.bytes();
         if self.prefix {

@@ -68,7 +68,6 @@ impl List {
         List { prefix, prefix_hex, from: None, from_hex: None, limit, read, age, revision, common }
     }
 
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let how = self.age.how(self.read)?;
         let read = self.common.run(async |client| self.read_all(client, how).await)?;

@@ -187,7 +187,6 @@ impl Exit {
 /// A failed command: the message for users and the exit code.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit code.
     pub exit: Exit,
     /// Error name in JSON output; the help of `-o` lists them.
     pub name: &'static str,

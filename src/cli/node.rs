@@ -22,7 +22,6 @@ pub struct Run {
 }
 
 impl Run {
-    /// Runs the command.
     pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
         self.args.run(|node| node.raw_service(service))
     }

@@ -34,7 +34,6 @@ pub struct Put {
 }
 
 impl Put {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let (key, argument) = self.target.parts()?;
         let value = read_value(argument)?;

@@ -24,7 +24,6 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::Verify(command) => command.run(),
@@ -56,7 +55,6 @@ pub struct Verify {
 }
 
 impl Verify {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let verifier = verifier(&self.cluster)?;
         let bytes = files::read(&self.file)?;

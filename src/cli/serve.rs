@@ -36,7 +36,6 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
-    /// Loads the replica's configuration.
     pub fn config(&self) -> Result<ReplicaConfig, Failure> {
         Ok(ReplicaConfig::load(&self.config)?)
     }

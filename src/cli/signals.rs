@@ -58,7 +58,6 @@ impl Stops {
         caught.map(Stops).map_err(failure)
     }
 
-    /// Waits for the next signal.
     pub async fn next(&mut self) {
         self.next_kind().await;
     }

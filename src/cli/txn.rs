@@ -58,7 +58,6 @@ pub struct Compact {
 }
 
 impl Compact {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let request = async |client: &KeyValueClient| client.compact(self.revision).await;
         let done = self.common.run(request)?;
@@ -69,7 +68,6 @@ impl Compact {
 }
 
 impl Txn {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let lines = match &self.file {
             None => self.lines.clone(),
@@ -124,7 +122,6 @@ fn in_json(outcome: &KvOutcome) -> Value {
     }
 }
 
-/// Reads the conditions and actions of a transaction.
 fn parse(lines: &[String]) -> Result<Block, String> {
     let mut block = Block::default();
     let mut is_otherwise = false;

@@ -66,7 +66,6 @@ pub enum Lease {
         /// Time to live, e.g. 30s
         #[arg(value_parser = humantime::parse_duration)]
         ttl: Duration,
-        /// Options of all commands.
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -84,7 +83,6 @@ while the command runs.")]
         /// Renew the lease once, and exit
         #[arg(long)]
         once: bool,
-        /// The lease.
         #[command(flatten)]
         lease: OneLease,
     },
@@ -102,13 +100,11 @@ while the command runs.")]
   quorate lease list
   quorate lease list -o json")]
     List {
-        /// Options of all commands.
         #[command(flatten)]
         common: CommonArgs,
     },
 }
 
-/// A lease by its number.
 #[derive(Args)]
 pub struct OneLease {
     /// Lease ID, in hexadecimal
@@ -118,7 +114,6 @@ pub struct OneLease {
     common: CommonArgs,
 }
 
-/// Parses the number of a lease, in hexadecimal.
 pub fn parse_lease(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16)
         .map_err(|_| "expected a hexadecimal lease ID, e.g. 5f0c22a1".into())
@@ -160,7 +155,6 @@ pub struct Lock {
 }
 
 impl Watch {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         self.common.run(async |client| self.print_changes(client).await)
     }
@@ -246,7 +240,6 @@ fn in_json(event: &Event, previous: &Previous, is_last: bool) -> Value {
 }
 
 impl Lease {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let (common, operation) = match self {
             Lease::List { common } => {
@@ -336,7 +329,6 @@ fn should_retry_renewal(error: &Error) -> bool {
 }
 
 impl Lock {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let status = self.common.run(async |client| {
             let mut stops = Stops::all_fatal()?;

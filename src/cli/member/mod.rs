@@ -190,7 +190,6 @@ pub struct NewKey {
 }
 
 impl Command {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::List(command) => command.run(),

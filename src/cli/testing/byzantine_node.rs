@@ -30,7 +30,6 @@ pub struct ByzantineNode {
 }
 
 impl ByzantineNode {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         if self.list {
             return print(format!("{}\n", behaviour_table()).as_bytes());
@@ -59,7 +58,6 @@ impl ByzantineNode {
     }
 }
 
-/// A table of all behaviours.
 fn behaviour_table() -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(["BEHAVIOUR", "DESCRIPTION"]);

@@ -161,7 +161,6 @@ impl Load {
     }
 }
 
-/// A running load.
 pub(super) struct Running {
     state: Arc<RunState>,
     tasks: JoinSet<()>,
@@ -173,7 +172,6 @@ impl Running {
         self.state.done.load(Ordering::Relaxed)
     }
 
-    /// Starts the measurement.
     pub(super) fn measure(&self) -> Instant {
         self.state.enter(Stage::Measured);
         Instant::now()

@@ -34,7 +34,6 @@ use target::{LocalArgs, Target};
 use tokio::task::block_in_place;
 use work::Workload;
 
-/// Maximum number of clients.
 const MAX_CLIENTS: i64 = 10_000;
 
 /// Measure the throughput and latency of a cluster
@@ -104,7 +103,6 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         raise_file_limit();
         let runtime = crate::cli::runtime(Some(self.threads()))?;

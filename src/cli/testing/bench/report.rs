@@ -17,7 +17,6 @@ pub(super) struct Report {
     value_bytes: u32,
     in_flight: u32,
     rate: Option<u32>,
-    /// Number of replicas.
     replicas: usize,
     /// Byzantine replicas, as `ID=BEHAVIOUR`.
     byzantine: Vec<String>,
@@ -26,7 +25,6 @@ pub(super) struct Report {
     runs: Vec<Run>,
 }
 
-/// Results of one run.
 #[derive(Serialize)]
 pub(super) struct Run {
     clients: u32,
@@ -60,7 +58,6 @@ struct Latency {
     mean: f64,
 }
 
-/// Resource usage of one process.
 #[derive(Serialize)]
 struct Process {
     id: Option<u16>,

@@ -64,13 +64,11 @@ impl LocalArgs {
     }
 }
 
-/// The cluster under test.
 pub(super) struct Target {
     layout: Layout,
     directory: Arc<Directory>,
     /// Processes of the replicas, if they were started here.
     processes: Option<Processes>,
-    /// Admin addresses of the replicas.
     admins: Vec<SocketAddr>,
     /// Temporary directory, removed at the end.
     _folder: Option<TempDir>,
@@ -168,7 +166,6 @@ impl Target {
         Ok(ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory)))
     }
 
-    /// Number of replicas.
     pub(super) fn replicas(&self) -> usize {
         self.layout.replicas.len()
     }

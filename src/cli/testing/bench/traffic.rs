@@ -6,10 +6,8 @@ use std::net::SocketAddr;
 /// Metric of the bytes sent, with one line per kind of recipient.
 const SENT_BYTES: &str = "quorate_sent_bytes_total{";
 
-/// Metric of the current view.
 const VIEW: &str = "quorate_view ";
 
-/// Metrics of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Metrics {
     /// Bytes of frames sent since the start, before encryption.

@@ -8,7 +8,6 @@ use std::time::Duration;
 /// Unit of processor time in `/proc` on current Linux systems.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Resource usage of one process.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Usage {
     /// Processor time in user and kernel mode.

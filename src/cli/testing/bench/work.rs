@@ -25,7 +25,6 @@ pub(super) struct Settings {
     pub(super) keys: u32,
 }
 
-/// One request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Request {
     Put(Vec<u8>, Vec<u8>),
@@ -49,7 +48,6 @@ impl Work {
         Work { random: Random::new(seed + 1), ..self.clone() }
     }
 
-    /// Generates the next request.
     pub(super) fn next_request(&mut self) -> Request {
         let key = self.random.below(self.settings.keys.into());
         let is_put = match self.settings.workload {

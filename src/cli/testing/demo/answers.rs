@@ -24,7 +24,6 @@ pub(super) struct LatestAnswers {
 }
 
 impl LatestAnswers {
-    /// Records the answer of a replica.
     pub(super) fn record(&mut self, from: ReplicaId, message: &ToClient) {
         let (kind, number) = match message {
             ToClient::Reply(reply) => (Kind::Request, reply.number),

@@ -18,10 +18,8 @@ const WRITES: usize = 24;
 /// Maximum wait for a status report to show a recent event.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
 
-/// Interval between two status queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Maximum number of examples to print.
 const MAX_EXAMPLES: usize = 5;
 
 impl Scenario {

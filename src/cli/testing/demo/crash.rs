@@ -8,10 +8,8 @@ use quorate_testkit::internal::Processes;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Number of writes before the crash.
 const WRITES_BEFORE: u64 = 20;
 
-/// Number of writes after the crash.
 const WRITES_AFTER: u64 = 60;
 
 /// Writes sequentially in the background.

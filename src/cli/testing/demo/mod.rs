@@ -66,7 +66,6 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Runs the command.
     pub fn run(&self) -> Result<(), Failure> {
         let (layout, is_new) = self.files()?;
         let replicas = u16::try_from(layout.replicas.len()).unwrap_or(u16::MAX);

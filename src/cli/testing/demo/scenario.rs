@@ -27,7 +27,6 @@ const ANSWER_DELAY: Duration = Duration::from_secs(3);
 /// Maximum wait until all replicas report the last request as executed.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
 
-/// A running demonstration.
 pub(super) struct Scenario {
     pub(super) client: KeyValueClient,
     pub(super) verifier: Verifier<Ed25519>,
@@ -260,7 +259,6 @@ impl Scenario {
     }
 }
 
-/// Queries the status of a replica.
 pub(super) fn status(cluster: &Processes, id: u16) -> Option<Status> {
     admin::status(cluster.admin(id)).ok()
 }

@@ -158,7 +158,6 @@ pub fn expected() -> Vec<String> {
         .collect()
 }
 
-/// The expected items that are missing.
 pub fn missing(coverage: &Coverage) -> Vec<String> {
     expected().into_iter().filter(|item| !coverage.0.contains_key(item)).collect()
 }

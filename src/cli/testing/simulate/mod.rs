@@ -101,7 +101,6 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 impl Simulate {
-    /// Runs the command.
     pub fn run(&self) -> ExitCode {
         if let Some(Err(error)) = self.behaviour.as_deref().map(find_behaviour) {
             return crate::cli::Failure::usage(error).report(self.output);

@@ -12,17 +12,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A failed run.
 pub struct Failure {
-    /// The options of the run.
     pub options: Options,
     /// The seed of the run, or of the search that found it.
     from: u64,
-    /// The kind of failure.
     pub how: How,
 }
 
-/// The kind of failure.
 pub enum How {
-    /// An invariant was violated.
     Violation(Box<Report>),
     /// A replica panicked with this message.
     Panic(String),
@@ -33,7 +29,6 @@ pub enum How {
 pub struct Sum {
     /// Number of finished runs.
     pub runs: u64,
-    /// Number of events.
     pub steps: u64,
     /// Simulated time, in microseconds.
     pub simulated: u64,
@@ -93,7 +88,6 @@ pub fn capture_panics() {
     }));
 }
 
-/// Runs one simulation.
 pub fn run_one(options: &Options) -> Result<Report, Failure> {
     let failure = |how| Failure { options: options.clone(), from: options.seed, how };
     match catch_unwind(AssertUnwindSafe(|| sim::run(options))) {

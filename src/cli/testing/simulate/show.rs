@@ -35,7 +35,6 @@ fn hours(sum: &Sum) -> f64 {
     sum.simulated as f64 / 3.6e9
 }
 
-/// The coverage as a table.
 pub fn coverage(sum: &Sum) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(["GROUP", "ITEM", "COUNT"]);
@@ -88,7 +87,6 @@ pub fn shrunk(shrunk: &Shrunk) -> String {
     format!("\nsmallest run with the same failure, after {} attempts:\n{description}", shrunk.runs)
 }
 
-/// The results as JSON.
 pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: &str) -> Value {
     let failure = sum.failure.as_ref().map(|failure| {
         let (invariant, description, events, plan) = match &failure.how {
@@ -130,7 +128,6 @@ pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: 
     })
 }
 
-/// Lists the missing coverage.
 pub fn missing_coverage(missing: &[String]) -> String {
     format!(
         "expected coverage is missing after {} seeds or more: {}",
