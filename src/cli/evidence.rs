@@ -350,7 +350,7 @@ mod tests {
 
     /// EP-9: the verifier knows only the genesis.
     #[test]
-    fn record_of_later_epoch_is_valid_only_with_its_links() {
+    fn record_of_later_epoch_is_valid_only_with_its_epoch_proofs() {
         let verifier = first_verifier();
         let (first, by) = (verifier.epoch(), ReplicaId(1));
         let mut next = Configuration::clone(first);
@@ -363,11 +363,12 @@ mod tests {
             Signed::sign(Prepare { view: View(0), seq, digest, by }, next.id(), &key(9))
         };
         let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
-        let verify = |links: Vec<EpochProof>| {
-            let record = SavedEvidence { links: links.into(), evidence: evidence.clone() };
+        let verify = |epoch_proofs: Vec<EpochProof>| {
+            let record =
+                SavedEvidence { epoch_proofs: epoch_proofs.into(), evidence: evidence.clone() };
             parse_record(&hex(&wire::encode(&record)), &verifier)
         };
-        let (_, conflict) = verify(vec![link(first, &next)]).expect("a valid record");
+        let (_, conflict) = verify(vec![epoch_proof(first, &next)]).expect("a valid record");
         assert!(describe(&conflict).ends_with(" in epoch 1"));
         assert!(verify(Vec::new()).is_err_and(|error| error.contains("BadSignature")));
     }
@@ -390,8 +391,8 @@ mod tests {
         Verifier::new(genesis.checked().expect("a valid genesis"), Ed25519)
     }
 
-    /// The link from epoch 0 to the next one, signed by three replicas.
-    fn link(first: &ActiveEpoch, next: &Configuration) -> EpochProof {
+    /// The epoch proof from epoch 0 to the next one, signed by three replicas.
+    fn epoch_proof(first: &ActiveEpoch, next: &Configuration) -> EpochProof {
         let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&entry, wire::encode(next).into(), next.start);
         let (seq, digest) = (next.start, state.digest());

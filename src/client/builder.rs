@@ -164,8 +164,8 @@ impl ClientBuilder {
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
         let connections =
-            Connections { links: PeerConnections::default(), endpoint, frames: sender };
-        connections.links.update_from_directory(&connections.endpoint, Some(&connections.frames));
+            Connections { peers: PeerConnections::default(), endpoint, frames: sender };
+        connections.peers.update_from_directory(&connections.endpoint, Some(&connections.frames));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);

@@ -11,11 +11,11 @@ use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::{ActiveEpoch, Member, Verifier};
 use quorate_net::client_query::{ClientQuery, decode_response};
 use quorate_net::endpoint::BadEndpoint;
-use quorate_net::peer_connection::link_state_after;
+use quorate_net::peer_connection::state_after;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::Status;
 use quorate_net::{Connection, ConnectionState, Endpoint, Limits};
-use quorate_session::links::verifier_after;
+use quorate_session::epoch_proofs::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -101,8 +101,9 @@ impl Survey {
     pub async fn statuses(&self) -> Responses<Status> {
         loop {
             let mut answers: Responses<Status> = self.ask(ClientQuery::Status).await;
-            let links = answers.values().flatten().filter_map(Status::links);
-            let proved = links.filter_map(|links| verifier_after(&self.first, &links).ok());
+            let epoch_proofs = answers.values().flatten().filter_map(Status::epoch_proofs);
+            let proved = epoch_proofs
+                .filter_map(|epoch_proofs| verifier_after(&self.first, &epoch_proofs).ok());
             let latest = proved.map(|verifier| Arc::clone(verifier.epoch()));
             let latest = latest.max_by_key(|epoch| epoch.number());
             match latest.filter(|latest| latest.number() > self.epoch().number()) {
@@ -155,7 +156,7 @@ async fn ask_one<T: DeserializeOwned>(
     let connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
         why: error.to_string(),
         is_refusal: matches!(
-            link_state_after(&error),
+            state_after(&error),
             ConnectionState::Refused(_) | ConnectionState::KeyRefused(_)
         ),
     })?;

@@ -53,7 +53,7 @@ struct Waiting {
 
 /// The connections of a client to the replicas.
 pub(super) struct Connections {
-    pub(super) links: PeerConnections,
+    pub(super) peers: PeerConnections,
     pub(super) endpoint: Endpoint,
     /// Receives the frames of all replicas.
     pub(super) frames: mpsc::Sender<Received>,
@@ -67,7 +67,7 @@ impl Connections {
             self.endpoint.directory().forget_joined();
         }
         self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
-        self.links.update_from_directory(&self.endpoint, Some(&self.frames));
+        self.peers.update_from_directory(&self.endpoint, Some(&self.frames));
     }
 }
 
@@ -201,7 +201,7 @@ impl Driver {
         };
         let epoch = self.session.epoch();
         let is_other = epoch.member(from).is_some_and(|member| member.identity != tls_key);
-        // A later replica may have this number. It tells its epoch, and proves it by links.
+        // A later replica may have this number. It tells its epoch, and proves it by epoch proofs.
         let is_later = match &message {
             ToClient::EpochProofs(_) => true,
             ToClient::Confirmed(other, _)
@@ -246,11 +246,11 @@ impl Driver {
             let frame = Bytes::from(wire::encode(&message));
             match to {
                 Recipient::All => {
-                    self.connections.links.for_each(|link| link.outbox().push(frame.clone()));
+                    self.connections.peers.for_each(|peer| peer.outbox().push(frame.clone()));
                 }
                 Recipient::One(id) => {
-                    if let Some(link) = self.connections.links.to(id) {
-                        link.outbox().push(frame);
+                    if let Some(peer) = self.connections.peers.to(id) {
+                        peer.outbox().push(frame);
                     }
                 }
             }
@@ -421,22 +421,22 @@ impl Driver {
     fn discard_if_never_connected(&mut self) -> bool {
         if !self.was_connected() {
             drop(self.session.take_outgoing());
-            self.connections.links.for_each(|link| link.outbox().clear());
+            self.connections.peers.for_each(|peer| peer.outbox().clear());
         }
         !self.was_connected()
     }
 
     /// Whether there ever was a connection to any replica.
     fn was_connected(&self) -> bool {
-        self.connections.links.were_connected()
+        self.connections.peers.were_connected()
     }
 
     /// The reasons of the replicas that refuse this client.
     fn refusals(&self) -> Vec<Disconnection> {
-        let links = self.connections.links.all();
-        links
+        let peers = self.connections.peers.all();
+        peers
             .iter()
-            .filter_map(|link| match link.state() {
+            .filter_map(|peer| match peer.state() {
                 ConnectionState::Refused(why) | ConnectionState::KeyRefused(why) => Some(why),
                 ConnectionState::Dialing
                 | ConnectionState::Connected
@@ -452,9 +452,9 @@ impl Driver {
             return None;
         }
         let committee = self.session.epoch().committee();
-        let links = committee.replicas().filter_map(|member| self.connections.links.to(member));
-        let mut reasons = links.filter_map(|link| {
-            let ConnectionState::KeyRefused(why) = link.state() else { return None };
+        let peers = committee.replicas().filter_map(|member| self.connections.peers.to(member));
+        let mut reasons = peers.filter_map(|peer| {
+            let ConnectionState::KeyRefused(why) = peer.state() else { return None };
             Some(why)
         });
         let why = reasons.nth(committee.quorum() - 1)?;
@@ -463,7 +463,7 @@ impl Driver {
 
     /// Whether the replicas that have not refused this client could form a quorum.
     fn is_quorum_left(&self) -> bool {
-        let left = self.connections.links.all().len().saturating_sub(self.refusals().len());
+        let left = self.connections.peers.all().len().saturating_sub(self.refusals().len());
         left >= self.session.epoch().committee().quorum()
     }
 
@@ -477,16 +477,17 @@ impl Driver {
 
     /// Fails all requests at once if a quorum refuses this client, and no other quorum is left.
     ///
-    /// Fewer replicas may be behind or faulty. The links also lead to replicas that were replaced, so the
-    /// first attempt of each link must have ended: one member is enough to learn the others.
+    /// Fewer replicas may be behind or faulty. The connections also lead to replicas that were
+    /// replaced, so the first attempt of each connection must have ended: one member is enough to
+    /// learn the others.
     fn check_refusals(&mut self, now: Instant) {
         self.refusal_check_due = now.plus(REFUSAL_CHECK);
         let reasons = self.refusals();
         let quorum = self.session.epoch().committee().quorum();
-        let links = self.connections.links.all();
+        let peers = self.connections.peers.all();
         if reasons.len() >= quorum
             && !self.is_quorum_left()
-            && links.iter().all(|link| link.state() != ConnectionState::Dialing)
+            && peers.iter().all(|peer| peer.state() != ConnectionState::Dialing)
             && self.discard_if_never_connected()
             && let Some(why) = reasons.first()
         {
@@ -518,9 +519,9 @@ impl Driver {
     }
 
     fn missing(&self) -> DisconnectedReplicas {
-        let links = self.connections.links.all();
-        let missing = links.iter().filter_map(|link| {
-            let why = match link.state() {
+        let peers = self.connections.peers.all();
+        let missing = peers.iter().filter_map(|peer| {
+            let why = match peer.state() {
                 ConnectionState::Connected => return None,
                 ConnectionState::Dialing => {
                     Disconnection::new(DisconnectCause::Dialing, "no answer yet")
@@ -529,7 +530,7 @@ impl Driver {
                 | ConnectionState::Refused(why)
                 | ConnectionState::KeyRefused(why) => why,
             };
-            Some((link.to(), why))
+            Some((peer.to(), why))
         });
         DisconnectedReplicas(missing.collect())
     }
@@ -630,7 +631,7 @@ mod tests {
         Session::new(Instant(0), setup, Settings::default(), Start::New, Nonce(7))
     }
 
-    /// Links to four replicas, without connections.
+    /// Four replicas, none of them connected.
     fn connections() -> Connections {
         let listed = |replica: u8| Listed {
             address: "127.0.0.1:1".to_owned(),
@@ -642,7 +643,7 @@ mod tests {
         let endpoint =
             Endpoint::new(directory.expect("valid members"), identity, Limits::default());
         Connections {
-            links: PeerConnections::idle((0..4).map(ReplicaId)),
+            peers: PeerConnections::idle((0..4).map(ReplicaId)),
             endpoint: endpoint.expect("a listed key"),
             frames: mpsc::channel(1).0,
         }
@@ -656,7 +657,7 @@ mod tests {
 
     fn connected_driver(file: Option<SessionFile>) -> Driver {
         let connections = connections();
-        connections.links.for_each(PeerConnection::set_connected);
+        connections.peers.for_each(PeerConnection::set_connected);
         driver(file, connections)
     }
 
@@ -671,8 +672,8 @@ mod tests {
         assert!(matches!(received, Ok(Err(Error::NotSent { .. }))), "{received:?}");
         driver.session.on_tick(Instant(120_000_000));
         driver.advance().await;
-        for link in driver.connections.links.all() {
-            assert_eq!(link.outbox().depth().0, 0, "a message waits for a connection");
+        for peer in driver.connections.peers.all() {
+            assert_eq!(peer.outbox().depth().0, 0, "a message waits for a connection");
         }
     }
 
@@ -691,32 +692,32 @@ mod tests {
     #[tokio::test]
     async fn refusals_of_replaced_replicas_do_not_turn_an_outage_into_a_revocation() {
         let error_at_deadline = |unreachable| {
-            let links = links_in_states(3, unreachable, 0);
-            driver(None, Connections { links, ..connections() }).error_of_unknown(None)
+            let peers = peers_in_states(3, unreachable, 0);
+            driver(None, Connections { peers, ..connections() }).error_of_unknown(None)
         };
         assert!(matches!(error_at_deadline(3), Error::NotSent { .. }));
         assert!(matches!(error_at_deadline(1), Error::NotAuthorised(_)));
     }
 
-    /// So many links in each state.
-    fn links_in_states(refused: u16, unreachable: u16, dialing: u16) -> PeerConnections {
-        let links = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
+    /// So many connections in each state.
+    fn peers_in_states(refused: u16, unreachable: u16, dialing: u16) -> PeerConnections {
+        let peers = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
         let why = Disconnection::new(DisconnectCause::Ended, "any reason");
-        links.for_each(|link| {
-            if link.to().0 < refused {
-                link.set_disconnected(ConnectionState::KeyRefused(why.clone()));
-            } else if link.to().0 < refused + unreachable {
-                link.set_disconnected(ConnectionState::Unreachable(why.clone()));
+        peers.for_each(|peer| {
+            if peer.to().0 < refused {
+                peer.set_disconnected(ConnectionState::KeyRefused(why.clone()));
+            } else if peer.to().0 < refused + unreachable {
+                peer.set_disconnected(ConnectionState::Unreachable(why.clone()));
             }
         });
-        links
+        peers
     }
 
-    /// Whether a request fails at once, with so many links in each state.
+    /// Whether a request fails at once, with so many connections in each state.
     async fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
         let mut driver = driver(None, connections());
         let mut answer = submit(&mut driver).await;
-        driver.connections.links = links_in_states(refused, unreachable, dialing);
+        driver.connections.peers = peers_in_states(refused, unreachable, dialing);
         driver.check_refusals(driver.now());
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
@@ -759,7 +760,7 @@ mod tests {
     }
 
     fn sent_to_primary(driver: &Driver) -> usize {
-        driver.connections.links.to(ReplicaId(0)).expect("a member").outbox().depth().0
+        driver.connections.peers.to(ReplicaId(0)).expect("a member").outbox().depth().0
     }
 
     #[tokio::test]
@@ -805,19 +806,19 @@ mod tests {
         runtime.block_on(async {
             let directory = tempfile::tempdir().expect("a directory");
             let mut driver = driver_with_file(directory.path());
-            // The first step replaces the links.
+            // The first step replaces the connections.
             driver.advance().await;
-            let link = driver.connections.links.to(ReplicaId(0)).expect("a member");
+            let peer = driver.connections.peers.to(ReplicaId(0)).expect("a member");
             let (resume, stalled) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || stalled.recv());
 
             let mut sending = std::pin::pin!(submit(&mut driver));
             let waited = tokio::time::timeout(Duration::from_millis(1), &mut sending).await;
             assert!(waited.is_err(), "the file was written on the thread of the timers");
-            assert_eq!(link.outbox().depth().0, 0, "the number is not on disk yet");
+            assert_eq!(peer.outbox().depth().0, 0, "the number is not on disk yet");
             drop(resume);
             drop(sending.await);
-            assert_eq!(link.outbox().depth().0, 1);
+            assert_eq!(peer.outbox().depth().0, 1);
         });
     }
 

@@ -57,12 +57,12 @@ pub enum PeerMessage {
     Evidence(Evidence),
     /// A replica's report of ended timers.
     TimerReport(Signed<TimerReport>),
-    /// The links to later epochs, in order. The first follows the epoch of the recipient.
+    /// The proofs of later epochs, in order. The first follows the epoch of the recipient.
     EpochProofs(List<EpochProof>),
 }
 
 /// The index of [`PeerMessage::EpochProofs`] in an encoded message.
-const LINKS_INDEX: u32 = 19;
+const EPOCH_PROOFS_INDEX: u32 = 19;
 
 impl PeerMessage {
     /// Encodes the message for replicas in this epoch.
@@ -78,10 +78,10 @@ impl PeerMessage {
         Some((Epoch(u64::from_le_bytes(*epoch)), message))
     }
 
-    /// Whether an encoded message holds links. Decodes only its tag.
-    pub(super) fn is_links(message: &[u8]) -> bool {
+    /// Whether an encoded message holds epoch proofs. Decodes only its tag.
+    pub(super) fn is_epoch_proofs(message: &[u8]) -> bool {
         // `EpochProofs` is the last variant.
-        message.starts_with(&LINKS_INDEX.to_le_bytes())
+        message.starts_with(&EPOCH_PROOFS_INDEX.to_le_bytes())
     }
 
     /// Whether a frame holds a forwarded request. Decodes only its tag.
@@ -207,7 +207,7 @@ pub enum ClientMessage {
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
     Receipt(RequestNumber),
-    /// Asks for the links that follow this epoch (EP-9).
+    /// Asks for the epoch proofs that follow this epoch (EP-9).
     EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
     Confirm(Nonce),
@@ -274,7 +274,7 @@ pub enum ToClient {
     },
     /// A signed receipt, and the epoch in which it was signed.
     Receipt(Epoch, Signed<Receipt>),
-    /// The links to later epochs, in order.
+    /// The proofs of later epochs, in order.
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
@@ -295,7 +295,7 @@ impl ToClient {
             | ToClient::Session { .. }
             | ToClient::Receipt(..)
             | ToClient::Confirmed(..) => 0,
-            ToClient::EpochProofs(links) => wire::size(links),
+            ToClient::EpochProofs(epoch_proofs) => wire::size(epoch_proofs),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! An epoch ends at a checkpoint. The state at that checkpoint holds the [`Configuration`] of the
 //! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`EpochProof`]
-//! from one epoch to the next. All links since the genesis form the **chain**.
+//! from one epoch to the next. All epoch proofs since the genesis form the **chain**.
 
 pub use super::admins::Admins;
 
@@ -206,7 +206,7 @@ impl ActiveEpoch {
         self.configuration.members.iter().map(|member| member.key).collect()
     }
 
-    /// The members of the epoch before that left. They may still need the links.
+    /// The members of the epoch before that left. They may still need the epoch proofs.
     pub fn former_members(&self) -> &[Member] {
         &self.former
     }
@@ -243,24 +243,24 @@ impl EpochProof {
     }
 }
 
-/// A verified link, and the epoch that it proves.
+/// A verified epoch proof, and the epoch that it proves.
 #[derive(Clone, Debug)]
 pub struct VerifiedEpochProof {
-    pub link: Arc<EpochProof>,
-    /// The epoch that begins with the link's checkpoint.
+    pub epoch_proof: Arc<EpochProof>,
+    /// The epoch that begins with the epoch proof's checkpoint.
     pub epoch: Arc<ActiveEpoch>,
 }
 
 impl VerifiedEpochProof {
     /// The certificate of the checkpoint with which the epoch begins.
     pub fn certificate(&self) -> Verified<CheckpointCertificate> {
-        Verified::new(self.link.certificate.clone())
+        Verified::new(self.epoch_proof.certificate.clone())
     }
 }
 
 impl Verified<CheckpointCertificate> {
-    /// The certificate of a link that was verified with the chain.
-    pub fn of_link(link: &EpochProof) -> Verified<CheckpointCertificate> {
-        Verified::new(link.certificate.clone())
+    /// The certificate of an epoch proof that was verified with the chain.
+    pub fn of_epoch_proof(epoch_proof: &EpochProof) -> Verified<CheckpointCertificate> {
+        Verified::new(epoch_proof.certificate.clone())
     }
 }

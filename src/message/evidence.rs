@@ -11,8 +11,8 @@ use quorate_core::wire::{self, List, Malformed};
 /// Evidence for holders of the genesis, who do not know the epoch (EP-9).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SavedEvidence {
-    /// The links from epoch 0 to the epoch of the evidence.
-    pub links: List<EpochProof>,
+    /// The epoch proofs from epoch 0 to the epoch of the evidence.
+    pub epoch_proofs: List<EpochProof>,
     pub evidence: Evidence,
 }
 

@@ -28,8 +28,8 @@ pub enum Reject {
     BadNewView,
     /// The two bodies of the evidence do not conflict.
     NoConflict,
-    /// The link does not prove the configuration of the next epoch.
-    BadLink,
+    /// The epoch proof does not prove the configuration of the next epoch.
+    BadEpochProof,
 
     // Found by the replica, with its state.
     /// The sender is not the author, and the message must come directly.

@@ -32,8 +32,8 @@ use std::sync::Arc;
 /// Maximum signed messages in a start answer: one of each kind.
 const MAX_SIGNATURES: usize = 6;
 
-/// Maximum links in a message.
-pub const MAX_LINKS: usize = 16;
+/// Maximum epoch proofs in a message.
+pub const MAX_EPOCH_PROOFS: usize = 16;
 
 /// Verifies the messages of one epoch.
 #[derive(Clone)]
@@ -79,8 +79,8 @@ impl<S: Scheme> Verifier<S> {
     pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
         if epoch != self.epoch.number() {
-            // An answer to late links would cause another answer.
-            ensure(!PeerMessage::is_links(message), Reject::OtherEpoch)?;
+            // An answer to late epoch proofs would cause another answer.
+            ensure(!PeerMessage::is_epoch_proofs(message), Reject::OtherEpoch)?;
             return Ok((epoch, VerifiedPeerMessage::OtherEpoch));
         }
         let message = wire::decode(message, wire::MAX_BYTES).map_err(|_| Reject::Malformed)?;
@@ -128,8 +128,8 @@ impl<S: Scheme> Verifier<S> {
             PeerMessage::Evidence(evidence) => {
                 VerifiedPeerMessage::Evidence(self.evidence(evidence)?)
             }
-            PeerMessage::EpochProofs(links) => {
-                VerifiedPeerMessage::EpochProofs(self.links(links.0)?)
+            PeerMessage::EpochProofs(epoch_proofs) => {
+                VerifiedPeerMessage::EpochProofs(self.epoch_proofs(epoch_proofs.0)?)
             }
         })
     }
@@ -182,31 +182,40 @@ impl<S: Scheme> Verifier<S> {
         Ok(Verified::new(certificate))
     }
 
-    /// Verifies the links in a message, which follow this epoch.
-    fn links(&self, links: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
-        ensure(!links.is_empty() && links.len() <= MAX_LINKS, Reject::TooLarge)?;
-        self.chain(links)
+    /// Verifies the epoch proofs in a message, which follow this epoch.
+    fn epoch_proofs(
+        &self,
+        epoch_proofs: Vec<EpochProof>,
+    ) -> Result<Vec<VerifiedEpochProof>, Reject> {
+        ensure(
+            !epoch_proofs.is_empty() && epoch_proofs.len() <= MAX_EPOCH_PROOFS,
+            Reject::TooLarge,
+        )?;
+        self.chain(epoch_proofs)
     }
 
-    /// Verifies any number of links that follow this epoch, in order (EP-8).
-    pub fn chain(&self, links: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
+    /// Verifies any number of epoch proofs that follow this epoch, in order (EP-8).
+    pub fn chain(&self, epoch_proofs: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
         let mut epoch = Arc::clone(&self.epoch);
         let mut checked = Vec::new();
-        for link in links {
+        for epoch_proof in epoch_proofs {
             let verifier = Verifier { epoch, scheme: &self.scheme };
-            epoch = verifier.link(&link)?;
-            checked.push(VerifiedEpochProof { link: Arc::new(link), epoch: Arc::clone(&epoch) });
+            epoch = verifier.epoch_proof(&epoch_proof)?;
+            checked.push(VerifiedEpochProof {
+                epoch_proof: Arc::new(epoch_proof),
+                epoch: Arc::clone(&epoch),
+            });
         }
         Ok(checked)
     }
 
-    /// Verifies the link to the next epoch.
-    fn link(&self, link: &EpochProof) -> Result<Arc<ActiveEpoch>, Reject> {
-        let certificate = self.certificate(link.certificate.clone())?;
-        let configuration = link.proved_configuration().ok_or(Reject::BadLink)?;
+    /// Verifies the proof of the next epoch.
+    fn epoch_proof(&self, epoch_proof: &EpochProof) -> Result<Arc<ActiveEpoch>, Reject> {
+        let certificate = self.certificate(epoch_proof.certificate.clone())?;
+        let configuration = epoch_proof.proved_configuration().ok_or(Reject::BadEpochProof)?;
         // Every later state of the epoch has this entry, too. Only the first one begins it.
-        ensure(configuration.start == certificate.seq(), Reject::BadLink)?;
-        self.epoch.followed_by(configuration).ok_or(Reject::BadLink)
+        ensure(configuration.start == certificate.seq(), Reject::BadEpochProof)?;
+        self.epoch.followed_by(configuration).ok_or(Reject::BadEpochProof)
     }
 
     /// Verifies evidence.

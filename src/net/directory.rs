@@ -155,7 +155,7 @@ impl Directory {
     }
 
     /// Adds replicas that joined later, and were members in this epoch. They help to find the cluster until
-    /// its links are known.
+    /// its epoch proofs are known.
     pub fn with_joined(mut self, joined: Vec<(ReplicaId, Listed)>, epoch: Epoch) -> Directory {
         (self.joined, self.joined_epoch) = (joined, epoch);
         let first = ActiveEpoch::first(Arc::clone(&self.genesis));

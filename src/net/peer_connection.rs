@@ -1,7 +1,6 @@
-//! A link: a permanent connection to one replica, which is restored after each failure.
+//! A permanent connection to one replica, which is restored after each failure.
 //!
-//! Frames to send go into the link's outbox, with or without a connection. The link does not
-//! interpret them.
+//! Frames to send wait in an outbox, even while the peer is unreachable. They are not interpreted.
 
 use super::outbox::{Outbox, Room};
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
@@ -23,11 +22,11 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Connections that lasted this long reset the pause.
 const STABLE_CONNECTION: Duration = Duration::from_secs(2);
 
-/// Maximum bytes of received frames per link that are not processed yet; one larger frame is
+/// Maximum bytes of received frames per connection that are not processed yet; one larger frame is
 /// allowed.
 const MAX_RECEIVED_BYTES: usize = 16 << 20;
 
-/// A received frame. It counts against the link's limit until it is dropped.
+/// A received frame. It counts against the connection's limit until it is dropped.
 pub struct Received {
     /// The sender.
     pub from: ReplicaId,
@@ -57,13 +56,13 @@ pub struct PeerConnection {
     to: ReplicaId,
     outbox: Outbox,
     state: Mutex<ConnectionState>,
-    /// Whether this link or another one of the same node was ever connected.
+    /// Whether this connection or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
     capacity: Arc<Semaphore>,
 }
 
 impl PeerConnection {
-    /// Creates a link. [`PeerConnection::run`] connects it.
+    /// Creates a connection. [`PeerConnection::run`] connects it.
     pub fn new(to: ReplicaId, was_connected: Arc<AtomicBool>) -> PeerConnection {
         PeerConnection {
             to,
@@ -89,7 +88,7 @@ impl PeerConnection {
         self.state.lock().clone()
     }
 
-    /// Keeps the link connected, forever, and passes received frames to `received`.
+    /// Connects and reconnects forever, and passes received frames to `received`.
     ///
     /// Without `received`, any frame from the replica ends the connection.
     pub async fn run(&self, endpoint: &Endpoint, received: Option<mpsc::Sender<Received>>) -> ! {
@@ -108,7 +107,7 @@ impl PeerConnection {
                         pause = MIN_PAUSE;
                     }
                 }
-                Err(error) => self.set_disconnected(link_state_after(&error)),
+                Err(error) => self.set_disconnected(state_after(&error)),
             }
             tokio::time::sleep(jittered(pause)).await;
             pause = (pause * 2).min(MAX_PAUSE);
@@ -155,7 +154,7 @@ impl PeerConnection {
         }
     }
 
-    /// Waits until the link's limit allows this frame.
+    /// Waits until the connection's limit allows this frame.
     async fn received(&self, tls_key: PublicKey, frame: Bytes) -> Received {
         let bytes =
             u32::try_from(frame.len().min(MAX_RECEIVED_BYTES)).expect("the limit fits in 32 bits");
@@ -191,8 +190,8 @@ impl PeerConnection {
     }
 }
 
-/// The state of a link after a failed attempt to connect.
-pub fn link_state_after(error: &DialError) -> ConnectionState {
+/// The state of a connection after a failed attempt to connect.
+pub fn state_after(error: &DialError) -> ConnectionState {
     let reason = Disconnection::from(error);
     match error {
         DialError::Unknown(_) | DialError::Unreachable { .. } => {
@@ -230,11 +229,11 @@ mod tests {
     /// Fault K1: a replica that sends faster than this node processes cannot fill its memory.
     #[test]
     fn bytes_of_unprocessed_frames_are_limited() {
-        let link = PeerConnection::new(ReplicaId(1), Arc::default());
+        let connection = PeerConnection::new(ReplicaId(1), Arc::default());
         let frame = Bytes::from(vec![0; MAX_RECEIVED_BYTES / 2]);
         let mut context = Context::from_waker(Waker::noop());
         let mut receive =
-            |bytes: &Bytes| match pin!(link.received(PublicKey([0; 32]), bytes.clone()))
+            |bytes: &Bytes| match pin!(connection.received(PublicKey([0; 32]), bytes.clone()))
                 .poll(&mut context)
             {
                 Poll::Ready(received) => Some(received),

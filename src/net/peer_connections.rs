@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// One link to each replica of the directory.
+/// One connection to each replica of the directory.
 #[derive(Default)]
 pub struct PeerConnections {
     running: RwLock<BTreeMap<ReplicaId, Running>>,
     was_connected: Arc<AtomicBool>,
 }
 
-/// A link with the task that keeps it connected.
+/// A connection with the task that keeps it connected.
 struct Running {
     tls_key: PublicKey,
-    link: Arc<PeerConnection>,
+    connection: Arc<PeerConnection>,
     /// Ends when this is dropped.
     _task: JoinSet<()>,
 }
@@ -38,50 +38,50 @@ impl PeerConnections {
         if let Party::Replica(own) = endpoint.party() {
             listed.remove(&own);
         }
-        let mut links = self.running.write();
+        let mut peers = self.running.write();
         let key_of = |id: &ReplicaId| listed.get(id).map(|listed| listed.tls_key);
-        links.retain(|id, running| key_of(id) == Some(running.tls_key));
+        peers.retain(|id, running| key_of(id) == Some(running.tls_key));
         for (id, Listed { tls_key, .. }) in listed {
-            links.entry(id).or_insert_with(|| {
-                let link = Arc::new(PeerConnection::new(id, Arc::clone(&self.was_connected)));
-                let (task, endpoint) = (Arc::clone(&link), endpoint.clone());
+            peers.entry(id).or_insert_with(|| {
+                let connection = Arc::new(PeerConnection::new(id, Arc::clone(&self.was_connected)));
+                let (task, endpoint) = (Arc::clone(&connection), endpoint.clone());
                 let received = received.cloned();
                 let mut running = JoinSet::new();
                 running.spawn(async move { task.run(&endpoint, received).await });
-                Running { tls_key, link, _task: running }
+                Running { tls_key, connection, _task: running }
             });
         }
     }
 
-    /// Whether there ever was a connection, also of a former link. Before that, nothing was sent.
+    /// Whether any peer was ever connected, even a removed one. Before that, nothing was sent.
     pub fn were_connected(&self) -> bool {
         self.was_connected.load(Ordering::SeqCst)
     }
 
-    /// Calls a function with each link.
+    /// Calls a function with each connection.
     pub fn for_each(&self, mut call: impl FnMut(&PeerConnection)) {
-        self.running.read().values().for_each(|running| call(&running.link));
+        self.running.read().values().for_each(|running| call(&running.connection));
     }
 
-    /// All links, in the order of the replicas.
+    /// All connections, in the order of the replicas.
     pub fn all(&self) -> Vec<Arc<PeerConnection>> {
-        self.running.read().values().map(|running| Arc::clone(&running.link)).collect()
+        self.running.read().values().map(|running| Arc::clone(&running.connection)).collect()
     }
 
-    /// The link to a replica.
+    /// The connection to a replica.
     pub fn to(&self, replica: ReplicaId) -> Option<Arc<PeerConnection>> {
-        self.running.read().get(&replica).map(|running| Arc::clone(&running.link))
+        self.running.read().get(&replica).map(|running| Arc::clone(&running.connection))
     }
 
-    /// Links without tasks, for tests that need no connections.
+    /// Peer connections without tasks, for tests that need no sockets.
     #[cfg(any(test, feature = "testing"))]
     pub fn idle(replicas: impl IntoIterator<Item = ReplicaId>) -> PeerConnections {
-        let links = PeerConnections::default();
+        let peers = PeerConnections::default();
         let running = |id| {
-            let link = Arc::new(PeerConnection::new(id, Arc::clone(&links.was_connected)));
-            (id, Running { tls_key: PublicKey([0; 32]), link, _task: JoinSet::new() })
+            let connection = Arc::new(PeerConnection::new(id, Arc::clone(&peers.was_connected)));
+            (id, Running { tls_key: PublicKey([0; 32]), connection, _task: JoinSet::new() })
         };
         let running = replicas.into_iter().map(running).collect();
-        PeerConnections { running: RwLock::new(running), ..links }
+        PeerConnections { running: RwLock::new(running), ..peers }
     }
 }

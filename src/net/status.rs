@@ -28,10 +28,10 @@ pub struct Status {
     /// A change of members or parameters in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeStatus>,
-    /// The links from epoch 0 to this one, encoded as on the wire, in hexadecimal digits. They prove
-    /// the keys of the replicas. Absent in epoch 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub links: Option<String>,
+    /// The epoch proofs from epoch 0 to this one, encoded as on the wire, in hexadecimal digits.
+    /// They prove the keys of the replicas. Absent in epoch 0.
+    #[serde(rename = "links", default, skip_serializing_if = "Option::is_none")]
+    pub epoch_proofs: Option<String>,
     /// Current view, or the view that the replica has asked for.
     pub view: u64,
     /// Whether the replica takes part in that view; false while it waits for the new-view.
@@ -252,10 +252,10 @@ pub struct MemoryStatus {
 }
 
 impl Status {
-    /// The links to the epoch of the replica. They are not verified.
+    /// The epoch proofs to the epoch of the replica. They are not verified.
     #[doc(hidden)]
-    pub fn links(&self) -> Option<List<EpochProof>> {
-        wire::decode(&unhex(self.links.as_deref()?)?, wire::MAX_BYTES).ok()
+    pub fn epoch_proofs(&self) -> Option<List<EpochProof>> {
+        wire::decode(&unhex(self.epoch_proofs.as_deref()?)?, wire::MAX_BYTES).ok()
     }
 
     /// Moves all times forward, for a status that was published a while ago.

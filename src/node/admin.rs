@@ -16,7 +16,7 @@
 
 use super::Published;
 use super::admin_listener::{self, AdminLimits};
-use super::metrics::{LinkTraffic, Metrics, Traffic};
+use super::metrics::{Metrics, PeerTraffic, Traffic};
 use super::outboxes::Outboxes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
@@ -100,16 +100,16 @@ impl Sources {
     }
 
     fn traffic(&self) -> Traffic {
-        let links = self.outboxes.links().all().into_iter().map(|link| LinkTraffic {
-            peer: link.to(),
-            is_connected: link.state() == ConnectionState::Connected,
-            outbox_bytes: link.outbox().depth().1,
-            dropped: link.outbox().dropped(),
+        let peers = self.outboxes.peers().all().into_iter().map(|peer| PeerTraffic {
+            peer: peer.to(),
+            is_connected: peer.state() == ConnectionState::Connected,
+            outbox_bytes: peer.outbox().depth().1,
+            dropped: peer.outbox().dropped(),
         });
         Traffic {
             inbox: (self.inbox_depth)(),
             clients: self.outboxes.connected_clients(),
-            links: links.collect(),
+            peers: peers.collect(),
             sent_bytes: self.outboxes.sent_bytes(),
             refused: (self.refused)().into_iter().collect(),
         }

@@ -40,7 +40,7 @@ pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
         Reject::BadViewChange => (Hostile, "bad_view_change"),
         Reject::BadNewView => (Hostile, "bad_new_view"),
         Reject::NoConflict => (Hostile, "false_evidence"),
-        Reject::BadLink => (Hostile, "bad_link"),
+        Reject::BadEpochProof => (Hostile, "bad_link"),
         Reject::NotFromAuthor => (Hostile, "not_from_author"),
         Reject::Conflict => (Hostile, "conflict"),
         Reject::NotChosen => (Hostile, "not_chosen"),

@@ -276,8 +276,8 @@ impl EventLoop {
             || !late.is_empty()
             || parts.compaction.is_some()
             || !parts.records.iter().all(Record::can_sync_later);
-        for (epoch, link) in &parts.links {
-            self.add_link(*epoch, link).await?;
+        for (epoch, epoch_proof) in &parts.epoch_proofs {
+            self.add_epoch_proof(*epoch, epoch_proof).await?;
         }
         if parts.compaction.is_some() || !parts.records.is_empty() {
             self.storage.append(parts.compaction, &parts.records)?;
@@ -343,12 +343,16 @@ impl EventLoop {
             }
             directory.set_replicas(self.replica.contacts(), self.replica.epoch());
             self.outboxes.exclude(self.replica.departed());
-            self.outboxes.links().update_from_directory(&self.endpoint, None);
+            self.outboxes.peers().update_from_directory(&self.endpoint, None);
         }
     }
 
-    async fn add_link(&mut self, epoch: Epoch, link: &EpochProof) -> Result<(), NodeError> {
-        self.write(|storage| storage.add_link(epoch, link)).await
+    async fn add_epoch_proof(
+        &mut self,
+        epoch: Epoch,
+        epoch_proof: &EpochProof,
+    ) -> Result<(), NodeError> {
+        self.write(|storage| storage.add_epoch_proof(epoch, epoch_proof)).await
     }
 
     /// Syncs the log to disk.
@@ -467,11 +471,11 @@ impl EventLoop {
     }
 
     fn peers(&self, now: Instant) -> Vec<PeerStatus> {
-        let peer = |link: &Arc<quorate_net::PeerConnection>| {
-            let latest = self.monitor.latest_from(link.to());
-            let reach = link.state();
+        let peer = |connection: &Arc<quorate_net::PeerConnection>| {
+            let latest = self.monitor.latest_from(connection.to());
+            let reach = connection.state();
             PeerStatus {
-                id: link.to().0,
+                id: connection.to().0,
                 connected: reach == ConnectionState::Connected,
                 reason: match reach {
                     ConnectionState::Unreachable(why)
@@ -485,6 +489,6 @@ impl EventLoop {
                 stable: latest.status.map(|(.., stable)| stable),
             }
         };
-        self.outboxes.links().all().iter().map(peer).collect()
+        self.outboxes.peers().all().iter().map(peer).collect()
     }
 }

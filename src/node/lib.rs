@@ -23,10 +23,10 @@
 //!
 //! # Threads
 //!
-//! The event loop and the links to the peers share one thread. So a message passes from a socket to
-//! the replica, and its answer back to a socket, without waking another thread. On a busy machine,
-//! that would take longer than all other steps. A disk sync blocks this thread; messages that
-//! arrive meanwhile share the next step.
+//! The event loop and the connections to the peers share one thread. So a message passes from a
+//! socket to the replica, and its answer back to a socket, without waking another thread. On a busy
+//! machine, that would take longer than all other steps. A disk sync blocks this thread; messages
+//! that arrive meanwhile share the next step.
 //!
 //! Other threads check large messages, write checkpoints and answer operators. If the machine has
 //! more than two cores, incoming connections run on the caller's runtime.

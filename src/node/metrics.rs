@@ -216,16 +216,16 @@ pub(super) struct Traffic {
     pub(super) inbox: Depth,
     /// Number of connected clients.
     pub(super) clients: usize,
-    /// The links to all peers.
-    pub(super) links: Vec<LinkTraffic>,
+    /// The connections to all peers.
+    pub(super) peers: Vec<PeerTraffic>,
     /// Bytes sent since the start, to replicas and to clients.
     pub(super) sent_bytes: [(&'static str, u64); 2],
     /// Refused connections since the start, by cause.
     pub(super) refused: Vec<(&'static str, u64)>,
 }
 
-/// State of the link to one peer.
-pub(super) struct LinkTraffic {
+/// State of the connection to one peer.
+pub(super) struct PeerTraffic {
     pub(super) peer: ReplicaId,
     pub(super) is_connected: bool,
     /// Bytes that wait in the outbox.
@@ -282,12 +282,12 @@ impl Metrics {
         self.inbox_peer_messages.set(signed(traffic.inbox.peers));
         self.inbox_client_messages.set(signed(traffic.inbox.clients));
         self.inbox_bytes.set(signed(traffic.inbox.bytes));
-        let connected = traffic.links.iter().filter(|link| link.is_connected).count();
+        let connected = traffic.peers.iter().filter(|peer| peer.is_connected).count();
         self.connected_peers.set(signed(connected));
-        for link in &traffic.links {
-            let label = PeerLabel { peer: u64::from(link.peer.0) };
-            self.outbox_bytes.get_or_create(&label).set(signed(link.outbox_bytes));
-            raise(&self.dropped_messages.get_or_create(&label), link.dropped);
+        for peer in &traffic.peers {
+            let label = PeerLabel { peer: u64::from(peer.peer.0) };
+            self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
+            raise(&self.dropped_messages.get_or_create(&label), peer.dropped);
         }
         for (to, bytes) in traffic.sent_bytes {
             raise(&self.sent_bytes.get_or_create(&ToLabel { to }), bytes);

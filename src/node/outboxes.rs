@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 /// The outboxes of one node.
 #[derive(Default)]
 pub(super) struct Outboxes {
-    links: PeerConnections,
+    peers: PeerConnections,
     /// Replicas that get only messages to them alone, because they have left.
     excluded: Mutex<BTreeSet<ReplicaId>>,
     clients: Mutex<BTreeMap<ClientId, ClientOutbox>>,
@@ -37,11 +37,11 @@ impl Outboxes {
                 let frame = Bytes::from(message.to_frame(epoch));
                 let mut sent = 0;
                 let excluded = self.excluded.lock();
-                self.links.for_each(|link| {
-                    let is_for_all = to == To::Everyone && !excluded.contains(&link.to());
-                    if is_for_all || to == To::Peer(link.to()) {
+                self.peers.for_each(|peer| {
+                    let is_for_all = to == To::Everyone && !excluded.contains(&peer.to());
+                    if is_for_all || to == To::Peer(peer.to()) {
                         sent += frame.len();
-                        link.outbox().push(frame.clone());
+                        peer.outbox().push(frame.clone());
                     }
                 });
                 self.bytes_to_replicas.fetch_add(sent as u64, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Outboxes {
     /// Whether messages to this party pile up, because it reads too slowly.
     pub(super) fn is_busy(&self, party: Party) -> bool {
         match party {
-            Party::Replica(id) => self.links.to(id).is_some_and(|link| link.outbox().is_busy()),
+            Party::Replica(id) => self.peers.to(id).is_some_and(|peer| peer.outbox().is_busy()),
             Party::Client(id) => {
                 self.clients.lock().get(&id).is_some_and(|client| client.outbox.is_busy())
             }
@@ -82,8 +82,8 @@ impl Outboxes {
     }
 
     /// The connections to the other replicas.
-    pub(super) fn links(&self) -> &PeerConnections {
-        &self.links
+    pub(super) fn peers(&self) -> &PeerConnections {
+        &self.peers
     }
 
     /// Opens the outbox of a client's new connection. It replaces the client's earlier connection,

@@ -40,7 +40,8 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16) -> Sta
         protocol_version: PROTOCOL_VERSIONS[PROTOCOL_VERSIONS.len() - 1],
         epoch: replica.epoch().number().0,
         change: change_of(&replica.agreed().next_epoch),
-        links: (!replica.links().is_empty()).then(|| hex(&wire::encode(&links_of(replica)))),
+        epoch_proofs: (!replica.epoch_proofs().is_empty())
+            .then(|| hex(&wire::encode(&epoch_proofs_of(replica)))),
         view: replica.view().0,
         active: replica.is_active(),
         primary,
@@ -96,7 +97,7 @@ fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {
 pub(super) fn evidence_of(replica: &Replica) -> Vec<EvidenceRecord> {
     let record = |evidence: &Verified<Evidence>| {
         let evidence = Evidence::clone(evidence);
-        let saved = SavedEvidence { links: links_of(replica), evidence };
+        let saved = SavedEvidence { epoch_proofs: epoch_proofs_of(replica), evidence };
         EvidenceRecord {
             summary: EvidenceSummary::of(&saved.evidence),
             epoch: replica.epoch().number().0,
@@ -119,7 +120,7 @@ fn participation_of(replica: &Replica) -> status::Participation {
     }
 }
 
-/// The links from epoch 0 to the present one.
-fn links_of(replica: &Replica) -> List<EpochProof> {
-    replica.links().iter().map(|link| EpochProof::clone(link)).collect()
+/// The epoch proofs from epoch 0 to the present one.
+fn epoch_proofs_of(replica: &Replica) -> List<EpochProof> {
+    replica.epoch_proofs().iter().map(|epoch_proof| EpochProof::clone(epoch_proof)).collect()
 }

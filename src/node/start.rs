@@ -110,10 +110,11 @@ async fn assemble(
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = first_key.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis))));
-    let disk = DiskContents::verify(genesis, found.records, found.links, found.states, |epoch| {
-        verifier.follow(epoch);
-        Verifier::clone(&verifier.get())
-    })?;
+    let disk =
+        DiskContents::verify(genesis, found.records, found.epoch_proofs, found.states, |epoch| {
+            verifier.follow(epoch);
+            Verifier::clone(&verifier.get())
+        })?;
     require_version(disk.epoch())?;
     let committee = disk.epoch().committee();
     let clock = Clock::start();

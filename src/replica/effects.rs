@@ -302,8 +302,8 @@ pub struct Parts {
     pub saves: Vec<Save>,
     /// Events to report.
     pub notices: Vec<Notice>,
-    /// Links to write to disk before the records, each with the epoch that it begins.
-    pub links: Vec<(Epoch, Arc<EpochProof>)>,
+    /// Epoch proofs to write to disk before the records, each with the epoch that it begins.
+    pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
 }
 
 impl Effects {
@@ -320,15 +320,15 @@ impl Effects {
         self.epoch = epoch;
     }
 
-    /// Writes the link with which an epoch begins to disk.
-    pub(super) fn add_link(&mut self, epoch: Epoch, link: Arc<EpochProof>) {
-        self.parts.links.push((epoch, link));
+    /// Writes the epoch proof with which an epoch begins to disk.
+    pub(super) fn add_epoch_proof(&mut self, epoch: Epoch, epoch_proof: Arc<EpochProof>) {
+        self.parts.epoch_proofs.push((epoch, epoch_proof));
     }
 
     /// Adds the effects of a later input.
     pub fn merge(&mut self, later: Effects) {
         self.epoch = later.epoch;
-        self.parts.links.extend(later.parts.links);
+        self.parts.epoch_proofs.extend(later.parts.epoch_proofs);
         match later.parts.compaction {
             Some(compaction) => {
                 if compaction.begins_epoch {
@@ -410,9 +410,14 @@ impl Effects {
         self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
     }
 
-    /// Sends links to replicas that are still in an earlier epoch.
-    pub(super) fn send_links(&mut self, to: To, epoch: Epoch, links: Vec<EpochProof>) {
-        let message = PeerMessage::EpochProofs(links.into());
+    /// Sends epoch proofs to replicas that are still in an earlier epoch.
+    pub(super) fn send_epoch_proofs(
+        &mut self,
+        to: To,
+        epoch: Epoch,
+        epoch_proofs: Vec<EpochProof>,
+    ) {
+        let message = PeerMessage::EpochProofs(epoch_proofs.into());
         self.parts.after_sync.0.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 

@@ -107,8 +107,8 @@ pub struct Replica {
     id: ReplicaId,
     epoch: Arc<ActiveEpoch>,
     committee: Committee,
-    /// The links from the first epoch to the present one.
-    links: Vec<Arc<EpochProof>>,
+    /// The epoch proofs from the first epoch to the present one.
+    epoch_proofs: Vec<Arc<EpochProof>>,
     settings: Settings,
     participation: Participation,
     /// The nonce of the latest start query.
@@ -216,7 +216,7 @@ impl Replica {
             return self.on_other_epoch(from, epoch);
         }
         let is_allowed = match message {
-            // The sender or this replica may be in an earlier epoch. Links prove themselves.
+            // The sender or this replica may be in an earlier epoch. Epoch proofs prove themselves.
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
             // A replica that has left stops when it has this certificate.
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
@@ -251,7 +251,7 @@ impl Replica {
             VerifiedPeerMessage::StartQuery(nonce) => self.on_start_query(from, nonce),
             VerifiedPeerMessage::StartAnswer(answer) => self.on_start_answer(from, *answer),
             VerifiedPeerMessage::Evidence(evidence) => self.on_evidence(&evidence),
-            VerifiedPeerMessage::EpochProofs(links) => self.on_links(links),
+            VerifiedPeerMessage::EpochProofs(epoch_proofs) => self.on_epoch_proofs(epoch_proofs),
             // The verifier was that of an earlier epoch. The sender repeats the message.
             VerifiedPeerMessage::OtherEpoch => Err(Reject::OtherEpoch),
         }

@@ -1,14 +1,15 @@
 //! The epochs that a session knows (EP-9).
 //!
 //! Replicas sign receipts and checkpoints with the keys of their epoch. A session knows epoch 0 from
-//! the genesis. If a message names an unknown epoch, the session asks the sender for the links to it.
+//! the genesis. If a message names an unknown epoch, the session asks the sender for the epoch
+//! proofs to it.
 
 use super::outcome::Recipient;
 use super::output::Output;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire::List;
-use quorate_message::verify::MAX_LINKS;
+use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
     ActiveEpoch, ClientMessage, EpochProof, Reject, VerifiedEpochProof, Verifier,
 };
@@ -19,9 +20,9 @@ use std::sync::Arc;
 pub(super) struct Epochs<S> {
     scheme: S,
     first: Arc<ActiveEpoch>,
-    /// The later epochs, and the links to them.
+    /// The later epochs, and their proofs.
     later: Vec<VerifiedEpochProof>,
-    /// When each replica was last asked for links, and whether it has not answered yet.
+    /// When each replica was last asked for epoch proofs, and whether it has not answered yet.
     asked: BTreeMap<ReplicaId, (Instant, bool)>,
     /// Minimum time between two questions to one replica.
     retry_interval: Span,
@@ -37,14 +38,14 @@ impl<S: Scheme> Epochs<S> {
         self.later.last().map_or(&self.first, |last| &last.epoch)
     }
 
-    /// The links from epoch 0 to a known epoch.
-    pub(super) fn links_to(&self, epoch: Epoch) -> List<EpochProof> {
+    /// The epoch proofs from epoch 0 to a known epoch.
+    pub(super) fn epoch_proofs_to(&self, epoch: Epoch) -> List<EpochProof> {
         let count = usize::try_from(epoch.0).unwrap_or(usize::MAX);
-        self.later.iter().take(count).map(|later| EpochProof::clone(&later.link)).collect()
+        self.later.iter().take(count).map(|later| EpochProof::clone(&later.epoch_proof)).collect()
     }
 
     /// The verifier of an epoch that a replica named. If the epoch is unknown, asks that replica for
-    /// links.
+    /// epoch proofs.
     pub(super) fn verifier(
         &mut self,
         now: Instant,
@@ -71,26 +72,26 @@ impl<S: Scheme> Epochs<S> {
         }
     }
 
-    /// Adds the links that a replica sent. Asks for more if the message was full.
-    pub(super) fn on_links(
+    /// Adds the epoch proofs that a replica sent. Asks for more if the message was full.
+    pub(super) fn on_epoch_proofs(
         &mut self,
         now: Instant,
         from: ReplicaId,
-        links: Vec<EpochProof>,
+        epoch_proofs: Vec<EpochProof>,
         out: &mut Output,
     ) -> Result<(), Reject> {
-        // One answer to each question: bad links cost many signature checks.
+        // One answer to each question: bad epoch proofs cost many signature checks.
         let is_open = self.asked.get_mut(&from).map(|(_, is_open)| std::mem::take(is_open));
         if is_open != Some(true) {
             return Err(Reject::Unrequested);
         }
-        if links.len() > MAX_LINKS {
+        if epoch_proofs.len() > MAX_EPOCH_PROOFS {
             return Err(Reject::TooLarge);
         }
-        let (is_full, latest) = (links.len() == MAX_LINKS, Arc::clone(self.latest()));
+        let (is_full, latest) = (epoch_proofs.len() == MAX_EPOCH_PROOFS, Arc::clone(self.latest()));
         // Another replica may have sent the first of them already.
-        let is_known = |link: &EpochProof| link.certificate.seq() <= latest.start();
-        let new: Vec<EpochProof> = links.into_iter().skip_while(is_known).collect();
+        let is_known = |epoch_proof: &EpochProof| epoch_proof.certificate.seq() <= latest.start();
+        let new: Vec<EpochProof> = epoch_proofs.into_iter().skip_while(is_known).collect();
         if new.is_empty() {
             return Err(Reject::OldCertificate);
         }

@@ -55,8 +55,8 @@
 //! # Epochs
 //!
 //! Receipts and proofs name the epoch in which the replicas signed them. The session knows the keys
-//! of epoch 0 from the genesis, and follows the links to later epochs (EP-9). Saved receipts and
-//! proofs contain these links.
+//! of epoch 0 from the genesis, and follows the proofs of later epochs (EP-9). Saved receipts and
+//! proofs contain these epoch proofs.
 //!
 //! # Numbers
 //!
@@ -66,9 +66,9 @@
 //! [`resume`]).
 
 mod confirmation;
+pub mod epoch_proofs;
 mod epochs;
 pub mod lease;
-pub mod links;
 pub mod outcome;
 mod output;
 pub mod proved;

@@ -5,10 +5,10 @@
 //! had that state. The client then computes the answer itself. The age follows from the same
 //! state: the certificate has the sequence number, and the protocol's record the agreed time.
 //!
-//! The certificate was signed in one epoch. The links from epoch 0 prove the keys of that epoch
-//! (EP-9).
+//! The certificate was signed in one epoch. The epoch proofs from epoch 0 prove the keys of that
+//! epoch (EP-9).
 
-use super::links::verifier_after;
+use super::epoch_proofs::verifier_after;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{ClientId, Seq, Timestamp};
@@ -26,8 +26,8 @@ pub struct ProvedAnswer {
     pub result: Blob,
     /// The agreed time of the checkpoint.
     pub time: Timestamp,
-    /// The links from epoch 0 to the epoch of the certificate.
-    pub links: List<EpochProof>,
+    /// The epoch proofs from epoch 0 to the epoch of the certificate.
+    pub epoch_proofs: List<EpochProof>,
     /// The certificate of the checkpoint.
     pub certificate: Verified<CheckpointCertificate>,
     /// The content of the keys that were read.
@@ -55,8 +55,8 @@ pub struct SavedProof {
     pub client: ClientId,
     /// The encoded read whose result is proved.
     pub operation: Blob,
-    /// The links from epoch 0 to the epoch of the certificate.
-    pub links: List<EpochProof>,
+    /// The epoch proofs from epoch 0 to the epoch of the certificate.
+    pub epoch_proofs: List<EpochProof>,
     /// The certificate of the checkpoint.
     pub certificate: CheckpointCertificate,
     /// The content of the keys that were read.
@@ -69,9 +69,9 @@ impl SavedProof {
     /// The saved form of the answer to this client's operation.
     #[doc(hidden)]
     pub fn new(client: ClientId, operation: Blob, proved: &ProvedAnswer) -> SavedProof {
-        let ProvedAnswer { links, certificate, content, protocol, .. } = proved.clone();
+        let ProvedAnswer { epoch_proofs, certificate, content, protocol, .. } = proved.clone();
         let certificate = certificate.into_inner();
-        SavedProof { client, operation, links, certificate, content, protocol }
+        SavedProof { client, operation, epoch_proofs, certificate, content, protocol }
     }
 
     /// Encodes the proof for a file.
@@ -98,17 +98,19 @@ impl SavedProof {
         verifier: &Verifier<S>,
         service: &dyn RawService,
     ) -> Result<ProvedAnswer, InvalidProof> {
-        let verifier = verifier_after(verifier, &self.links).map_err(InvalidProof::Links)?;
+        let verifier =
+            verifier_after(verifier, &self.epoch_proofs).map_err(InvalidProof::EpochProofs)?;
         self.verify_in_epoch(&verifier, service)
     }
 
-    /// Verifies the proof except for its links, with the verifier of the epoch to which they lead.
+    /// Verifies the proof except for its epoch proofs, with the verifier of the epoch to which they
+    /// lead.
     pub(super) fn verify_in_epoch<S: Scheme>(
         self,
         verifier: &Verifier<S>,
         service: &dyn RawService,
     ) -> Result<ProvedAnswer, InvalidProof> {
-        let SavedProof { client, operation, links, certificate, content, protocol } = self;
+        let SavedProof { client, operation, epoch_proofs, certificate, content, protocol } = self;
         // The keys in the proof determine the range that the operation reads. The proof must be
         // complete for that range (RD-7).
         let range = service.proved_range(&operation, &Snapshot::new(&content.claimed()));
@@ -121,7 +123,7 @@ impl SavedProof {
         let (_, record, _) = record.first().ok_or(InvalidProof::NoRecord)?;
         let time = agreed_time(record).ok_or(InvalidProof::NoRecord)?;
         let result = answer_from_proof(service, client, &operation, entries).into();
-        Ok(ProvedAnswer { result, time, links, certificate, content, protocol })
+        Ok(ProvedAnswer { result, time, epoch_proofs, certificate, content, protocol })
     }
 }
 
@@ -131,12 +133,12 @@ pub enum InvalidProof {
     /// The service has no proofs for this operation.
     #[error("the service cannot prove this operation")]
     NoSuchProof,
-    /// The links do not prove the keys of an epoch.
+    /// The epoch proofs do not prove the keys of an epoch.
     #[error(
-        "the links between the epochs are invalid ({0:?}): the proof belongs to another cluster, or \
+        "the epoch proofs are invalid ({0:?}): the proof belongs to another cluster, or \
          was changed"
     )]
-    Links(Reject),
+    EpochProofs(Reject),
     /// The certificate of the checkpoint is invalid.
     #[error("the certificate of the checkpoint is invalid ({0:?})")]
     Certificate(Reject),

@@ -108,7 +108,7 @@ struct ProofRead {
     until: Instant,
     /// Whether the last replica sent a proof of an unknown epoch. The question is repeated when the
     /// session knows the epoch.
-    awaits_links: bool,
+    awaits_epoch_proofs: bool,
     /// The newest checkpoint among proofs that were too old.
     too_old: Option<(Seq, Timestamp)>,
 }
@@ -262,7 +262,7 @@ impl Reads {
             asked: Vec::new(),
             answered: BTreeSet::new(),
             until: now,
-            awaits_links: false,
+            awaits_epoch_proofs: false,
             too_old: None,
         };
         self.with_proof.insert(number, read);
@@ -431,20 +431,20 @@ impl Reads {
     }
 
     /// Forgets a replica's proof, because the session does not know its epoch.
-    pub(super) fn await_links(&mut self, from: ReplicaId, number: RequestNumber) {
+    pub(super) fn await_epoch_proofs(&mut self, from: ReplicaId, number: RequestNumber) {
         if let Some(read) = self.with_proof.get_mut(&number) {
             read.answered.remove(&from);
-            read.awaits_links |= read.asked.last() == Some(&from);
+            read.awaits_epoch_proofs |= read.asked.last() == Some(&from);
         }
     }
 
     /// Repeats questions whose proofs were forgotten, because the session learned of a new epoch.
     pub(super) fn retry_now(&mut self, out: &mut Output) {
         for (number, read) in &mut self.with_proof {
-            if let Some(last) = read.asked.last().filter(|_| read.awaits_links) {
+            if let Some(last) = read.asked.last().filter(|_| read.awaits_epoch_proofs) {
                 let question = ClientMessage::Prove(*number, read.operation.clone());
                 out.send(Recipient::One(*last), question);
-                read.awaits_links = false;
+                read.awaits_epoch_proofs = false;
             }
         }
     }
@@ -477,7 +477,7 @@ impl Reads {
                 read.too_old = read.too_old.max(Some((seq, time)));
                 Reject::OldCertificate
             }
-            Err(InvalidProof::Links(reject) | InvalidProof::Certificate(reject)) => reject,
+            Err(InvalidProof::EpochProofs(reject) | InvalidProof::Certificate(reject)) => reject,
             Err(
                 InvalidProof::NoSuchProof
                 | InvalidProof::Content(_)
@@ -520,7 +520,7 @@ impl Reads {
             return;
         };
         read.asked.push(next);
-        read.awaits_links = false;
+        read.awaits_epoch_proofs = false;
         read.until = now.plus(self.settings.proof_timeout);
         let message = ClientMessage::Prove(number, read.operation.clone());
         out.send(Recipient::One(next), message);

@@ -2,13 +2,13 @@
 //!
 //! A receipt has the client's signed request, the result, and the signatures of `Q` replicas. The
 //! genesis is enough to verify it, offline and years later: at most `f` of the `Q` are faulty.
-//! The replicas signed in one epoch. The links from epoch 0 prove their keys (EP-9).
+//! The replicas signed in one epoch. The epoch proofs from epoch 0 prove their keys (EP-9).
 //!
 //! It proves that the operation was executed as this client, under its number, at this place in the
 //! order, with this result. It does not prove the time, nor that nothing changed later. The result
 //! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
 
-use super::links::verifier_after;
+use super::epoch_proofs::verifier_after;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq};
@@ -43,8 +43,8 @@ pub struct Receipt {
     pub request: Signed<Request>,
     /// The result of the operation, in the service's encoding.
     pub result: Blob,
-    /// The links from epoch 0 to the epoch in which the replicas signed.
-    pub links: List<EpochProof>,
+    /// The epoch proofs from epoch 0 to the epoch in which the replicas signed.
+    pub epoch_proofs: List<EpochProof>,
     /// The signatures of the replicas.
     pub certificate: ReceiptCertificate,
 }
@@ -146,12 +146,12 @@ pub enum InvalidReceipt {
          changed"
     )]
     Request(Reject),
-    /// The links do not prove the keys of an epoch.
+    /// The epoch proofs do not prove the keys of an epoch.
     #[error(
-        "the links between the epochs are invalid ({0:?}): the receipt belongs to another cluster, \
+        "the epoch proofs are invalid ({0:?}): the receipt belongs to another cluster, \
          or was changed"
     )]
-    Links(Reject),
+    EpochProofs(Reject),
     /// The certificate of the replicas is invalid.
     #[error(
         "the replicas' signatures are invalid ({0:?}): the receipt belongs to another cluster, or \
@@ -186,8 +186,8 @@ pub fn verify<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
 ) -> Result<ProvedOperation, InvalidReceipt> {
-    let Receipt { request, result, links, certificate } = receipt;
-    let verifier = verifier_after(verifier, links).map_err(InvalidReceipt::Links)?;
+    let Receipt { request, result, epoch_proofs, certificate } = receipt;
+    let verifier = verifier_after(verifier, epoch_proofs).map_err(InvalidReceipt::EpochProofs)?;
     // Later epochs may allow larger requests.
     let request = verifier.request(request.clone()).map_err(InvalidReceipt::Request)?;
     let certificate =

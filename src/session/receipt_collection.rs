@@ -196,7 +196,7 @@ impl ReceiptCollector {
         let quorum = self.committee.quorum();
         if pending.expected.iter().all(|expected| expected.signed.len() >= quorum) {
             let pending = self.close(first).expect("the bundle was found above");
-            let receipts = Ok(pending.receipts(self.committee, epochs.links_to(self.epoch)));
+            let receipts = Ok(pending.receipts(self.committee, epochs.epoch_proofs_to(self.epoch)));
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             out.report(ticket, TicketOutcome::Receipted { done, receipts });
         }
@@ -266,7 +266,11 @@ fn numbered(
 
 impl Pending {
     /// Builds one receipt for each operation. All of them must have `Q` signatures.
-    fn receipts(&self, committee: Committee, links: List<EpochProof>) -> Vec<receipt::Receipt> {
+    fn receipts(
+        &self,
+        committee: Committee,
+        epoch_proofs: List<EpochProof>,
+    ) -> Vec<receipt::Receipt> {
         let ExecutedBundle { request, done, .. } = &self.bundle;
         let receipt = |(expected, done): (&Expected, &Done)| {
             let first = &expected.signed.first_key_value().expect("a quorum is not empty").1.body;
@@ -274,7 +278,7 @@ impl Pending {
             receipt::Receipt {
                 request: request.clone(),
                 result: done.result.clone(),
-                links: links.clone(),
+                epoch_proofs: epoch_proofs.clone(),
                 certificate: certificate.expect("a quorum of matching receipts").into_inner(),
             }
         };

@@ -313,7 +313,7 @@ impl<S: Scheme> Session<S> {
         from: ReplicaId,
         message: ToClient,
     ) -> Result<(), Reject> {
-        // Replicas that joined later prove it by links.
+        // Replicas that joined later prove it by epoch proofs.
         let may_be_later = matches!(message, ToClient::EpochProofs(_) | ToClient::Confirmed(..));
         if !may_be_later && !self.committee.has(from) {
             return Err(Reject::UnknownAuthor);
@@ -360,7 +360,7 @@ impl<S: Scheme> Session<S> {
             ToClient::Proved { number, epoch, certificate, proof, time } => {
                 self.on_proved(now, from, number, epoch, (certificate, proof, time))
             }
-            ToClient::EpochProofs(links) => self.on_links(now, from, links.0),
+            ToClient::EpochProofs(epoch_proofs) => self.on_epoch_proofs(now, from, epoch_proofs.0),
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
             ToClient::Session { nonce, acknowledged, highest, view, .. } => {
                 self.views.record(from, view);
@@ -524,23 +524,23 @@ impl<S: Scheme> Session<S> {
     ) -> Result<(), Reject> {
         self.reads.accept_answer(from, number)?;
         let operation = self.reads.operation(number).expect("the read is open").clone();
-        let (client, links) = (self.client, self.epochs.links_to(epoch));
-        let proof = SavedProof { client, operation, links, certificate, content, protocol };
+        let (client, epoch_proofs) = (self.client, self.epochs.epoch_proofs_to(epoch));
+        let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
         let verifier = self.epochs.verifier(now, from, epoch, &mut self.out);
-        let verifier = verifier.inspect_err(|_| self.reads.await_links(from, number))?;
+        let verifier = verifier.inspect_err(|_| self.reads.await_epoch_proofs(from, number))?;
         let checked = proof.verify_in_epoch(&verifier, &*self.service);
         self.reads.on_checked(now, from, number, checked, &mut self.out)
     }
 
-    /// Handles links to later epochs. Receipts and proofs of these epochs were rejected before, so
+    /// Handles proofs of later epochs. Receipts and proofs of these epochs were rejected before, so
     /// asks for them again.
-    fn on_links(
+    fn on_epoch_proofs(
         &mut self,
         now: Instant,
         from: ReplicaId,
-        links: Vec<EpochProof>,
+        epoch_proofs: Vec<EpochProof>,
     ) -> Result<(), Reject> {
-        self.epochs.on_links(now, from, links, &mut self.out)?;
+        self.epochs.on_epoch_proofs(now, from, epoch_proofs, &mut self.out)?;
         // Answers of different members never count together.
         // Replicas report views as if all belonged to epoch 0.
         let latest = Arc::clone(self.epochs.latest());

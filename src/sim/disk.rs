@@ -56,8 +56,8 @@ pub struct Disk {
     durable: DurableData,
     /// Appended data that is not synced.
     unsynced: Vec<Appended>,
-    /// Links between epochs, each with the epoch that it begins. All are durable at once.
-    links: BTreeMap<Epoch, Arc<EpochProof>>,
+    /// Epoch proofs, each with the epoch that it begins. All are durable at once.
+    epoch_proofs: BTreeMap<Epoch, Arc<EpochProof>>,
     pub slow: bool,
     /// States that remain after the next crash, if the disk ignores syncs now.
     remaining_states: Option<BTreeMap<Seq, Tree>>,
@@ -84,7 +84,7 @@ pub struct Found {
     pub records: Vec<Record>,
     pub states: BTreeMap<Seq, Tree>,
     /// Epoch proofs from epoch 0 on. After a crash, they may reach beyond the epoch of the log.
-    pub links: Vec<EpochProof>,
+    pub epoch_proofs: Vec<EpochProof>,
 }
 
 impl Found {
@@ -126,7 +126,7 @@ impl Disk {
             open: None,
             durable: DurableData::default(),
             unsynced: Vec::new(),
-            links: BTreeMap::new(),
+            epoch_proofs: BTreeMap::new(),
             slow: false,
             remaining_states: None,
             lost_state: false,
@@ -140,7 +140,7 @@ impl Disk {
             storage::set_aside(&self.files, Path::new(DIRECTORY))?;
             (self.durable, self.lost_state) = (DurableData::default(), false);
             self.unsynced.clear();
-            self.links.clear();
+            self.epoch_proofs.clear();
         }
         let (store, found) = self.open_store(identity)?;
         self.open = Some(Open { identity, store, saving: BTreeMap::new() });
@@ -153,7 +153,7 @@ impl Disk {
         }
         let (log, DurableData { records, below, .. }) = self.open_log(&self.files, identity)?;
         let states = self.durable.states.clone().split_off(&below);
-        Ok((Store::Log(log), Found { records, states, links: self.all_links() }))
+        Ok((Store::Log(log), Found { records, states, epoch_proofs: self.all_epoch_proofs() }))
     }
 
     fn open_full(&self, identity: Identity) -> Result<(Store, Found), StorageError> {
@@ -162,11 +162,14 @@ impl Disk {
         let (files, options) = (Arc::new(self.files.clone()), self.options.clone());
         let opened = Storage::open_on(files, Path::new(DIRECTORY), identity, options, on_saved);
         let (storage, storage::Found { records, states, .. }) = opened?;
-        Ok((Store::Full(storage, saved), Found { records, states, links: self.all_links() }))
+        Ok((
+            Store::Full(storage, saved),
+            Found { records, states, epoch_proofs: self.all_epoch_proofs() },
+        ))
     }
 
-    fn all_links(&self) -> Vec<EpochProof> {
-        self.links.values().map(|link| EpochProof::clone(link)).collect()
+    fn all_epoch_proofs(&self) -> Vec<EpochProof> {
+        self.epoch_proofs.values().map(|epoch_proof| EpochProof::clone(epoch_proof)).collect()
     }
 
     fn open_log(
@@ -251,9 +254,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes the links with which epochs begin.
-    pub fn add_links(&mut self, links: Vec<(Epoch, Arc<EpochProof>)>) {
-        self.links.extend(links);
+    /// Writes the epoch proofs with which epochs begin.
+    pub fn add_epoch_proofs(&mut self, epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>) {
+        self.epoch_proofs.extend(epoch_proofs);
     }
 
     pub fn sync(&mut self) -> Result<Durable, StorageError> {
@@ -413,7 +416,7 @@ impl Disk {
             open: None,
             durable: DurableData { states, ..self.durable.clone() },
             unsynced: self.unsynced.clone(),
-            links: self.links.clone(),
+            epoch_proofs: self.epoch_proofs.clone(),
             slow: false,
             remaining_states: None,
             lost_state: self.lost_state,

@@ -1,4 +1,4 @@
-//! The links between epochs, one file for each. They are never deleted.
+//! The epoch proofs, one file for each. They are never deleted.
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
@@ -9,31 +9,31 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The directory of the links.
-pub(super) const LINKS: &str = "links";
+/// The directory of the epoch proofs.
+pub(super) const EPOCH_PROOFS: &str = "links";
 
-/// The links of a data directory.
+/// The epoch proofs of a data directory.
 pub(super) struct Chain {
     files: Arc<dyn FileSystem>,
     directory: PathBuf,
 }
 
 impl Chain {
-    /// Opens or creates the directory, and reads all links in order.
+    /// Opens or creates the directory, and reads all epoch proofs in order.
     pub(super) fn open(
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
     ) -> Result<(Chain, Vec<EpochProof>), StorageError> {
         super::ensure_directory(&*files, &directory)?;
         let chain = Chain { files, directory };
-        let mut links = Vec::new();
-        while let Some(link) = chain.read(Epoch(links.len() as u64 + 1))? {
-            links.push(link);
+        let mut epoch_proofs = Vec::new();
+        while let Some(epoch_proof) = chain.read(Epoch(epoch_proofs.len() as u64 + 1))? {
+            epoch_proofs.push(epoch_proof);
         }
-        Ok((chain, links))
+        Ok((chain, epoch_proofs))
     }
 
-    /// The file of the link with which an epoch begins.
+    /// The file of the epoch proof with which an epoch begins.
     fn path(&self, epoch: Epoch) -> PathBuf {
         self.directory.join(format!("epoch-{epoch}"))
     }
@@ -45,16 +45,16 @@ impl Chain {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(StorageError::fatal("reading", &path, error)),
         };
-        let link = wire::decode(&bytes, wire::MAX_BYTES).map_err(|malformed| {
+        let epoch_proof = wire::decode(&bytes, wire::MAX_BYTES).map_err(|malformed| {
             StorageError::Damaged { path, offset: 0, what: malformed.to_string() }
         })?;
-        Ok(Some(link))
+        Ok(Some(epoch_proof))
     }
 
-    /// Writes the link with which an epoch begins, durably. An existing file is replaced.
-    pub(super) fn write(&self, epoch: Epoch, link: &EpochProof) -> Result<(), StorageError> {
+    /// Writes the epoch proof with which an epoch begins, durably. An existing file is replaced.
+    pub(super) fn write(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
         let path = self.path(epoch);
-        let written = self.replace(&path, &wire::encode(link));
+        let written = self.replace(&path, &wire::encode(epoch_proof));
         written.map_err(|error| StorageError::from_io("writing", &path, error))
     }
 

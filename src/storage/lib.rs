@@ -7,7 +7,7 @@
 //!   depending on them need.
 //! - `states.redb`: the **states** at the stable checkpoint and later ones. A background thread
 //!   writes them, as differences to the previous state.
-//! - `links/`: the **links** between epochs.
+//! - `links/`: the **epoch proofs**.
 //!
 //! Damaged data is refused with an error that names the file, the position and the fix. Only a
 //! record torn by a crash is cut off.
@@ -21,7 +21,7 @@
 //! | `replay` | reading the log; tells a torn end from damage |
 //! | `log`, `preallocation`, `manifest` | segments: writing, allocation ahead of need, the list of them |
 //! | `synced` | the position up to which the log was synced |
-//! | `chain` | the links between epochs |
+//! | `chain` | the epoch proofs |
 //! | `states`, `state_writer` | the states, and the thread that writes them |
 //! | `backlog` | the bounded queue of that thread |
 //! | `panic_guard` | turns panics over a damaged file into errors |
@@ -111,8 +111,8 @@ pub struct Found {
     pub records: Vec<Record>,
     /// States from the stable checkpoint on, each with its original digest.
     pub states: BTreeMap<Seq, Tree>,
-    /// Links between epochs, from the first on.
-    pub links: Vec<EpochProof>,
+    /// Epoch proofs, from the first on.
+    pub epoch_proofs: Vec<EpochProof>,
     /// Whether the directory was empty: the replica is new, or its data was lost.
     pub is_new: bool,
     /// Bytes cut off the log, of a record that a crash interrupted.
@@ -199,13 +199,14 @@ impl Storage {
         let (stable, cache_bytes) = (replayed.below, options.cache_bytes);
         let opened = States::open(files.clone(), &states_path, identity, cache_bytes, stable);
         let (states, loaded) = opened?;
-        let (chain, links) = Chain::open(files.clone(), directory.join(chain::LINKS))?;
+        let (chain, epoch_proofs) =
+            Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
         let named = files.sync_directory(directory);
         named.map_err(|error| StorageError::fatal("syncing", directory, error))?;
         let found = Found {
             records: replayed.records,
             states: loaded.states,
-            links,
+            epoch_proofs,
             is_new: replayed.is_new,
             cut_bytes: replayed.cut_bytes,
             segments: replayed.segments,
@@ -238,9 +239,13 @@ impl Storage {
         Ok(durable)
     }
 
-    /// Writes the link with which an epoch begins, durably.
-    pub fn add_link(&self, epoch: Epoch, link: &EpochProof) -> Result<(), StorageError> {
-        self.chain.write(epoch, link)
+    /// Writes the epoch proof with which an epoch begins, durably.
+    pub fn add_epoch_proof(
+        &self,
+        epoch: Epoch,
+        epoch_proof: &EpochProof,
+    ) -> Result<(), StorageError> {
+        self.chain.write(epoch, epoch_proof)
     }
 
     /// Whether records are queued for a sync.
@@ -322,7 +327,7 @@ fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result
 pub fn set_aside(files: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
     let failed = |error| StorageError::from_io("setting aside", directory, error);
     let mut data = Vec::new();
-    for name in ["log", "states.redb", chain::LINKS] {
+    for name in ["log", "states.redb", chain::EPOCH_PROOFS] {
         if files.exists(&directory.join(name)).map_err(failed)? {
             data.push(name);
         }

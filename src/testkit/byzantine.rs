@@ -191,7 +191,7 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::Relay(_) => "a client's request".to_owned(),
         PeerMessage::NextKey(_) => "a voting key for the next epoch".to_owned(),
         PeerMessage::TimerReport(_) => "a report of ended timers".to_owned(),
-        PeerMessage::EpochProofs(_) => "the links to later epochs".to_owned(),
+        PeerMessage::EpochProofs(_) => "the proofs of later epochs".to_owned(),
         PeerMessage::Stable(certificate) => {
             format!("the certificate of checkpoint {}", certificate.seq())
         }
@@ -228,7 +228,7 @@ pub fn describe_reply(message: &ToClient) -> String {
         ToClient::NotReady(_) => "not ready".to_owned(),
         ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
         ToClient::Session { highest, .. } => format!("executed requests up to {highest}"),
-        ToClient::EpochProofs(_) => "the links to later epochs".to_owned(),
+        ToClient::EpochProofs(_) => "the proofs of later epochs".to_owned(),
         ToClient::Confirmed(epoch, _) => format!("a member of epoch {epoch}"),
         ToClient::Receipt(_, receipt) => format!("a receipt for a result at {}", receipt.body.seq),
     }

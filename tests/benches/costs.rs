@@ -8,7 +8,7 @@ use quorate_core::types::{
 use quorate_core::wire::{self, List};
 use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate_message::bodies::MAX_REPORTED_TIMERS;
-use quorate_message::verify::MAX_LINKS;
+use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
     Batch, ClientMessage, Evidence, Fetch, Item, NewView, Parameters, PeerMessage, Received,
     Request, Signed, SignedVote, SlotStatus, StartAnswer, Status, UnverifiedMessage,
@@ -276,15 +276,15 @@ fn start_answer(world: &World) -> PeerMessage {
     PeerMessage::StartAnswer(Box::new(answer))
 }
 
-/// The longest chain of links that fits in a message.
-fn links(world: &World) -> PeerMessage {
+/// The longest chain of epoch proofs that fits in a message.
+fn epoch_proofs(world: &World) -> PeerMessage {
     let mut cluster = world.cluster.clone();
-    let link = |epoch: u64| {
-        let (next, link) = cluster.next_epoch(epoch * world.genesis.parameters.window);
+    let epoch_proof = |epoch: u64| {
+        let (next, epoch_proof) = cluster.next_epoch(epoch * world.genesis.parameters.window);
         cluster = next;
-        link
+        epoch_proof
     };
-    PeerMessage::EpochProofs((1..=MAX_LINKS as u64).map(link).collect())
+    PeerMessage::EpochProofs((1..=MAX_EPOCH_PROOFS as u64).map(epoch_proof).collect())
 }
 
 /// A state with short keys and empty values: its parts have the most nodes for their size.
@@ -367,7 +367,7 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
         Kind::peer("decided batch of 512 requests", &decided),
         Kind::peer("decided batch of 256 such sorts", &decided_scans(world, next + 1)),
         Kind::peer("new view", &PeerMessage::NewView(new_view(world, 2, [0, 2, 3]))),
-        Kind::peer("16 links", &links(world)),
+        Kind::peer("16 links", &epoch_proofs(world)),
         Kind::client("query for links", &ClientMessage::EpochProofs(Epoch::FIRST)),
         // The last message, because its many allocations slow down later ones.
         Kind::peer("relayed request, too many operations", &PeerMessage::Relay(empty(500_000))),

@@ -176,10 +176,10 @@ fn timer_report() -> impl Strategy<Value = Signed<TimerReport>> {
     }))
 }
 
-fn links() -> impl Strategy<Value = List<EpochProof>> {
+fn epoch_proofs() -> impl Strategy<Value = List<EpochProof>> {
     let proof = Samples::new().proof();
-    let link = move |certificate| EpochProof { certificate, configuration: proof.clone() };
-    vec(stable().prop_map(link), 0..3).prop_map(List)
+    let epoch_proof = move |certificate| EpochProof { certificate, configuration: proof.clone() };
+    vec(stable().prop_map(epoch_proof), 0..3).prop_map(List)
 }
 
 fn item() -> impl Strategy<Value = Item> {
@@ -287,7 +287,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         number().prop_map(|nonce| PeerMessage::StartQuery(Nonce(nonce))),
         start_answer().prop_map(|answer| PeerMessage::StartAnswer(Box::new(answer))),
         evidence().prop_map(PeerMessage::Evidence),
-        links().prop_map(PeerMessage::EpochProofs),
+        epoch_proofs().prop_map(PeerMessage::EpochProofs),
     ]
 }
 
@@ -354,7 +354,7 @@ fn to_client() -> impl Strategy<Value = ToClient> {
         }),
         (number(), signed(receipt()))
             .prop_map(|(epoch, receipt)| ToClient::Receipt(Epoch(epoch), receipt)),
-        links().prop_map(ToClient::EpochProofs),
+        epoch_proofs().prop_map(ToClient::EpochProofs),
     ]
 }
 

@@ -325,7 +325,7 @@ impl Samples {
             PeerMessage::StartAnswer(Box::new(self.start_answer())),
             PeerMessage::Evidence(self.evidence().swap_remove(2)),
             PeerMessage::TimerReport(cluster.timer_report(2, &[(7, Seq(4)), (8, Seq(5))])),
-            PeerMessage::EpochProofs(self.links()),
+            PeerMessage::EpochProofs(self.epoch_proofs()),
         ]
     }
 
@@ -375,7 +375,7 @@ impl Samples {
                 view: View(2),
             },
             ToClient::Receipt(Epoch(1), self.cluster.receipt(3, 9, digest("done"))),
-            ToClient::EpochProofs(self.links()),
+            ToClient::EpochProofs(self.epoch_proofs()),
             ToClient::Confirmed(
                 Epoch(1),
                 self.cluster.sign(Confirmation {
@@ -405,8 +405,8 @@ impl Samples {
         ]
     }
 
-    /// The links to epochs 1 and 2.
-    pub(crate) fn links(&self) -> List<EpochProof> {
+    /// The epoch proofs to epochs 1 and 2.
+    pub(crate) fn epoch_proofs(&self) -> List<EpochProof> {
         let (next, first) = self.cluster.next_epoch(40);
         let (_, second) = next.next_epoch(80);
         List(vec![first, second])

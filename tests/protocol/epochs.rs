@@ -332,7 +332,7 @@ fn replica_with_first_secret_and_empty_disk_halts() {
 fn replica_with_restored_disk_of_former_epoch_halts() {
     let mut solo = Solo::new(2);
     let old = solo.disk.clone();
-    let (_, link) = end_epoch(&mut solo).links.remove(0);
+    let (_, epoch_proof) = end_epoch(&mut solo).epoch_proofs.remove(0);
     // The vote for the first checkpoint, and one for a batch.
     let body = solo.answer_start().checkpoints().remove(0);
     let checkpoint = solo.sign(body);
@@ -347,7 +347,7 @@ fn replica_with_restored_disk_of_former_epoch_halts() {
         let _ = solo.start();
         solo.answer_start();
         assert_eq!(*solo.participation(), Participation::Voting);
-        solo.peer(0, links(&link));
+        solo.peer(0, epoch_proofs(&epoch_proof));
         assert!(matches!(solo.participation(), Participation::Starting { .. }));
         solo.answer_start_from(0, vec![held]);
         assert_eq!(*solo.participation(), Participation::Halted);
@@ -438,7 +438,7 @@ fn merged_effects_keep_no_record_of_former_epoch() {
     let head = parts.compaction.expect("the log begins again").head;
     assert!(begins_next_epoch(&head), "{head:?}");
     assert_eq!(parts.records, []);
-    assert_eq!((parts.links.len(), parts.saves.len()), (1, 1));
+    assert_eq!((parts.epoch_proofs.len(), parts.saves.len()), (1, 1));
 }
 
 /// EP-7, ST-4: the members sign the last checkpoint again in the new epoch.
@@ -485,7 +485,7 @@ fn new_primary_proposes_request_of_former_epoch() {
     assert_eq!(solo.answer_start().proposals()[0].1.items(), [Item::Request(request)]);
 }
 
-/// EP-7: the crash comes before the link is on disk, before the new log, or after it.
+/// EP-7: the crash comes before the epoch proof is on disk, before the new log, or after it.
 #[test]
 fn crash_at_each_step_of_hand_over_is_harmless() {
     let mut solo = Solo::new(2);
@@ -494,18 +494,18 @@ fn crash_at_each_step_of_hand_over_is_harmless() {
     solo.advance_to(32);
     solo.decide_up_to(40);
     let before = solo.disk.clone();
-    let (_, link) = solo.stabilise(40).links.remove(0);
+    let (_, epoch_proof) = solo.stabilise(40).epoch_proofs.remove(0);
     let after = solo.disk.clone();
-    let between = Disk { links: after.links.clone(), ..before.clone() };
+    let between = Disk { epoch_proofs: after.epoch_proofs.clone(), ..before.clone() };
     for (disk, epoch) in [(before, 0), (between, 0), (after, 1)] {
         solo.crash();
         solo.disk = disk;
         let _ = solo.start();
         assert_eq!(solo.epoch.number(), Epoch(epoch));
         if epoch == 0 {
-            solo.peer(0, links(&link));
+            solo.peer(0, epoch_proofs(&epoch_proof));
         }
-        assert_eq!((solo.epoch.number(), solo.disk.links.len()), (Epoch(1), 1));
+        assert_eq!((solo.epoch.number(), solo.disk.epoch_proofs.len()), (Epoch(1), 1));
         solo.answer_start();
         assert_eq!(*solo.participation(), Participation::Voting);
     }
@@ -513,7 +513,7 @@ fn crash_at_each_step_of_hand_over_is_harmless() {
 
 /// EP-8: it missed one or three changes, and has only the first state.
 #[test]
-fn replica_that_missed_epochs_gets_links_and_state_and_votes() {
+fn replica_that_missed_epochs_gets_epoch_proofs_and_state_and_votes() {
     for missed in [1, 3] {
         let parameters = Parameters { recovery_spacing: Span::ZERO, ..parameters() };
         let mut world = World::with(7, parameters, Settings::default());
@@ -541,9 +541,9 @@ fn replica_that_missed_epochs_gets_links_and_state_and_votes() {
 #[test]
 fn replica_fetches_first_state_of_epoch_after_restart() {
     let mut donor = Solo::new(1);
-    let (_, link) = end_epoch(&mut donor).links.remove(0);
+    let (_, epoch_proof) = end_epoch(&mut donor).epoch_proofs.remove(0);
     let mut solo = Solo::new(2);
-    solo.peer(1, links(&link));
+    solo.peer(1, epoch_proofs(&epoch_proof));
     for _ in 0..2 {
         assert_eq!(solo.epoch.number(), Epoch(1));
         assert!(solo.replica().is_in_transfer());
@@ -567,9 +567,9 @@ fn replica_with_state_of_later_epoch_than_its_log_halts() {
     assert_eq!(*solo.participation(), Participation::Halted);
 }
 
-/// EP-8: a replica in an earlier epoch gets the links, but not for each message.
+/// EP-8: a replica in an earlier epoch gets the epoch proofs, but not for each message.
 #[test]
-fn message_of_earlier_epoch_is_answered_with_links_once() {
+fn message_of_earlier_epoch_is_answered_with_epoch_proofs_once() {
     let mut solo = in_next_epoch(1);
     let mut hear = || {
         let (from, epoch) = (R2, Epoch(0));
@@ -583,11 +583,13 @@ fn message_of_earlier_epoch_is_answered_with_links_once() {
 
 /// EP-9.
 #[test]
-fn client_gets_links_and_receipt_of_present_epoch() {
+fn client_gets_epoch_proofs_and_receipt_of_present_epoch() {
     let mut solo = in_next_epoch(1);
     let out = solo.client(0, ClientMessage::EpochProofs(Epoch(0)));
-    let [(_, ToClient::EpochProofs(links))] = &out.to_clients()[..] else { panic!("no links") };
-    assert_eq!(links.len(), 1);
+    let [(_, ToClient::EpochProofs(epoch_proofs))] = &out.to_clients()[..] else {
+        panic!("no links")
+    };
+    assert_eq!(epoch_proofs.len(), 1);
     assert_eq!(
         solo.client(0, ClientMessage::EpochProofs(Epoch(1))).reject(),
         Some(Reject::NotHere)
@@ -657,7 +659,7 @@ fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
     donor.order_next_key(1, &next);
     donor.advance_to(32);
     donor.decide_up_to(40);
-    let (_, link) = donor.stabilise(40).links.remove(0);
+    let (_, epoch_proof) = donor.stabilise(40).epoch_proofs.remove(0);
     let mut solo = Solo::new(2);
     solo.order_next_key(1, &next);
     solo.advance_to(32);
@@ -665,10 +667,11 @@ fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
     let wrong = solo.batch_of(&[&solo.write(3, 1)]);
     solo.decide(0, 33, &wrong);
     solo.decide_up_to(40);
-    let links = |link: &EpochProof| PeerMessage::EpochProofs(List(vec![link.clone()]));
-    solo.peer(0, links(&link));
+    let epoch_proofs =
+        |epoch_proof: &EpochProof| PeerMessage::EpochProofs(List(vec![epoch_proof.clone()]));
+    solo.peer(0, epoch_proofs(&epoch_proof));
     assert!(solo.replica().is_diverged());
-    solo.peer(0, links(&link));
+    solo.peer(0, epoch_proofs(&epoch_proof));
     assert_eq!(solo.epoch.number(), Epoch(1));
     assert!(solo.replica().is_diverged() && solo.replica().is_in_transfer());
     solo.crash();
@@ -825,8 +828,8 @@ fn secrets(disk: &Disk) -> Vec<quorate_core::crypto::VotingSecret> {
     disk.log.iter().filter_map(secret).collect()
 }
 
-fn links(link: &EpochProof) -> PeerMessage {
-    PeerMessage::EpochProofs(List(vec![link.clone()]))
+fn epoch_proofs(epoch_proof: &EpochProof) -> PeerMessage {
+    PeerMessage::EpochProofs(List(vec![epoch_proof.clone()]))
 }
 
 /// The epoch of each running replica.

@@ -49,7 +49,7 @@ fn finish_epoch(solo: &mut Solo, members: std::ops::Range<u16>) -> Vec<Arc<Epoch
     let end = solo.replica().agreed().next_epoch.end().expect("the epoch ends");
     solo.advance_to(end.0);
     solo.answer_start();
-    solo.replica().links().to_vec()
+    solo.replica().epoch_proofs().to_vec()
 }
 
 /// An administrator's command was refused. Later, any client repeats it.
@@ -160,32 +160,32 @@ fn reply(number: u64, view: u64, operation: &[u8]) -> ToClient {
     })
 }
 
-/// The next epoch, with a change of its configuration, and the link to it.
+/// The next epoch, with a change of its configuration, and the epoch proof to it.
 fn next_with(cluster: &Cluster, change: impl Fn(&mut Configuration)) -> (Cluster, EpochProof) {
     let mut configuration = cluster.configuration(40, |id| cluster.next_key(id, 0).body.key);
     change(&mut configuration);
-    let link = cluster.link_to(&configuration, 40);
+    let epoch_proof = cluster.epoch_proof_to(&configuration, 40);
     let next = cluster.epoch.followed_by(configuration).expect("a valid configuration");
-    (cluster.in_epoch(&next), link)
+    (cluster.in_epoch(&next), epoch_proof)
 }
 
-/// A replica names an unknown epoch, and sends the link to it.
-fn follow(session: &mut Session<Ed25519>, next: &Cluster, link: EpochProof, now: Instant) {
+/// A replica names an unknown epoch, and sends the epoch proof to it.
+fn follow(session: &mut Session<Ed25519>, next: &Cluster, epoch_proof: EpochProof, now: Instant) {
     let body = Confirmation { client: ME, nonce: Nonce(7), by: ReplicaId(0) };
     let _ = session.on_message(now, ReplicaId(0), ToClient::Confirmed(Epoch(1), next.sign(body)));
     session.take_outgoing();
-    let links = ToClient::EpochProofs(vec![link].into());
-    assert_eq!(session.on_message(now, ReplicaId(0), links), Ok(()));
+    let epoch_proofs = ToClient::EpochProofs(vec![epoch_proof].into());
+    assert_eq!(session.on_message(now, ReplicaId(0), epoch_proofs), Ok(()));
 }
 
 #[test]
 fn client_accepts_results_that_new_parameters_allow() {
     let cluster = Cluster::new(4, 4, Parameters { result_bytes: 3, ..parameters() });
-    let (next, link) = next_with(&cluster, |next| next.parameters.result_bytes = 4);
+    let (next, epoch_proof) = next_with(&cluster, |next| next.parameters.result_bytes = 4);
     let mut session = session(&cluster);
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
-    follow(&mut session, &next, link, now);
+    follow(&mut session, &next, epoch_proof, now);
     confirm(&mut session, &next, now, &[0, 1, 2]);
     for by in [0, 1, 2] {
         let _ = session.on_message(now, ReplicaId(by), reply(1, 1, b"a"));
@@ -197,7 +197,7 @@ fn client_accepts_results_that_new_parameters_allow() {
 #[test]
 fn client_forgets_views_of_the_former_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
-    let (next, link) = next_with(&cluster, |_| {});
+    let (next, epoch_proof) = next_with(&cluster, |_| {});
     let mut session = session(&cluster);
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
@@ -206,7 +206,7 @@ fn client_forgets_views_of_the_former_epoch() {
         let _ = session.on_message(now, ReplicaId(by), reply(1, 11, b"a"));
     }
     assert_eq!(session.primary(), ReplicaId(3));
-    follow(&mut session, &next, link, now);
+    follow(&mut session, &next, epoch_proof, now);
     assert_eq!(session.primary(), next.epoch.committee().primary(View(0)));
 }
 
@@ -214,13 +214,13 @@ fn client_forgets_views_of_the_former_epoch() {
 #[test]
 fn replies_of_two_epochs_do_not_count_together() {
     let cluster = Cluster::new(4, 4, parameters());
-    let (next, link) = next_with(&cluster, |_| {});
+    let (next, epoch_proof) = next_with(&cluster, |_| {});
     let mut session = session(&cluster);
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
     confirm(&mut session, &cluster, now, &[0, 1, 2]);
     let _ = session.on_message(now, ReplicaId(0), reply(1, 1, b"a"));
-    follow(&mut session, &next, link, now);
+    follow(&mut session, &next, epoch_proof, now);
     confirm(&mut session, &next, now, &[0, 1, 2]);
     let _ = session.on_message(now, ReplicaId(1), reply(1, 1, b"a"));
     assert_eq!(session.take_outcomes(), []);
@@ -283,15 +283,15 @@ fn busy_client_often_asks_whether_members_changed() {
 #[test]
 fn client_finds_primary_of_next_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
-    let (next, link) = cluster.next_epoch(40);
+    let (next, epoch_proof) = cluster.next_epoch(40);
     let mut session = session(&cluster);
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
     let body = Confirmation { client: ME, nonce: Nonce(7), by: ReplicaId(0) };
     let _ = session.on_message(now, ReplicaId(0), ToClient::Confirmed(Epoch(1), next.sign(body)));
-    let links = ToClient::EpochProofs(vec![link].into());
+    let epoch_proofs = ToClient::EpochProofs(vec![epoch_proof].into());
     session.take_outgoing();
-    assert_eq!(session.on_message(now, ReplicaId(0), links), Ok(()));
+    assert_eq!(session.on_message(now, ReplicaId(0), epoch_proofs), Ok(()));
     confirm(&mut session, &next, now, &[0, 1, 2]);
     for by in [0, 1, 2] {
         // `view_for_clients` of view 0 in epoch 1.
@@ -327,11 +327,11 @@ fn administrator_cannot_sign_a_command_twice() {
 
 /// EP-7: five members have a quorum of four, and four members have one of three.
 #[test]
-fn link_has_quorum_of_the_epoch_that_ends() {
+fn epoch_proof_has_quorum_of_the_epoch_that_ends() {
     let mut world = World::new(5);
     change(&mut world, 1, Change::Remove(ReplicaId(4)));
     pass(&mut world, 10);
-    assert_eq!(world.replica(0).links()[0].certificate.voters().count(), 4);
+    assert_eq!(world.replica(0).epoch_proofs()[0].certificate.voters().count(), 4);
 }
 
 fn change(world: &mut World, number: u64, change: Change) {

@@ -40,7 +40,7 @@ provoked! {
     BadViewChange => view_change_for_view_zero(),
     BadNewView => new_view_without_quorum(),
     NoConflict => evidence_without_conflict(),
-    BadLink => link_to_epoch_after_next(),
+    BadEpochProof => proof_of_epoch_after_next(),
     // Found by the replica.
     NotFromAuthor => request_sent_by_other_client(),
     FromSelf => own_vote(),
@@ -282,12 +282,12 @@ fn too_many_empty_batches() -> Option<Reject> {
     })
 }
 
-fn link_to_epoch_after_next() -> Option<Reject> {
+fn proof_of_epoch_after_next() -> Option<Reject> {
     let solo = Solo::new(3);
     let (next, _) = solo.next_epoch(40);
-    let (_, link) = next.next_epoch(80);
+    let (_, epoch_proof) = next.next_epoch(80);
     let (_, first) = solo.next_epoch(40);
-    let skipping = EpochProof { configuration: link.configuration, ..first };
+    let skipping = EpochProof { configuration: epoch_proof.configuration, ..first };
     solo.verify(PeerMessage::EpochProofs(List(vec![skipping])))
 }
 

@@ -26,14 +26,17 @@ fn check<T: Body>(
         let text = format!("- {text} signature: {}", hex(&signed.signature.0));
         (signed, text)
     });
-    let epoch = cluster.links.len();
+    let epoch = cluster.epoch_proofs.len();
     let expected = format!(
         "cluster: {} epoch: {epoch} replica: 1 voting key: {} signed conflicting messages: \
          {first_text} {second_text}",
         cluster.id(),
         key([1, 9][epoch]),
     );
-    let file = SavedEvidence { links: cluster.links.clone(), evidence: evidence(first, second) };
+    let file = SavedEvidence {
+        epoch_proofs: cluster.epoch_proofs.clone(),
+        evidence: evidence(first, second),
+    };
     let verify =
         |file: &[u8]| Some(statement::verify_evidence(&cluster.verifier, file).ok()?.report());
     judge_all_changes(&file.to_bytes(), verify, |report| assert_eq!(proven_text(report), expected));

@@ -55,7 +55,7 @@ fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
     let proof = SavedProof {
         client: CLIENT,
         operation,
-        links: cluster.links.clone(),
+        epoch_proofs: cluster.epoch_proofs.clone(),
         certificate: cluster.certify(CHECKPOINT, tree.digest()),
         content: tree.prove(&range),
         protocol: tree.prove(&KeyRange::single(&system_key(PROTOCOL))),
@@ -94,7 +94,7 @@ fn judge(cluster: &Cluster, report: &Report) {
             (json, text)
         })
         .unzip();
-    let (id, epoch) = (cluster.id(), cluster.links.len());
+    let (id, epoch) = (cluster.id(), cluster.epoch_proofs.len());
     let mut expected = json!({
         "cluster": id, "checkpoint": 256, "agreed_time_us": TIME.0, "range": proven["range"],
         "all_items_in_range": items, "signed_by_replicas": [0, 1, 3], "signed_in_epoch": epoch,

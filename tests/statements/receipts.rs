@@ -87,7 +87,7 @@ impl Store {
         Receipt {
             request: Signed::sign(request, &epoch.cluster(), &ModelSigner(key)),
             result: kept.result.clone(),
-            links: self.cluster.links.clone(),
+            epoch_proofs: self.cluster.epoch_proofs.clone(),
             certificate: certificate.expect("a quorum").into_inner(),
         }
     }
@@ -107,7 +107,7 @@ impl Store {
             client_key(),
             self.executed,
             200 + self.executed,
-            self.cluster.links.len(),
+            self.cluster.epoch_proofs.len(),
         ));
         let judge = |report: &Report| assert_eq!(proven_text(report), expected);
         judge_all_changes(&file, |file| self.verify(file), judge);

@@ -41,7 +41,7 @@ pub struct Cluster {
     /// All that a third party has.
     pub verifier: Verifier<Model>,
     pub epoch: Arc<ActiveEpoch>,
-    pub links: List<EpochProof>,
+    pub epoch_proofs: List<EpochProof>,
 }
 
 impl Cluster {
@@ -56,7 +56,7 @@ impl Cluster {
             parameters: Parameters::default(),
         };
         let verifier = Verifier::new(genesis.checked().expect("a valid genesis"), Model);
-        Cluster { epoch: Arc::clone(verifier.epoch()), verifier, links: List::default() }
+        Cluster { epoch: Arc::clone(verifier.epoch()), verifier, epoch_proofs: List::default() }
     }
 
     /// The cluster after replica 1 got a new voting key. Its files need an epoch proof.
@@ -67,12 +67,12 @@ impl Cluster {
         next.members.0[1].key = key(9);
         let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&entry, wire::encode(&next).into(), next.start);
-        let link = EpochProof {
+        let epoch_proof = EpochProof {
             certificate: first.certify(next.start, state.digest()),
             configuration: state.prove(&KeyRange::single(&entry)),
         };
         let epoch = first.epoch.followed_by(next).expect("the next epoch");
-        Cluster { verifier: first.verifier, epoch, links: vec![link].into() }
+        Cluster { verifier: first.verifier, epoch, epoch_proofs: vec![epoch_proof].into() }
     }
 
     pub fn id(&self) -> String {

@@ -191,13 +191,13 @@ impl Cluster {
         Cluster::of_epoch(Arc::clone(epoch), self.signatures.clone())
     }
 
-    /// The next epoch, in which each replica has the key that follows from its secret, and the link
-    /// to it. The state at its start holds only the configuration.
+    /// The next epoch, in which each replica has the key that follows from its secret, and the
+    /// epoch proof to it. The state at its start holds only the configuration.
     pub fn next_epoch(&self, start: u64) -> (Cluster, EpochProof) {
         let configuration = self.configuration(start, |id| self.next_key(id, 0).body.key);
-        let link = self.link_to(&configuration, start);
+        let epoch_proof = self.epoch_proof_to(&configuration, start);
         let epoch = self.epoch.followed_by(configuration).expect("a valid configuration");
-        (self.in_epoch(&epoch), link)
+        (self.in_epoch(&epoch), epoch_proof)
     }
 
     /// The configuration of the next epoch, with other voting keys.
@@ -213,8 +213,8 @@ impl Cluster {
         next
     }
 
-    /// A link to any configuration, certified at any number.
-    pub fn link_to(&self, configuration: &Configuration, certified_at: u64) -> EpochProof {
+    /// An epoch proof to any configuration, certified at any number.
+    pub fn epoch_proof_to(&self, configuration: &Configuration, certified_at: u64) -> EpochProof {
         let (mut state, key) = (Tree::new(), system_key(CONFIGURATION));
         state.put(&key, wire::encode(configuration).into(), Seq(certified_at));
         let voters: Vec<u16> = (0..self.quorum()).collect();

@@ -21,8 +21,8 @@ pub const START_TIME: Timestamp = Timestamp(1_700_000_000_000_000);
 #[derive(Clone, Default)]
 pub struct Disk {
     pub log: Vec<Record>,
-    /// The links to all epochs. A crash may leave more of them than the log needs.
-    pub links: BTreeMap<Epoch, Arc<EpochProof>>,
+    /// The proofs of all epochs. A crash may leave more of them than the log needs.
+    pub epoch_proofs: BTreeMap<Epoch, Arc<EpochProof>>,
     pub states: BTreeMap<Seq, Tree>,
 }
 
@@ -51,7 +51,7 @@ pub struct Out {
     pub saves: Vec<Save>,
     pub compaction: Option<Compaction>,
     pub notices: Vec<Notice>,
-    pub links: Vec<(Epoch, Arc<EpochProof>)>,
+    pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
 }
 
 impl Out {
@@ -63,7 +63,7 @@ impl Out {
         self.saves.extend(later.saves);
         self.compaction = later.compaction.or(self.compaction.take());
         self.notices.extend(later.notices);
-        self.links.extend(later.links);
+        self.epoch_proofs.extend(later.epoch_proofs);
     }
 }
 
@@ -155,11 +155,12 @@ impl Node {
 
     pub fn try_start(&mut self) -> Result<Out, StartError> {
         self.starts += 1;
-        let Disk { log, links, states } = self.disk.clone();
-        let links = links.into_values().map(Arc::unwrap_or_clone).collect();
-        let disk = DiskContents::verify(Arc::clone(&self.genesis), log, links, states, |epoch| {
-            self.cluster.in_epoch(epoch).verifier
-        });
+        let Disk { log, epoch_proofs, states } = self.disk.clone();
+        let epoch_proofs = epoch_proofs.into_values().map(Arc::unwrap_or_clone).collect();
+        let disk =
+            DiskContents::verify(Arc::clone(&self.genesis), log, epoch_proofs, states, |epoch| {
+                self.cluster.in_epoch(epoch).verifier
+            });
         let disk = disk.expect("the log and the epoch proofs are valid");
         self.cluster = self.cluster.in_epoch(disk.epoch());
         let options = StartOptions {
@@ -204,7 +205,7 @@ impl Node {
         if epoch.number() != self.epoch.number() {
             self.cluster = self.cluster.in_epoch(&epoch);
         }
-        self.disk.links.extend(parts.links.iter().cloned());
+        self.disk.epoch_proofs.extend(parts.epoch_proofs.iter().cloned());
         let compaction = parts.compaction.as_ref();
         if let Some(compaction) =
             compaction.filter(|compaction| compaction.begins_epoch || !self.keeps_whole_log)
@@ -220,7 +221,7 @@ impl Node {
             saves: parts.saves,
             compaction: parts.compaction,
             notices: parts.notices,
-            links: parts.links,
+            epoch_proofs: parts.epoch_proofs,
         };
         if !self.holds_saves {
             out.extend(self.write_states());

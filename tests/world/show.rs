@@ -150,7 +150,7 @@ pub fn to_client(message: &ToClient) -> String {
         ToClient::Session { acknowledged, highest, .. } => {
             format!("acknowledged {acknowledged}, highest {highest}")
         }
-        ToClient::EpochProofs(links) => format!("{} links", links.len()),
+        ToClient::EpochProofs(epoch_proofs) => format!("{} links", epoch_proofs.len()),
         ToClient::Confirmed(epoch, _) => format!("confirms {epoch:?}"),
         ToClient::Receipt(_, receipt) => {
             format!("a receipt for {} at {}", receipt.body.number, receipt.body.seq)

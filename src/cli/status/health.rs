@@ -10,7 +10,7 @@ use quorate_core::wire::{self, List, Wire};
 use quorate_message::{CheckpointCertificate, EpochProof, Verifier};
 use quorate_net::status::{ChangeStatus, ClientsStatus, highest_credible, unhex};
 use quorate_net::status::{DiskProblem, Participation, RunState, Status};
-use quorate_session::links::verifier_after;
+use quorate_session::epoch_proofs::verifier_after;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Problem of a replica that fetches the state because it is too far behind.
@@ -235,12 +235,13 @@ fn verify_checkpoint(
     answer: &Result<Status, NoResponse>,
     verifier: &Verifier<Ed25519>,
 ) -> Result<u64, String> {
-    let Ok(Status { stable_certificate: Some(certificate), links, .. }) = answer else {
+    let Ok(Status { stable_certificate: Some(certificate), epoch_proofs, .. }) = answer else {
         return Ok(0);
     };
     let certificate: CheckpointCertificate = decode_hex(certificate)?;
-    let links: Option<List<EpochProof>> = links.as_deref().map(decode_hex).transpose()?;
-    let verifier = verifier_after(verifier, &links.unwrap_or_default());
+    let epoch_proofs: Option<List<EpochProof>> =
+        epoch_proofs.as_deref().map(decode_hex).transpose()?;
+    let verifier = verifier_after(verifier, &epoch_proofs.unwrap_or_default());
     let certificate = verifier.and_then(|verifier| verifier.certificate(certificate));
     let certificate =
         certificate.map_err(|reject| format!("the certificate is invalid: {reject:?}"))?;

@@ -19,7 +19,7 @@ use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
 };
 use quorate_message::epoch::CONFIGURATION;
-use quorate_message::verify::MAX_LINKS;
+use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
     Body, CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
     PeerMessage, Reject, Signed, ToClient, Verified, VerifiedEpochProof,
@@ -198,22 +198,25 @@ impl Replica {
         let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
         let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
         let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
-        let link =
+        let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let epoch = self.epoch.followed_by(self.executor.configuration().clone());
         let epoch = epoch.expect("the state has a valid configuration");
         let previous = self.epoch.number();
         self.begin_epoch(
-            vec![VerifiedEpochProof { link: Arc::new(link.clone()), epoch }],
+            vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],
             certificate,
         );
-        self.out.send_links(To::Everyone, previous, vec![link]);
+        self.out.send_epoch_proofs(To::Everyone, previous, vec![epoch_proof]);
     }
 
-    /// Handles the links to later epochs. The verifier has checked that they follow this epoch.
-    pub(crate) fn on_links(&mut self, links: Vec<VerifiedEpochProof>) -> Result<(), Reject> {
-        let (Some(first), Some(last)) = (links.first(), links.last()) else {
-            return Err(Reject::BadLink);
+    /// Handles the proofs of later epochs. The verifier has checked that they follow this epoch.
+    pub(crate) fn on_epoch_proofs(
+        &mut self,
+        epoch_proofs: Vec<VerifiedEpochProof>,
+    ) -> Result<(), Reject> {
+        let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
+            return Err(Reject::BadEpochProof);
         };
         let end = first.certificate();
         if end.seq() == self.executed() && !self.checkpoints.diverged {
@@ -222,21 +225,21 @@ impl Replica {
             return Ok(());
         }
         let start = last.certificate();
-        self.begin_epoch(links, start);
+        self.begin_epoch(epoch_proofs, start);
         Ok(())
     }
 
     /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
     fn begin_epoch(
         &mut self,
-        links: Vec<VerifiedEpochProof>,
+        epoch_proofs: Vec<VerifiedEpochProof>,
         start: Verified<CheckpointCertificate>,
     ) {
-        let Some(epoch) = links.last().map(|last| Arc::clone(&last.epoch)) else { return };
+        let Some(epoch) = epoch_proofs.last().map(|last| Arc::clone(&last.epoch)) else { return };
         self.requeue_undecided_requests();
-        for VerifiedEpochProof { link, epoch } in links {
-            self.out.add_link(epoch.number(), Arc::clone(&link));
-            self.links.push(link);
+        for VerifiedEpochProof { epoch_proof, epoch } in epoch_proofs {
+            self.out.add_epoch_proof(epoch.number(), Arc::clone(&epoch_proof));
+            self.epoch_proofs.push(epoch_proof);
         }
         let (number, seq) = (epoch.number(), epoch.start());
         self.out.notice(Notice::BeganEpoch(number, seq));
@@ -299,7 +302,7 @@ impl Replica {
             || self.executor.present_plan(self.epoch.number()).is_some_and(is_joining)
     }
 
-    /// The replicas that have left. They get links and certificates, but no data.
+    /// The replicas that have left. They get epoch proofs and certificates, but no data.
     pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
         let former = self.epoch.former_members().iter().map(|member| member.id);
         former.filter(|replica| !self.may_have_data(*replica))
@@ -323,11 +326,18 @@ impl Replica {
 
     // Helping others.
 
-    /// Handles a message of another epoch. A replica in an earlier one gets the links (EP-8).
+    /// Handles a message of another epoch. A replica in an earlier one gets the epoch proofs
+    /// (EP-8).
     pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
         let pause = self.settings.status_interval.halved();
-        if epoch < self.epoch.number() && self.peers.try_send_links(from, self.now.instant, pause) {
-            self.out.send_links(To::Peer(from), epoch, links_after(&self.links, epoch));
+        if epoch < self.epoch.number()
+            && self.peers.try_send_epoch_proofs(from, self.now.instant, pause)
+        {
+            self.out.send_epoch_proofs(
+                To::Peer(from),
+                epoch,
+                epoch_proofs_after(&self.epoch_proofs, epoch),
+            );
         }
         Err(Reject::OtherEpoch)
     }
@@ -351,24 +361,33 @@ impl Replica {
         self.executor.configuration().epoch > self.epoch.number()
     }
 
-    /// Sends a client the links that follow an epoch.
-    pub(crate) fn on_client_links(&mut self, from: ClientId, epoch: Epoch) -> Result<(), Reject> {
-        let links = links_after(&self.links, epoch);
-        if links.is_empty() {
+    /// Sends a client the epoch proofs that follow an epoch.
+    pub(crate) fn on_client_epoch_proofs(
+        &mut self,
+        from: ClientId,
+        epoch: Epoch,
+    ) -> Result<(), Reject> {
+        let epoch_proofs = epoch_proofs_after(&self.epoch_proofs, epoch);
+        if epoch_proofs.is_empty() {
             return Err(Reject::NotHere);
         }
-        self.out.reply(from, ToClient::EpochProofs(links.into()));
+        self.out.reply(from, ToClient::EpochProofs(epoch_proofs.into()));
         Ok(())
     }
 
-    /// Returns the links from epoch 0 to the present one.
-    pub fn links(&self) -> &[Arc<EpochProof>] {
-        &self.links
+    /// Returns the epoch proofs from epoch 0 to the present one.
+    pub fn epoch_proofs(&self) -> &[Arc<EpochProof>] {
+        &self.epoch_proofs
     }
 }
 
-/// Returns the links that follow an epoch, as many as fit into a message.
-fn links_after(links: &[Arc<EpochProof>], epoch: Epoch) -> Vec<EpochProof> {
+/// Returns the epoch proofs that follow an epoch, as many as fit into a message.
+fn epoch_proofs_after(epoch_proofs: &[Arc<EpochProof>], epoch: Epoch) -> Vec<EpochProof> {
     let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
-    links.iter().skip(index).take(MAX_LINKS).map(|link| EpochProof::clone(link)).collect()
+    epoch_proofs
+        .iter()
+        .skip(index)
+        .take(MAX_EPOCH_PROOFS)
+        .map(|epoch_proof| EpochProof::clone(epoch_proof))
+        .collect()
 }

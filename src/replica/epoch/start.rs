@@ -48,7 +48,7 @@ pub struct DiskContents {
     epoch: Arc<ActiveEpoch>,
     records: Vec<VerifiedRecord>,
     /// The epoch proofs from epoch 0 to `epoch`.
-    links: Vec<Arc<EpochProof>>,
+    epoch_proofs: Vec<Arc<EpochProof>>,
     states: BTreeMap<Seq, Tree>,
 }
 
@@ -60,17 +60,17 @@ impl DiskContents {
     pub fn verify<S: Scheme>(
         genesis: Arc<VerifiedGenesis>,
         records: Vec<Record>,
-        mut links: Vec<EpochProof>,
+        mut epoch_proofs: Vec<EpochProof>,
         states: BTreeMap<Seq, Tree>,
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
     ) -> Result<DiskContents, StartError> {
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
         // A crash may have come between the last proof and the log of its epoch.
-        links.truncate(count);
+        epoch_proofs.truncate(count);
         let first = ActiveEpoch::first(genesis);
-        let chain = verifier_for(&first).chain(links).map_err(StartError::Links)?;
+        let chain = verifier_for(&first).chain(epoch_proofs).map_err(StartError::EpochProofs)?;
         if chain.len() < count {
-            return Err(StartError::Links(Reject::NotHere));
+            return Err(StartError::EpochProofs(Reject::NotHere));
         }
         let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
         let verifier = verifier_for(&epoch);
@@ -79,8 +79,8 @@ impl DiskContents {
                 .map_err(|reject| StartError::Record { index, reject })
         };
         let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
-        let links = chain.into_iter().map(|verified| verified.link).collect();
-        Ok(DiskContents { epoch, records, links, states })
+        let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
+        Ok(DiskContents { epoch, records, epoch_proofs, states })
     }
 
     /// The epoch of the log; epoch 0 for a new log.
@@ -94,10 +94,10 @@ impl DiskContents {
 pub enum StartError {
     /// An epoch proof is invalid or missing.
     #[error(
-        "the links between epochs in the data directory are invalid ({0:?}): the disk is damaged; \
+        "the epoch proofs in the data directory are invalid ({0:?}): the disk is damaged; \
          start the node once with 'quorate node --recover'"
     )]
-    Links(Reject),
+    EpochProofs(Reject),
     /// A record of the log is invalid.
     #[error(
         "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
@@ -186,7 +186,7 @@ impl Replica {
             participation: Participation::AwaitingNextEpoch,
             start_nonce: options.nonce,
             voting_keys,
-            links: disk.links,
+            epoch_proofs: disk.epoch_proofs,
             vote_guard: VoteGuard::new(disk.epoch.id(), signer),
             agreed_timers: AgreedTimers::new(executor.state(), now.instant),
             executor,
@@ -277,11 +277,11 @@ impl Replica {
     }
 
     /// The certificate of the stable checkpoint. Until the members have signed the start of an epoch again, the
-    /// link to the epoch has it.
+    /// proof of the epoch has it.
     fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
-        let link = self.links.last().filter(|_| self.stable() == self.epoch.start());
+        let epoch_proof = self.epoch_proofs.last().filter(|_| self.stable() == self.epoch.start());
         let known = self.checkpoints.certificate.clone();
-        known.or_else(|| link.map(|link| Verified::of_link(link)))
+        known.or_else(|| epoch_proof.map(|epoch_proof| Verified::of_epoch_proof(epoch_proof)))
     }
 
     /// Reports a divergence if the state on disk is damaged and differs from its certificate.

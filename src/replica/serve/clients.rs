@@ -32,7 +32,7 @@ impl Replica {
             }
             VerifiedClientMessage::Session(nonce) => self.on_query(from, Query::Session(nonce)),
             VerifiedClientMessage::Receipt(number) => self.on_receipt(from, number),
-            VerifiedClientMessage::EpochProofs(epoch) => self.on_client_links(from, epoch),
+            VerifiedClientMessage::EpochProofs(epoch) => self.on_client_epoch_proofs(from, epoch),
             VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
         }
     }
@@ -142,8 +142,10 @@ impl Replica {
     /// Until the members have signed the start of an epoch again, it is that of the epoch before.
     fn stable_proof(&self) -> (Option<Verified<CheckpointCertificate>>, Epoch) {
         let epoch = self.epoch.number();
-        match (&self.checkpoints.certificate, self.links.last()) {
-            (None, Some(link)) => (Some(Verified::of_link(link)), Epoch(epoch.0 - 1)),
+        match (&self.checkpoints.certificate, self.epoch_proofs.last()) {
+            (None, Some(epoch_proof)) => {
+                (Some(Verified::of_epoch_proof(epoch_proof)), Epoch(epoch.0 - 1))
+            }
             (certificate, _) => (certificate.clone(), epoch),
         }
     }

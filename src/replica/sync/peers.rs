@@ -25,8 +25,8 @@ struct Peer {
     heard: Option<Instant>,
     /// When this replica last answered its status.
     helped: Option<Instant>,
-    /// When this replica last sent it the links to this epoch.
-    links_sent: Option<Instant>,
+    /// When this replica last sent it the proofs of this epoch.
+    epoch_proofs_sent: Option<Instant>,
     /// When this replica last repeated a view-change or new-view to it.
     view_repeated: Instant,
     /// When this replica may send it batches again.
@@ -174,12 +174,17 @@ impl Peers {
 
     // Latest messages.
 
-    /// Whether to send a peer the links to this epoch now: once per `pause`.
-    pub(crate) fn try_send_links(&mut self, to: ReplicaId, now: Instant, pause: Span) -> bool {
+    /// Whether to send a peer the proofs of this epoch now: once per `pause`.
+    pub(crate) fn try_send_epoch_proofs(
+        &mut self,
+        to: ReplicaId,
+        now: Instant,
+        pause: Span,
+    ) -> bool {
         let peer = self.peers.entry(to).or_default();
-        let is_due = peer.links_sent.is_none_or(|sent| now.since(sent) >= pause);
+        let is_due = peer.epoch_proofs_sent.is_none_or(|sent| now.since(sent) >= pause);
         if is_due {
-            peer.links_sent = Some(now);
+            peer.epoch_proofs_sent = Some(now);
         }
         is_due
     }

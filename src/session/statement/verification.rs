@@ -1,6 +1,6 @@
 //! Verifies files with only the genesis, and returns the facts that they prove.
 
-use crate::links::verifier_after;
+use crate::epoch_proofs::verifier_after;
 use crate::proved::{InvalidProof, SavedProof};
 use crate::receipt::{self, InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
@@ -90,7 +90,8 @@ fn verify_proof<S: Scheme>(
     verifier: &Verifier<S>,
     proof: SavedProof,
 ) -> Result<ProvedKeys, InvalidProof> {
-    let verifier = verifier_after(verifier, &proof.links).map_err(InvalidProof::Links)?;
+    let verifier =
+        verifier_after(verifier, &proof.epoch_proofs).map_err(InvalidProof::EpochProofs)?;
     let query = proof.operation.clone();
     let answer = proof.verify_in_epoch(&verifier, &KeyValue)?;
     // The content has just been verified, for the range that the same query selects in it.
@@ -122,8 +123,8 @@ pub fn verify_evidence_record<S: Scheme>(
     verifier: &Verifier<S>,
     record: &SavedEvidence,
 ) -> Result<ProvedConflict, VerifyError> {
-    let SavedEvidence { links, evidence } = record;
-    let verifier = verifier_after(verifier, links).map_err(VerifyError::Evidence)?;
+    let SavedEvidence { epoch_proofs, evidence } = record;
+    let verifier = verifier_after(verifier, epoch_proofs).map_err(VerifyError::Evidence)?;
     let evidence = verifier.evidence(evidence.clone()).map_err(VerifyError::Evidence)?;
     let epoch = verifier.epoch();
     let key = epoch.voting_key(evidence.accused());

@@ -9,7 +9,7 @@ use quorate_core::wire;
 use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::epoch::PROTOCOL;
-use quorate_message::verify::MAX_LINKS;
+use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{ActiveEpoch, Configuration, EpochProof, Signed};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
@@ -37,8 +37,8 @@ fn next(epoch: &ActiveEpoch) -> Configuration {
     next
 }
 
-/// The link to an epoch, made at the checkpoint `at` of the epoch before.
-fn link_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> EpochProof {
+/// The epoch proof to an epoch, made at the checkpoint `at` of the epoch before.
+fn epoch_proof_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> EpochProof {
     let key = system_key(CONFIGURATION);
     let mut tree = state("value");
     tree.put(&key, wire::encode(configuration).into(), configuration.start);
@@ -49,17 +49,18 @@ fn link_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> Epoc
     }
 }
 
-/// The epochs from 0 to `last`, and the links between them.
+/// The epochs from 0 to `last`, and the epoch proofs between them.
 fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<EpochProof>) {
     let genesis = genesis(4).checked().expect("a valid genesis");
-    let (mut epochs, mut links) = (vec![ActiveEpoch::first(Arc::clone(&genesis))], Vec::new());
+    let (mut epochs, mut epoch_proofs) =
+        (vec![ActiveEpoch::first(Arc::clone(&genesis))], Vec::new());
     for _ in 0..last {
         let before = epochs.last().expect("epoch 0");
         let configuration = next(before);
-        links.push(link_at(configuration.start, before, &configuration));
+        epoch_proofs.push(epoch_proof_at(configuration.start, before, &configuration));
         epochs.push(before.followed_by(configuration).expect("a valid configuration"));
     }
-    (epochs, links)
+    (epochs, epoch_proofs)
 }
 
 /// The receipt of a correct replica for the first operation.
@@ -69,12 +70,12 @@ fn receipt(epoch: &ActiveEpoch, by: u16) -> ToClient {
     ToClient::Receipt(epoch.number(), signed)
 }
 
-fn links_message(links: &[EpochProof]) -> ToClient {
-    ToClient::EpochProofs(links.to_vec().into())
+fn epoch_proofs_message(epoch_proofs: &[EpochProof]) -> ToClient {
+    ToClient::EpochProofs(epoch_proofs.to_vec().into())
 }
 
-/// Takes the outgoing questions for links: the replicas and the latest known epochs.
-fn asked_for_links(client: &mut TestClient) -> Vec<(Recipient, u64)> {
+/// Takes the outgoing questions for epoch proofs: the replicas and the latest known epochs.
+fn asked_for_epoch_proofs(client: &mut TestClient) -> Vec<(Recipient, u64)> {
     let outgoing = client.session.take_outgoing().into_iter();
     let asked = outgoing.filter_map(|(to, message)| match message {
         ClientMessage::EpochProofs(epoch) => Some((to, epoch.0)),
@@ -89,35 +90,35 @@ fn one(replica: u16) -> Recipient {
 
 #[test]
 fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
-    let (epochs, links) = chain(2);
+    let (epochs, epoch_proofs) = chain(2);
     let (mut client, _) = TestClient::with_executed_operation();
     client.session.take_outgoing();
     for by in [0, 0, 1] {
         assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Err(Reject::OtherEpoch));
     }
-    assert_eq!(asked_for_links(&mut client), [(one(0), 0), (one(1), 0)]);
-    assert_eq!(client.deliver(0, links_message(&links)), Ok(()));
-    assert_eq!(client.deliver(1, links_message(&links)), Err(Reject::OldCertificate));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), 0), (one(1), 0)]);
+    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Ok(()));
+    assert_eq!(client.deliver(1, epoch_proofs_message(&epoch_proofs)), Err(Reject::OldCertificate));
     assert_eq!(client.wait_for_deadline(), Span(0), "the receipts are due again");
     assert_eq!(client.questions().len(), 4);
     for by in [0, 1, 2] {
         assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Ok(()));
     }
     let saved = client.only_receipts().2.expect("three replicas signed").remove(0);
-    assert_eq!(saved.links.0, links);
+    assert_eq!(saved.epoch_proofs.0, epoch_proofs);
     let read = Receipt::from_bytes(&saved.to_bytes()).expect("a receipt");
     assert_eq!(verify(&verifier(4), &read).map(|proved| proved.seq), Ok(Seq(9)));
 
-    for wrong in [&links[..1], &[]] {
+    for wrong in [&epoch_proofs[..1], &[]] {
         let mut changed = read.clone();
-        changed.links = wrong.to_vec().into();
+        changed.epoch_proofs = wrong.to_vec().into();
         let verdict = verify(&verifier(4), &changed);
         assert_eq!(verdict, Err(InvalidReceipt::Certificate(Reject::BadSignature)));
     }
     let mut changed = read;
-    changed.links.0.swap(0, 1);
+    changed.epoch_proofs.0.swap(0, 1);
     let verdict = verify(&verifier(4), &changed);
-    assert_eq!(verdict, Err(InvalidReceipt::Links(Reject::BadSignature)));
+    assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(Reject::BadSignature)));
 }
 
 /// CL-13: the members of the former epoch may all be behind.
@@ -127,7 +128,7 @@ fn refusals_of_two_epochs_do_not_count_together() {
     client.submit(&["a"]);
     let refusal = |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), Refusal::Unlisted);
     assert_eq!(client.deliver(2, refusal(1)), Err(Reject::OtherEpoch));
-    assert_eq!(client.deliver(2, links_message(&chain(1).1)), Ok(()));
+    assert_eq!(client.deliver(2, epoch_proofs_message(&chain(1).1)), Ok(()));
     assert_eq!(client.deliver(3, refusal(0)), Err(Reject::OtherEpoch));
     for by in [0, 1, 2] {
         assert_eq!(client.outcomes(), []);
@@ -141,7 +142,7 @@ fn refusals_of_two_epochs_do_not_count_together() {
 
 #[test]
 fn receipts_of_two_epochs_do_not_count_together() {
-    let (epochs, links) = chain(1);
+    let (epochs, epoch_proofs) = chain(1);
     let mut client = TestClient::new();
     client.request_receipt();
     for by in [0, 1] {
@@ -149,7 +150,7 @@ fn receipts_of_two_epochs_do_not_count_together() {
     }
     assert_eq!(client.deliver(2, receipt(&epochs[1], 2)), Err(Reject::OtherEpoch));
     client.session.take_outgoing();
-    assert_eq!(client.deliver(2, links_message(&links)), Ok(()));
+    assert_eq!(client.deliver(2, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(client.wait_for_deadline(), Span(0));
     assert_eq!(client.questions(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
     assert_eq!(client.deliver(3, receipt(&epochs[0], 3)), Err(Reject::OtherEpoch));
@@ -163,7 +164,7 @@ fn receipts_of_two_epochs_do_not_count_together() {
 
 #[test]
 fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
-    let (epochs, links) = chain(2);
+    let (epochs, epoch_proofs) = chain(2);
     let tree = state("value");
     let keys = [0, 1, 2].map(|replica| voting_key(Epoch(2), replica));
     let prove = |key: &[u8]| tree.prove(&KeyRange::single(key));
@@ -178,8 +179,8 @@ fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
     read_proved(&mut client, "key", Freshness::default());
     assert_eq!(asked(&mut client), [FIRST]);
     assert_eq!(client.deliver(FIRST, answer.clone()), Err(Reject::OtherEpoch));
-    assert_eq!(asked_for_links(&mut client), [(one(FIRST), 0)]);
-    assert_eq!(client.deliver(FIRST, links_message(&links)), Ok(()));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(FIRST), 0)]);
+    assert_eq!(client.deliver(FIRST, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(asked(&mut client), [FIRST], "the question is repeated");
     assert_eq!(client.deliver(FIRST, answer), Ok(()));
     let TicketOutcome::Read(ReadResponse { how: ReadSource::Proved(proved), result }) =
@@ -191,69 +192,76 @@ fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
     let saved = SavedProof::new(ME, operation, &proved).to_bytes();
     let read = SavedProof::from_bytes(&saved).expect("a proof").expect("a valid encoding");
     let verified = read.clone().verify(&verifier(4), &KeyValue).expect("the proof is valid");
-    assert_eq!((verified.result, verified.links.0), (result, links));
-    let without_links = SavedProof { links: List::default(), ..read };
-    let verdict = without_links.verify(&verifier(4), &KeyValue);
+    assert_eq!((verified.result, verified.epoch_proofs.0), (result, epoch_proofs));
+    let without_epoch_proofs = SavedProof { epoch_proofs: List::default(), ..read };
+    let verdict = without_epoch_proofs.verify(&verifier(4), &KeyValue);
     assert_eq!(verdict, Err(InvalidProof::Certificate(Reject::BadSignature)));
 }
 
 #[test]
-fn forged_links_are_rejected() {
-    let (epochs, links) = chain(2);
-    let later = link_at(Seq(2 * CHECKPOINT.0), &epochs[0], &next(&epochs[0]));
-    let mut two_signers = links[0].clone();
+fn forged_epoch_proofs_are_rejected() {
+    let (epochs, epoch_proofs) = chain(2);
+    let later = epoch_proof_at(Seq(2 * CHECKPOINT.0), &epochs[0], &next(&epochs[0]));
+    let mut two_signers = epoch_proofs[0].clone();
     let certificate = &two_signers.certificate;
     let members = List(certificate.endorsements()[..2].to_vec());
     let parts = wire::encode(&(certificate.seq(), certificate.digest(), members));
     two_signers.certificate = wire::decode(&parts, wire::MAX_BYTES).expect("the parts are those");
-    let mut other_state = links[0].clone();
-    other_state.configuration = links[1].configuration.clone();
+    let mut other_state = epoch_proofs[0].clone();
+    other_state.configuration = epoch_proofs[1].configuration.clone();
     let skipping = Configuration { epoch: Epoch(2), ..next(&epochs[0]) };
-    let skipping = link_at(skipping.start, &epochs[0], &skipping);
+    let skipping = epoch_proof_at(skipping.start, &epochs[0], &skipping);
 
     let (mut client, _) = TestClient::with_executed_operation();
-    assert_eq!(client.deliver(0, links_message(&links)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Err(Reject::Unrequested));
     assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
     let forgeries = [
-        ("wrong order", vec![links[1].clone(), links[0].clone()], Reject::BadSignature),
-        ("first link missing", vec![links[1].clone()], Reject::BadSignature),
-        ("start is not the certificate's number", vec![later], Reject::BadLink),
+        (
+            "wrong order",
+            vec![epoch_proofs[1].clone(), epoch_proofs[0].clone()],
+            Reject::BadSignature,
+        ),
+        ("first link missing", vec![epoch_proofs[1].clone()], Reject::BadSignature),
+        ("start is not the certificate's number", vec![later], Reject::BadEpochProof),
         ("too few signatures", vec![two_signers], Reject::BadCertificate),
-        ("configuration of another state", vec![other_state], Reject::BadLink),
-        ("not the next epoch", vec![skipping], Reject::BadLink),
+        ("configuration of another state", vec![other_state], Reject::BadEpochProof),
+        ("not the next epoch", vec![skipping], Reject::BadEpochProof),
         ("no links", vec![], Reject::OldCertificate),
-        ("too many links", vec![links[0].clone(); MAX_LINKS + 1], Reject::TooLarge),
+        ("too many links", vec![epoch_proofs[0].clone(); MAX_EPOCH_PROOFS + 1], Reject::TooLarge),
     ];
     for (what, forged, reject) in forgeries {
-        assert_eq!(client.deliver(0, links_message(&forged)), Err(reject), "{what}");
+        assert_eq!(client.deliver(0, epoch_proofs_message(&forged)), Err(reject), "{what}");
         // Each question allows one answer.
-        assert_eq!(client.deliver(0, links_message(&links)), Err(Reject::Unrequested));
+        assert_eq!(
+            client.deliver(0, epoch_proofs_message(&epoch_proofs)),
+            Err(Reject::Unrequested)
+        );
         client.wait(Span(100));
         assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
     }
-    assert_eq!(client.deliver(0, links_message(&links)), Ok(()));
+    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Ok(()));
 }
 
 #[test]
 fn long_chain_is_requested_in_parts() {
-    let (epochs, links) = chain(MAX_LINKS as u64 + 1);
+    let (epochs, epoch_proofs) = chain(MAX_EPOCH_PROOFS as u64 + 1);
     let (mut client, _) = TestClient::with_executed_operation();
     let last = epochs.last().expect("an epoch");
     assert_eq!(client.deliver(0, receipt(last, 0)), Err(Reject::OtherEpoch));
-    assert_eq!(asked_for_links(&mut client), [(one(0), 0)]);
-    assert_eq!(client.deliver(0, links_message(&links[..MAX_LINKS])), Ok(()));
-    assert_eq!(asked_for_links(&mut client), [(one(0), MAX_LINKS as u64)]);
-    assert_eq!(client.deliver(0, links_message(&links[MAX_LINKS..])), Ok(()));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), 0)]);
+    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs[..MAX_EPOCH_PROOFS])), Ok(()));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), MAX_EPOCH_PROOFS as u64)]);
+    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs[MAX_EPOCH_PROOFS..])), Ok(()));
     assert_eq!(client.deliver(0, receipt(last, 0)), Ok(()));
 }
 
 #[test]
-fn unanswered_question_for_links_is_repeated_once_per_interval() {
+fn unanswered_question_for_epoch_proofs_is_repeated_once_per_interval() {
     let (epochs, _) = chain(1);
     let (mut client, _) = TestClient::with_executed_operation();
     for (pause, expected) in [(Span(0), 1), (Span(99), 0), (Span(1), 1), (Span(50), 0)] {
         client.wait(pause);
         assert_eq!(client.deliver(0, receipt(&epochs[1], 0)), Err(Reject::OtherEpoch));
-        assert_eq!(asked_for_links(&mut client).len(), expected, "after {pause:?}");
+        assert_eq!(asked_for_epoch_proofs(&mut client).len(), expected, "after {pause:?}");
     }
 }

@@ -222,8 +222,8 @@ fn rejects_proved_read_of_unprovable_operation() {
 /// Verifies a proof of epoch 0 with only the genesis.
 fn verify(parts: ProofParts, operation: &Blob) -> Result<ProvedAnswer, InvalidProof> {
     let (certificate, content, protocol) = parts;
-    let (operation, links) = (operation.clone(), List::default());
-    let proof = SavedProof { client: ME, operation, links, certificate, content, protocol };
+    let (operation, epoch_proofs) = (operation.clone(), List::default());
+    let proof = SavedProof { client: ME, operation, epoch_proofs, certificate, content, protocol };
     let verifier = Verifier::new(genesis(4).checked().expect("a valid genesis"), Ed25519);
     proof.verify(&verifier, &KeyValue)
 }

@@ -398,7 +398,7 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
     let receipt = Receipt {
         request: Signed::sign(request, &cluster, &second),
         result: "fine".into(),
-        links: List::default(),
+        epoch_proofs: List::default(),
         certificate: certificate(body(0, 1, 9, "a", "fine"), members.to_vec()),
     };
     let verifier = Verifier::new(both.checked().expect("a valid genesis"), Ed25519);
@@ -542,7 +542,7 @@ proptest! {
         let receipt = Receipt {
             request: Signed::sign(request, &genesis(replicas).cluster(), &client_key()),
             result: "a lie".into(),
-            links: List::default(),
+            epoch_proofs: List::default(),
             certificate: certificate(lie, members),
         };
         prop_assert!(matches!(

@@ -264,7 +264,7 @@ impl Visit for PeerMessage {
             }
             PeerMessage::StartAnswer(answer) => answer.visit(visitor),
             PeerMessage::Evidence(evidence) => evidence.visit(visitor),
-            PeerMessage::EpochProofs(links) => links.visit(visitor),
+            PeerMessage::EpochProofs(epoch_proofs) => epoch_proofs.visit(visitor),
             PeerMessage::Status(_)
             | PeerMessage::Fetch(_)
             | PeerMessage::Part(_, _, _)
@@ -281,7 +281,7 @@ impl Visit for ToClient {
                 certificate.visit(visitor)
             }
             ToClient::Receipt(_, receipt) => receipt.visit(visitor),
-            ToClient::EpochProofs(links) => links.visit(visitor),
+            ToClient::EpochProofs(epoch_proofs) => epoch_proofs.visit(visitor),
             ToClient::Confirmed(_, confirmation) => confirmation.visit(visitor),
             ToClient::Reply(_)
             | ToClient::NotReady(_)

@@ -417,7 +417,7 @@ impl Checker {
         let is_correct = match &answer.how {
             ReadSource::Proved(proved) => {
                 let seq = proved.seq().0;
-                let epoch = Epoch(proved.links.len() as u64);
+                let epoch = Epoch(proved.epoch_proofs.len() as u64);
                 let claim = ledger::checkpoint_claim(epoch, &proved.certificate);
                 self.check_claim(ReplicaId(u16::MAX), &claim, self.quorum(epoch));
                 let summary = self.replay.summary(seq);
@@ -458,7 +458,7 @@ impl Checker {
             && (certificate.seq().0, certificate.result()) == (seq, result)
             && receipt.result == done.result;
         let members: BTreeSet<ReplicaId> = certificate.voters().collect();
-        let epoch = Epoch(receipt.links.len() as u64);
+        let epoch = Epoch(receipt.epoch_proofs.len() as u64);
         let may_lie = |id: &ReplicaId| self.may_sign_anything(*id, epoch);
         let said =
             |id: &ReplicaId| self.receipts.contains(&(*id, client, number, seq, operation, result));

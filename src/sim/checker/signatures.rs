@@ -52,14 +52,16 @@ impl Checker {
         audit.verdict
     }
 
-    /// Verifies the links that follow an epoch, in order (EP-8).
-    fn audit_links(&self, after: Epoch, links: &[EpochProof]) -> Result<(), String> {
-        let new = links.iter().skip_while(|link| link.certificate.seq().0 <= self.start_of(after));
+    /// Verifies the epoch proofs that follow an epoch, in order (EP-8).
+    fn audit_epoch_proofs(&self, after: Epoch, epoch_proofs: &[EpochProof]) -> Result<(), String> {
+        let new = epoch_proofs
+            .iter()
+            .skip_while(|epoch_proof| epoch_proof.certificate.seq().0 <= self.start_of(after));
         let epochs = (after.0..).map(Epoch).take_while(|e| self.epochs.known.contains_key(e));
-        epochs.zip(new).try_for_each(|(epoch, link)| {
-            let claim = ledger::checkpoint_claim(epoch, &link.certificate);
+        epochs.zip(new).try_for_each(|(epoch, epoch_proof)| {
+            let claim = ledger::checkpoint_claim(epoch, &epoch_proof.certificate);
             self.validate_claim(&claim, self.quorum(epoch))?;
-            self.audit(epoch, link)
+            self.audit(epoch, epoch_proof)
         })
     }
 
@@ -69,7 +71,7 @@ impl Checker {
             PeerMessage::Propose(proposal, _) => self.audit(epoch, proposal),
             PeerMessage::Decided(certificate, _) => self.audit(epoch, certificate),
             PeerMessage::Batch(_) => Ok(()),
-            PeerMessage::EpochProofs(links) => self.audit_links(epoch, links),
+            PeerMessage::EpochProofs(epoch_proofs) => self.audit_epoch_proofs(epoch, epoch_proofs),
             // Only the outer signatures count: the bodies of a faulty replica may break any rule.
             PeerMessage::Evidence(evidence) => {
                 let is_valid =
@@ -85,7 +87,7 @@ impl Checker {
     /// Checks a message that a client did not reject. `known` was its latest epoch before.
     pub fn check_accepted(&mut self, client: ClientId, known: Epoch, message: &ToClient) {
         let verdict = match message {
-            ToClient::EpochProofs(links) => self.audit_links(known, links),
+            ToClient::EpochProofs(epoch_proofs) => self.audit_epoch_proofs(known, epoch_proofs),
             ToClient::Proved { epoch, .. }
             | ToClient::Receipt(epoch, _)
             | ToClient::Confirmed(epoch, _) => self.audit(*epoch, message),

@@ -191,14 +191,15 @@ impl World {
         if !recover && is_listed && !has_secret {
             return self.start(host, true);
         }
-        let Found { records, states, links } = found;
+        let Found { records, states, epoch_proofs } = found;
         self.checker.record_restored_log(node.id, &records);
         let random = Digest::of(&node.random.any().to_le_bytes()).0;
         let first_secret = node.first_secret.clone().filter(|_| !recover);
         let executed = states.keys().next_back().copied().unwrap_or_default();
         let (genesis, signatures) = (Arc::clone(&self.genesis), self.plan.signatures);
         let verifier_for = |epoch: &Arc<_>| Verifier::for_epoch(Arc::clone(epoch), signatures);
-        let disk = match DiskContents::verify(genesis, records, links, states, verifier_for) {
+        let disk = match DiskContents::verify(genesis, records, epoch_proofs, states, verifier_for)
+        {
             Ok(disk) => disk,
             // A replica with a damaged log may have signed messages that others reject.
             Err(StartError::Record { .. }) if node.disk_status != DiskStatus::Intact => {
@@ -393,7 +394,7 @@ impl World {
             self.checker.check_erased_secrets(node.id, &compaction.head);
             self.checker.record_compaction(node.id);
         }
-        node.disk.add_links(parts.links);
+        node.disk.add_epoch_proofs(parts.epoch_proofs);
         if let Err(error) = node.disk.append(parts.compaction, parts.records) {
             return self.handle_disk_failure(host, &error);
         }

@@ -1,8 +1,8 @@
 //! Tests of the verifier's rules: for each, a message that just keeps it and one that breaks it.
 
 mod certificates;
+mod epoch_proofs;
 mod evidence;
-mod links;
 mod requests;
 mod together;
 mod views;

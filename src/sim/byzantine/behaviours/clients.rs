@@ -135,7 +135,7 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
     }
 }
 
-/// Sends proofs of other states or keys, damaged proofs and links, and invalid certificates.
+/// Sends proofs of other states or keys, damaged proofs and epoch proofs, and invalid certificates.
 #[derive(Default)]
 pub(super) struct Prover {
     earlier: Vec<(Proof, Proof)>,

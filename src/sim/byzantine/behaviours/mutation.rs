@@ -197,9 +197,10 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
                 bodies.map(|ended| TimerReport { ended: List(ended), ..report.body.clone() });
             resigned(sender, bodies.collect(), PeerMessage::TimerReport)
         }
-        PeerMessage::EpochProofs(links) => {
-            lists(links).into_iter().map(|links| PeerMessage::EpochProofs(List(links))).collect()
-        }
+        PeerMessage::EpochProofs(epoch_proofs) => lists(epoch_proofs)
+            .into_iter()
+            .map(|epoch_proofs| PeerMessage::EpochProofs(List(epoch_proofs)))
+            .collect(),
         PeerMessage::Evidence(evidence) => {
             evidence_variants(evidence).into_iter().map(PeerMessage::Evidence).collect()
         }

@@ -1,30 +1,30 @@
-//! Tests of the links between epochs (EP-1, EP-8).
+//! Tests of the epoch proofs (EP-1, EP-8).
 
 use super::{clusters, refused};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire::List;
-use quorate_message::verify::MAX_LINKS;
+use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{Configuration, EpochProof, PeerMessage, Reject};
 use world::Cluster;
 use world::certificates::digest;
 
-fn judge(cluster: &Cluster, links: Vec<EpochProof>) -> Result<(), Reject> {
-    cluster.verifier.peer(PeerMessage::EpochProofs(List(links))).map(drop)
+fn judge(cluster: &Cluster, epoch_proofs: Vec<EpochProof>) -> Result<(), Reject> {
+    cluster.verifier.peer(PeerMessage::EpochProofs(List(epoch_proofs))).map(drop)
 }
 
 #[test]
-fn links_lead_from_one_epoch_to_the_next() {
+fn epoch_proofs_lead_from_one_epoch_to_the_next() {
     for cluster in clusters() {
-        let (second, first_link) = cluster.next_epoch(40);
-        let (third, second_link) = second.next_epoch(80);
-        let links = vec![first_link.clone(), second_link.clone()];
-        let checked = cluster.verifier.chain(links).expect("valid links");
+        let (second, first_epoch_proof) = cluster.next_epoch(40);
+        let (third, second_epoch_proof) = second.next_epoch(80);
+        let epoch_proofs = vec![first_epoch_proof.clone(), second_epoch_proof.clone()];
+        let checked = cluster.verifier.chain(epoch_proofs).expect("valid links");
         assert_eq!(checked[0].epoch, second.epoch);
         assert_eq!(checked[1].epoch, third.epoch);
-        assert_eq!(judge(&second, vec![second_link.clone()]), Ok(()));
-        // The second link is signed with the keys of the second epoch.
-        assert_eq!(judge(&cluster, vec![second_link]), Err(Reject::BadSignature));
-        assert_eq!(judge(&second, vec![first_link]), Err(Reject::BadSignature));
+        assert_eq!(judge(&second, vec![second_epoch_proof.clone()]), Ok(()));
+        // The second epoch proof is signed with the keys of the second epoch.
+        assert_eq!(judge(&cluster, vec![second_epoch_proof]), Err(Reject::BadSignature));
+        assert_eq!(judge(&second, vec![first_epoch_proof]), Err(Reject::BadSignature));
     }
 }
 
@@ -38,7 +38,7 @@ fn rejects_configuration_that_does_not_follow() {
     let cluster = Cluster::of(4);
     let valid = same_keys(&cluster);
     let verdict = |configuration: &Configuration| {
-        judge(&cluster, vec![cluster.link_to(configuration, configuration.start.0)])
+        judge(&cluster, vec![cluster.epoch_proof_to(configuration, configuration.start.0)])
     };
     assert_eq!(verdict(&valid), Ok(()));
     let (other, _) = cluster.next_epoch(40);
@@ -48,26 +48,26 @@ fn rejects_configuration_that_does_not_follow() {
         Configuration { members: valid.members.iter().take(3).cloned().collect(), ..valid.clone() },
     ];
     for configuration in wrong {
-        assert_eq!(verdict(&configuration), Err(Reject::BadLink), "{configuration:?}");
+        assert_eq!(verdict(&configuration), Err(Reject::BadEpochProof), "{configuration:?}");
     }
     // Later states of the epoch have the same configuration.
-    let later = cluster.link_to(&valid, 48);
-    assert_eq!(judge(&cluster, vec![later]), Err(Reject::BadLink));
+    let later = cluster.epoch_proof_to(&valid, 48);
+    assert_eq!(judge(&cluster, vec![later]), Err(Reject::BadEpochProof));
 }
 
 #[test]
-fn rejects_too_many_links() {
-    let (cluster, mut links) = (Cluster::of(4), Vec::new());
+fn rejects_too_many_epoch_proofs() {
+    let (cluster, mut epoch_proofs) = (Cluster::of(4), Vec::new());
     let mut last = cluster.clone();
-    for epoch in 1..=MAX_LINKS as u64 + 1 {
-        let (next, link) = last.next_epoch(40 * epoch);
+    for epoch in 1..=MAX_EPOCH_PROOFS as u64 + 1 {
+        let (next, epoch_proof) = last.next_epoch(40 * epoch);
         last = next;
-        links.push(link);
+        epoch_proofs.push(epoch_proof);
     }
-    assert_eq!(judge(&cluster, links.clone()), Err(Reject::TooLarge));
-    assert!(cluster.verifier.chain(links.clone()).is_ok());
-    links.pop();
-    assert_eq!(judge(&cluster, links), Ok(()));
+    assert_eq!(judge(&cluster, epoch_proofs.clone()), Err(Reject::TooLarge));
+    assert!(cluster.verifier.chain(epoch_proofs.clone()).is_ok());
+    epoch_proofs.pop();
+    assert_eq!(judge(&cluster, epoch_proofs), Ok(()));
     assert_eq!(judge(&cluster, Vec::new()), Err(Reject::TooLarge));
 }
 
@@ -79,8 +79,8 @@ fn votes_and_next_keys_are_valid_in_one_epoch() {
         assert!(cluster.verifier.peer(vote.clone()).is_ok());
         assert_eq!(refused(next.verifier.peer(vote)), Reject::BadSignature);
         // The replica keeps its key, and still signs for another epoch.
-        let link = cluster.link_to(&same_keys(&cluster), 40);
-        let same = cluster.verifier.chain(vec![link]).expect("a valid link").remove(0);
+        let epoch_proof = cluster.epoch_proof_to(&same_keys(&cluster), 40);
+        let same = cluster.verifier.chain(vec![epoch_proof]).expect("a valid link").remove(0);
         let same = cluster.in_epoch(&same.epoch);
         let vote = PeerMessage::Commit(same.commit(1, 0, 1, digest("a")));
         assert_eq!(same.epoch.voting_key(ReplicaId(1)), cluster.epoch.voting_key(ReplicaId(1)));

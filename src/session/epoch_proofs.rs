@@ -1,17 +1,17 @@
-//! Verifies saved links, which lead from the genesis to an epoch (EP-9).
+//! Verifies saved epoch proofs, which lead from the genesis to an epoch (EP-9).
 
 use quorate_core::crypto::Scheme;
 use quorate_message::{EpochProof, Reject, Verifier};
 use std::sync::Arc;
 
-/// Verifies the links from epoch 0 on. Returns the verifier of the epoch to which they lead.
+/// Verifies the epoch proofs from epoch 0 on. Returns the verifier of the epoch to which they lead.
 ///
 /// `first` is the verifier of epoch 0, which knows only the genesis.
 pub fn verifier_after<'a, S: Scheme>(
     first: &'a Verifier<S>,
-    links: &[EpochProof],
+    epoch_proofs: &[EpochProof],
 ) -> Result<Verifier<&'a S>, Reject> {
-    let last = first.chain(links.to_vec())?.pop();
+    let last = first.chain(epoch_proofs.to_vec())?.pop();
     let epoch = last.map_or_else(|| Arc::clone(first.epoch()), |last| last.epoch);
     Ok(Verifier::for_epoch(epoch, first.scheme()))
 }
