@@ -8,9 +8,9 @@ use super::access::{
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_core::hex::hex;
 use quorate_core::wire::Blob;
 use quorate_kv::{Item, Range};
-use quorate_net::status::hex;
 use quorate_session::ReadSource;
 use quorate_state::KeyRange;
 use serde_json::{Value, json};

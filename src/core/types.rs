@@ -3,6 +3,7 @@
 //! Constructors are explicit (`Seq(3)`). Arithmetic saturates or is checked, because peers choose
 //! some of the numbers.
 
+use crate::hex::hex;
 use bincode::{Decode, Encode};
 use std::fmt;
 use std::time::Duration;
@@ -300,13 +301,13 @@ impl Digest {
 
     /// The first eight hexadecimal digits, for display.
     pub fn short(&self) -> String {
-        self.0[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(&self.0[..4])
     }
 }
 
 impl fmt::Display for Digest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+        out.write_str(&hex(&self.0))
     }
 }
 

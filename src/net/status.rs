@@ -2,6 +2,7 @@
 //!
 //! The names of the fields are part of the interface: they are the names in the JSON.
 
+use quorate_core::hex::unhex;
 use quorate_core::wire::{self, List};
 use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
@@ -361,26 +362,6 @@ impl EvidenceSummary {
         };
         EvidenceSummary { replica: evidence.accused().0, kind: kind.to_owned() }
     }
-}
-
-/// Writes bytes in hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-        text
-    })
-}
-
-/// Decodes hexadecimal digits.
-pub fn unhex(hex: &str) -> Option<Vec<u8>> {
-    let digits = hex.as_bytes();
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-    let digit =
-        |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-    digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
 /// The status of an idle replica in view 0, except for the given fields.

@@ -2,13 +2,14 @@
 
 use super::Published;
 use bytes::Bytes;
+use quorate_core::hex::hex;
 use quorate_core::wire::{self, List};
 use quorate_message::genesis::PROTOCOL_VERSIONS;
 use quorate_message::{EpochProof, Evidence, SavedEvidence, Verified};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
     self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
-    Role, RunState, Status, hex,
+    Role, RunState, Status,
 };
 use quorate_replica::{NextEpoch, Participation, Replica};
 use quorate_storage::StorageError;

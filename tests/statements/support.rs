@@ -1,6 +1,7 @@
 //! A cluster that signs files, and the changes of their bytes.
 
 use quorate_core::crypto::PublicKey;
+pub use quorate_core::hex::hex;
 use quorate_core::model::{Model, ModelSigner, public_keys};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire::{self, List};
@@ -30,10 +31,6 @@ pub fn key(index: usize) -> PublicKey {
 /// The key that the genesis lists for client 0.
 pub fn client_key() -> PublicKey {
     key(10)
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Four replicas in one epoch.

@@ -4,6 +4,7 @@
 //! always quoted and escaped. So a key, a value or a name cannot pose as output.
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
+use quorate_core::hex::hex;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp, View,
 };
@@ -266,10 +267,6 @@ fn quote(bytes: &[u8]) -> Text {
     }
     lines.push(last);
     Text::Block(lines)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn format_seconds(span: Span) -> String {
