@@ -1,8 +1,9 @@
 //! The verifier of the current epoch, which all threads share.
 
 use quorate_core::crypto::Ed25519;
+use quorate_core::sync::RwLock;
 use quorate_message::{ActiveEpoch, Verifier};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Holds the verifier of the replica's current epoch.
 pub(super) struct CurrentVerifier(RwLock<Arc<Verifier<Ed25519>>>);
@@ -14,7 +15,7 @@ impl CurrentVerifier {
 
     /// Returns the current verifier.
     pub(super) fn get(&self) -> Arc<Verifier<Ed25519>> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     /// Replaces the verifier if the replica has begun another epoch. Returns whether it has.
@@ -24,7 +25,7 @@ impl CurrentVerifier {
             return false;
         }
         let verifier = Verifier::for_epoch(Arc::clone(epoch), Ed25519);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(verifier);
+        *self.0.write() = Arc::new(verifier);
         true
     }
 }

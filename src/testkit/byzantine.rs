@@ -5,6 +5,7 @@
 
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, View};
 use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
@@ -15,7 +16,7 @@ use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
 use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion, Outbound};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Precedes each deviation in the log.
 pub const DEVIATION: &str = "deviated from the protocol: ";
@@ -58,15 +59,11 @@ impl ByzantineInterceptor {
         let behaviour = (role.create)();
         ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0 }))
     }
-
-    fn sender(&self) -> MutexGuard<'_, Sender> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Interceptor for ByzantineInterceptor {
     fn on_send(&self, message: Outgoing, send: &mut dyn FnMut(Outgoing)) {
-        let mut sender = self.sender();
+        let mut sender = self.0.lock();
         match message {
             Outgoing::Peer(To::Peer(to), epoch, message) => {
                 sender.send_to_peer(to, epoch, *message, send);
@@ -84,15 +81,15 @@ impl Interceptor for ByzantineInterceptor {
     }
 
     fn on_receive(&self, message: &mut VerifiedPeerMessage) {
-        self.sender().replica.hear(message);
+        self.0.lock().replica.hear(message);
     }
 
     fn on_epoch(&self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
-        self.sender().replica.begin_epoch(epoch, signer);
+        self.0.lock().replica.begin_epoch(epoch, signer);
     }
 
     fn on_tick(&self, now: Instant, send: &mut dyn FnMut(Outgoing)) {
-        let mut sender = self.sender();
+        let mut sender = self.0.lock();
         let Sender { replica, behaviour, .. } = &mut *sender;
         replica.now = now;
         if behaviour.next().is_none_or(|due| due > now) {
@@ -107,7 +104,7 @@ impl Interceptor for ByzantineInterceptor {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.sender().behaviour.next()
+        self.0.lock().behaviour.next()
     }
 }
 

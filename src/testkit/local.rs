@@ -8,6 +8,7 @@ use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{ConfigError, InitError, InitOptions, Layout, Ports};
 use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
 use quorate_core::types::Committee;
 use quorate_kv::KeyValue;
 use quorate_message::Parameters;
@@ -22,8 +23,8 @@ use quorate_state::RawService;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 

@@ -16,10 +16,11 @@ pub use behaviours::{AlternatingBehaviour, behaviours};
 
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId};
 use quorate_message::{ActiveEpoch, Body, PeerMessage, Signed, ToClient, VerifiedPeerMessage};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 /// Shared by the byzantine replicas of a cluster.
 #[derive(Default)]
@@ -140,7 +141,7 @@ impl ByzantineReplica {
 
     /// The shared keys and plan.
     pub fn collusion(&self) -> MutexGuard<'_, Collusion> {
-        self.collusion.lock().unwrap_or_else(PoisonError::into_inner)
+        self.collusion.lock()
     }
 
     /// All byzantine replicas, itself included.

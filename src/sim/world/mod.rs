@@ -45,11 +45,12 @@ use crate::plan::{Fault, MemberChange, Plan};
 use crate::{Coverage, Options, Report};
 use quorate_core::model::public_keys;
 use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{Digest, Epoch, Instant, ReplicaId, Span, View};
 use quorate_message::{ClientMessage, Genesis, Reject, ToClient, UnverifiedBatch, VerifiedGenesis};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Maximum events of a run. Two changes of the members take three million if a replica of eleven is silent.
 const MAX_STEPS: u64 = 10_000_000;

@@ -11,8 +11,9 @@ use super::target::Target;
 use super::work::{Settings, Work, send};
 use crate::cli::Failure;
 use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_core::sync::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -70,7 +71,7 @@ impl RunState {
     fn record(&self, is_measured: bool, result: Result<(), Error>, since: Instant) {
         self.done.fetch_add(1, Ordering::Relaxed);
         if is_measured {
-            let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tally = self.tally.lock();
             match result {
                 Ok(()) => tally.record_answer(since, Instant::now()),
                 Err(error) => tally.record_error(&error),
@@ -187,7 +188,7 @@ impl Running {
         while let Some(result) = self.tasks.join_next().await {
             result.expect("the client task does not panic");
         }
-        let tally = self.state.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let tally = self.state.tally.lock();
         tally.clone()
     }
 }

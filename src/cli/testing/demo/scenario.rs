@@ -7,6 +7,7 @@ use crate::cli::access::RETRY;
 use quorate_client::internal::ClientConfig;
 use quorate_client::{CasResult, ClientBuilder, Error, KeyValueClient, ReadMode};
 use quorate_core::crypto::Ed25519;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_kv::KvOperation;
 use quorate_message::{ToClient, Verifier};
@@ -15,7 +16,7 @@ use quorate_session::receipt::{self, Receipt};
 use quorate_session::{Freshness, ReadSource};
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Number of sequential writes.
@@ -54,7 +55,7 @@ impl Scenario {
         let answers = Arc::new(Mutex::new(LatestAnswers::default()));
         let recorder = Arc::clone(&answers);
         let builder = builder.timeout(TIMEOUT).observer(move |from, message: &ToClient| {
-            recorder.lock().unwrap_or_else(PoisonError::into_inner).record(from, message);
+            recorder.lock().record(from, message);
         });
         let mut scenario = {
             let client = builder.connect().await?;
@@ -242,7 +243,7 @@ impl Scenario {
 
     /// Discards all answers to earlier requests.
     pub(super) fn reset_answers(&self) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.reset(self.committee.faults());
     }
 
@@ -250,7 +251,7 @@ impl Scenario {
     pub(super) async fn answers(&self) -> BTreeMap<ReplicaId, String> {
         let deadline = Instant::now() + ANSWER_DELAY;
         loop {
-            let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner).get();
+            let answers = self.answers.lock().get();
             if answers.len() >= self.committee.size() || Instant::now() >= deadline {
                 return answers;
             }

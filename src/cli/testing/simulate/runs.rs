@@ -1,6 +1,7 @@
 //! Runs seeds on all cores and reports the lowest seed that fails.
 
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_core::sync::Mutex;
 use quorate_sim as sim;
 use quorate_sim::search::Search;
 use quorate_sim::{Coverage, Options, Report};
@@ -8,7 +9,6 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A failed run.
 pub struct Failure {
@@ -137,7 +137,7 @@ pub fn search_all(range: Range<u64>, jobs: usize, count: u64, options: &Options)
 
 /// Adds the result of a run. Returns whether it failed.
 fn add_outcome(sum: &Mutex<Sum>, from: u64, outcome: Result<Report, Failure>) -> bool {
-    let mut sum = lock(sum);
+    let mut sum = sum.lock();
     match outcome {
         Ok(report) => sum.add(&report),
         Err(failure) => {
@@ -179,11 +179,7 @@ fn for_each_seed(
             });
         }
     });
-    sum.into_inner().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn lock(sum: &Mutex<Sum>) -> MutexGuard<'_, Sum> {
-    sum.lock().unwrap_or_else(PoisonError::into_inner)
+    sum.into_inner()
 }
 
 /// A progress bar, shown only on a terminal.
