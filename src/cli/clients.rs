@@ -263,7 +263,7 @@ impl Rotate {
         let Rotate { name, dir, overlap, authority } = self;
         let new = authority.create_files(dir, name)?;
         let (signing, tls) = new.public_keys();
-        let overlap = Span(u64::try_from(overlap.as_micros()).unwrap_or(u64::MAX));
+        let overlap = Span::from(*overlap);
         let id =
             authority.change(name, |id| ClientChange::ReplaceKeys(id, signing, tls, overlap))?;
         authority.finish(&new, id, name)

@@ -210,9 +210,7 @@ async fn previous(client: &KeyValueClient, event: &Event) -> Result<Previous, Er
     loop {
         match client.get_at(&event.key, event.revision - 1).await {
             Err(Error::Service(KvRefusal::Compacted)) => return Ok(Previous::Lost),
-            Err(error) if error.is_outage() => {
-                tokio::time::sleep(Duration::from_micros(RETRY.0)).await
-            }
+            Err(error) if error.is_outage() => tokio::time::sleep(Duration::from(RETRY)).await,
             found => return found.map(Previous::Known),
         }
     }
@@ -250,7 +248,7 @@ impl Lease {
             }
             Lease::Grant { ttl, common } => {
                 let id = getrandom::u64().map_err(Failure::local)?.max(1);
-                let ttl = Span(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX));
+                let ttl = Span::from(*ttl);
                 (common, LeaseOperation::Grant(id, ttl))
             }
             Lease::KeepAlive { once: false, lease } => {
@@ -288,7 +286,7 @@ impl Lease {
                 }
                 Err(error) if should_retry_renewal(&error) => {
                     note!("quorate: cannot renew the lease, trying again: {error}");
-                    Duration::from_micros(RETRY.0)
+                    Duration::from(RETRY)
                 }
                 Err(error) => return Err(error.into()),
             };
