@@ -516,7 +516,13 @@ fn crash_at_each_step_of_hand_over_is_harmless() {
 fn replica_that_missed_epochs_gets_epoch_proofs_and_state_and_votes() {
     for missed in [1, 3] {
         let parameters = Parameters { recovery_spacing: Span::ZERO, ..parameters() };
-        let mut world = World::with(7, parameters, Settings::default());
+        // Long intervals keep the minutes of waiting cheap.
+        let settings = Settings {
+            view_change_timeout: Span::seconds(10),
+            status_interval: Span::seconds(2),
+            ..Settings::default()
+        };
+        let mut world = World::with(7, parameters, settings);
         let absent = ReplicaId(5);
         world.order(1..=3);
         world.isolate(absent);
@@ -530,7 +536,7 @@ fn replica_that_missed_epochs_gets_epoch_proofs_and_state_and_votes() {
         world.order(4..=40);
         assert_eq!(world.executed()[5], 3);
         world.heal();
-        world.pass(Span::seconds(10));
+        world.pass(Span::seconds(30));
         assert_eq!(epochs(&world), [missed; 7]);
         assert!(world.is_voting(absent));
         assert_eq!(world.digests()[5], world.digests()[0]);
