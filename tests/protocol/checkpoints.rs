@@ -6,6 +6,18 @@ use quorate_replica::{Notice, Record, Settings, ViewChangeReason};
 use world::parameters;
 use world::solo::{Behind, Out, Solo, put};
 
+/// CP-2, NC-11.
+#[test]
+fn stable_checkpoint_keeps_the_fetches_of_later_proposals() {
+    let mut solo = Solo::new(1);
+    solo.decide_up_to(8);
+    let batch = solo.batch(9);
+    solo.prepare_from(2, 0, 9, batch.digest());
+    solo.stabilise(8);
+    let fetches = solo.pass(Span::milliseconds(100)).fetches();
+    assert!(fetches.iter().any(|(_, fetch)| matches!(fetch, Fetch::Proposal(_, Seq(9)))));
+}
+
 /// CP-1.
 #[test]
 fn checkpoint_is_signed_after_state_is_on_disk() {

@@ -12,7 +12,7 @@ use quorate_message::{
 use quorate_replica::{
     Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
 };
-use world::solo::{Out, Solo, get, put};
+use world::solo::{Behind, Out, Solo, get, parts_asked, put};
 use world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
 
 /// How long an epoch waits for the keys of all members, with the default tolerance of the time (EP-16).
@@ -557,6 +557,33 @@ fn replica_fetches_first_state_of_epoch_after_restart() {
         assert!(matches!(solo.participation(), Participation::Starting { .. }));
         let _ = solo.start();
     }
+}
+
+/// EP-16: the replica learns that the epoch ends at 40 only when it has fetched its lost state.
+#[test]
+fn replica_that_lost_its_state_does_not_vote_above_the_end_of_the_epoch() {
+    let [mut solo, donor] = [1, 2].map(|id| {
+        let mut solo = Solo::new(id);
+        let next = solo.next_key(3, 1);
+        solo.order_next_key(1, &next);
+        solo.advance_to(16);
+        solo
+    });
+    let certificate = solo.certified(16, donor.disk.states[&Seq(16)].digest());
+    solo.disk.states.clear();
+    let mut out = solo.start();
+    for seq in [40, 41] {
+        let batch = solo.batch(seq);
+        assert_eq!(solo.propose(0, seq, &batch).reject(), None);
+    }
+    solo.status_from(0, 0, 16, 16);
+    out.extend(solo.pass(Span::milliseconds(200)));
+    out.extend(solo.peer(0, PeerMessage::Stable(certificate)));
+    let mut behind = Behind { asked: parts_asked(&out), solo, donor, target: 16 };
+    let mut out = behind.finish();
+    out.extend(behind.solo.answer_start());
+    let prepared: Vec<Seq> = out.prepares().iter().map(|vote| vote.seq).collect();
+    assert_eq!(prepared, [Seq(40)]);
 }
 
 /// ST-6: the disk has lost the end of the log, but not the states that were saved later.

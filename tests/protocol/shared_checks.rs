@@ -103,6 +103,18 @@ fn backup_does_not_wait_again_for_silent_checker() {
     assert_eq!(prepared(&solo.propose(0, 7, &batches[3])), 0);
 }
 
+/// OP-2: replicas 2 and 3 check number 1; 1 and 2 check number 6; 3 and 4 check number 2.
+#[test]
+fn backup_still_waits_for_the_checker_that_voted() {
+    let mut solo = solo(7, 6);
+    let batches: Vec<Batch> = (1..=3).map(|number| solo.batch(number)).collect();
+    solo.propose(0, 1, &batches[0]);
+    solo.prepare_from(2, 0, 1, batches[0].digest());
+    assert_eq!(prepared(&solo.pass(checks_timeout())), 1);
+    assert_eq!(prepared(&solo.propose(0, 6, &batches[1])), 0);
+    assert_eq!(prepared(&solo.propose(0, 2, &batches[2])), 1);
+}
+
 /// NC-6: a check of the signatures would not make the time acceptable.
 #[test]
 fn batch_with_bad_time_waits_for_votes_after_timeout() {

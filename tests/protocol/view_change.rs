@@ -10,6 +10,26 @@ use quorate_replica::{Notice, Record, Settings, To, ViewChangeReason};
 use world::parameters;
 use world::solo::{Behind, Out, Solo, put};
 
+/// VC-6.
+#[test]
+fn view_changes_for_a_later_view_still_count_after_entering_a_view() {
+    let mut solo = Solo::new(3);
+    solo.view_change_from(0, 2);
+    solo.enter(1, Vec::new());
+    assert_eq!(solo.view(), 1);
+    solo.view_change_from(2, 2);
+    assert_eq!(solo.view(), 2);
+}
+
+/// NC-1.
+#[test]
+fn replies_name_the_current_view() {
+    let mut solo = Solo::new(3);
+    solo.enter(1, Vec::new());
+    let batch = solo.batch(1);
+    assert_eq!(solo.decide(1, 1, &batch).replies()[0].view, View(1));
+}
+
 /// VC-1.
 #[test]
 fn backup_asks_for_next_view_if_nothing_executes_in_time() {

@@ -152,3 +152,20 @@ impl VoteGuard {
         self.signed.len()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::ReplicaId;
+    use quorate_message::Commit;
+
+    /// VC-4
+    #[test]
+    fn votes_of_left_views_are_refused() {
+        let mut guard = VoteGuard::new(SigningDomain(Digest([0; 32])), None);
+        guard.enter_view(View(2));
+        let (seq, digest, by) = (Seq(1), Digest([1; 32]), ReplicaId(0));
+        let is_allowed = |view| guard.allows(&Commit { view: View(view), seq, digest, by });
+        assert_eq!([1, 2, 3].map(is_allowed), [false, true, true]);
+    }
+}
