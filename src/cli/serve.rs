@@ -85,6 +85,7 @@ async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure>
         () = stdin_closed(until_stdin_closes) => {}
     }
     tracing::info!("stopping");
+    node.hand_over().await;
     node.stop().await?;
     tracing::info!("stopped");
     Ok(())

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{ActiveEpoch, Member, ToClient, VerifiedGenesis};
+use quorate_message::{ActiveEpoch, ClientMessage, Member, ToClient, VerifiedGenesis};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -22,8 +22,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
-/// How often a client without any connection checks whether the replicas refuse it.
-const REFUSAL_CHECK: Span = Span::milliseconds(50);
+/// Interval at which a client with open requests looks at the state of its connections.
+const CONNECTION_CHECK: Span = Span::milliseconds(50);
 
 /// Maximum difference between the clocks that does not count as sleep, in milliseconds.
 const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
@@ -88,7 +88,8 @@ pub(super) struct Driver {
     bundles: BTreeSet<Ticket>,
     /// The tickets in progress of which no message has left yet.
     unsent: BTreeSet<Ticket>,
-    refusal_check_due: Instant,
+    connection_check_due: Instant,
+    was_primary_down: bool,
 }
 
 impl Driver {
@@ -113,7 +114,8 @@ impl Driver {
             in_progress: BTreeMap::new(),
             bundles: BTreeSet::new(),
             unsent: BTreeSet::new(),
-            refusal_check_due: Instant(0),
+            connection_check_due: Instant(0),
+            was_primary_down: false,
         }
     }
 
@@ -160,8 +162,11 @@ impl Driver {
                 () = alarm.until(due) => {
                     let now = self.now();
                     self.session.on_tick(now);
-                    if self.refusal_check_due <= now && !self.was_connected() {
-                        self.check_refusals(now);
+                    if self.connection_check_due <= now {
+                        self.connection_check_due = now.plus(CONNECTION_CHECK);
+                        if !self.was_connected() {
+                            self.check_refusals();
+                        }
                     }
                 }
             }
@@ -185,7 +190,7 @@ impl Driver {
         let waiting = self.waiting.iter().map(|waiting| waiting.deadline).min();
         let bundle = self.bundler.due(self.bundles.len());
         let is_idle = waiting.is_none() && bundle.is_none() && self.in_progress.is_empty();
-        let check = (!is_idle && !self.was_connected()).then_some(self.refusal_check_due);
+        let check = (!is_idle).then_some(self.connection_check_due);
         [self.session.next_deadline(), waiting, bundle, check].into_iter().flatten().min()
     }
 
@@ -242,7 +247,15 @@ impl Driver {
             return;
         }
         self.unsent.clear();
+        let primary = self.connections.peers.to(self.session.primary());
+        let is_primary_down = primary.is_some_and(|primary| primary.is_down());
+        if is_primary_down && !self.was_primary_down {
+            self.session.on_primary_disconnected(self.now());
+        }
+        self.was_primary_down = is_primary_down;
         for (to, message) in self.session.take_outgoing() {
+            let is_request = matches!(message, ClientMessage::Request(_));
+            let to = if is_request && is_primary_down { Recipient::All } else { to };
             let frame = Bytes::from(wire::encode(&message));
             match to {
                 Recipient::All => {
@@ -480,8 +493,7 @@ impl Driver {
     /// Fewer replicas may be behind or faulty. The connections also lead to replicas that were
     /// replaced, so the first attempt of each connection must have ended: one member is enough to
     /// learn the others.
-    fn check_refusals(&mut self, now: Instant) {
-        self.refusal_check_due = now.plus(REFUSAL_CHECK);
+    fn check_refusals(&mut self) {
         let reasons = self.refusals();
         let quorum = self.session.epoch().committee().quorum();
         let peers = self.connections.peers.all();
@@ -718,7 +730,7 @@ mod tests {
         let mut driver = driver(None, connections());
         let mut answer = submit(&mut driver).await;
         driver.connections.peers = peers_in_states(refused, unreachable, dialing);
-        driver.check_refusals(driver.now());
+        driver.check_refusals();
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
     }
 

@@ -111,7 +111,6 @@ table!(RawParameters of Parameters {
     history_bytes: u64,
     time_tolerance: Time,
     recovery_spacing: Time,
-    rotation: u64,
 });
 
 impl ClusterFile {

@@ -66,8 +66,6 @@ history_bytes = {history_bytes}
 time_tolerance = \"{time_tolerance}\"
 # Minimum time between two recoveries of the same replica from a lost disk.
 recovery_spacing = \"{recovery_spacing}\"
-# Number of checkpoints after which the next replica becomes primary. 0: only if the primary fails.
-rotation = {rotation}
 ",
         name = quoted(&file.name),
         epoch = match file.epoch {
@@ -91,7 +89,6 @@ rotation = {rotation}
         history_bytes = parameters.history_bytes,
         time_tolerance = written(parameters.time_tolerance),
         recovery_spacing = written(parameters.recovery_spacing),
-        rotation = parameters.rotation,
     );
     text += "
 # The replicas, with their addresses and public keys: `tls_key` is permanent, `key`

@@ -59,6 +59,8 @@ pub enum PeerMessage {
     TimerReport(Signed<TimerReport>),
     /// The proofs of later epochs, in order. The first follows the epoch of the recipient.
     EpochProofs(List<EpochProof>),
+    /// The sender wants this view or a later one, and keeps voting meanwhile (VC-4).
+    Complaint(View),
 }
 
 /// The index of [`PeerMessage::EpochProofs`] in an encoded message.
@@ -80,7 +82,6 @@ impl PeerMessage {
 
     /// Whether an encoded message holds epoch proofs. Decodes only its tag.
     pub(super) fn is_epoch_proofs(message: &[u8]) -> bool {
-        // `EpochProofs` is the last variant.
         message.starts_with(&EPOCH_PROOFS_INDEX.to_le_bytes())
     }
 
@@ -116,6 +117,7 @@ pub enum VerifiedPeerMessage {
     StartAnswer(Box<VerifiedStartAnswer>),
     Evidence(Verified<Evidence>),
     EpochProofs(Vec<VerifiedEpochProof>),
+    Complaint(View),
     /// Any message of another epoch. Its content is not decoded.
     OtherEpoch,
 }
@@ -140,6 +142,8 @@ pub struct Status {
     pub view: View,
     /// Whether the sender has entered that view.
     pub active: bool,
+    /// Whether the sender may vote.
+    pub votes: bool,
     /// The stable checkpoint.
     pub stable: Seq,
     /// The highest executed number for which the sender has a commit certificate.

@@ -65,8 +65,6 @@ pub struct Parameters {
     pub time_tolerance: Span,
     /// Minimum time between two epochs that end because the same replica lost its disk (EP-6).
     pub recovery_spacing: Span,
-    /// Stable checkpoints after which the view changes; 0 disables rotation (VC-14).
-    pub rotation: u64,
 }
 
 impl Default for Parameters {
@@ -86,7 +84,6 @@ impl Default for Parameters {
             history_bytes: 256 << 20,
             time_tolerance: Span::seconds(10),
             recovery_spacing: Span::seconds(600),
-            rotation: 0,
         }
     }
 }

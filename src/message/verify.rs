@@ -107,6 +107,10 @@ impl<S: Scheme> Verifier<S> {
             PeerMessage::ViewChange(view_change) => {
                 VerifiedPeerMessage::ViewChange(self.signed(view_change)?)
             }
+            PeerMessage::Complaint(view) => {
+                require_view(view)?;
+                VerifiedPeerMessage::Complaint(view)
+            }
             PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.signed(new_view)?),
             PeerMessage::Stable(certificate) => {
                 VerifiedPeerMessage::Stable(self.certificate(certificate)?)

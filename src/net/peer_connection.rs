@@ -88,6 +88,11 @@ impl PeerConnection {
         self.state.lock().clone()
     }
 
+    /// Whether the connection has closed, or an attempt to connect has failed.
+    pub fn is_down(&self) -> bool {
+        !matches!(*self.state.lock(), ConnectionState::Dialing | ConnectionState::Connected)
+    }
+
     /// Connects and reconnects forever, and passes received frames to `received`.
     ///
     /// Without `received`, any frame from the replica ends the connection.

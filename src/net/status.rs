@@ -186,7 +186,7 @@ pub struct ViewChangeStatus {
 /// A running view-change timer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimerStatus {
-    /// The primary that the replica suspects when the timer expires.
+    /// The primary about which the replica complains when the timer expires.
     pub suspected_primary: u16,
     /// The view that the replica then asks for.
     pub next_view: u64,

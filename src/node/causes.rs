@@ -73,32 +73,28 @@ pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
     }
 }
 
-/// Why a replica asked for a view: the value of the label `cause`, and the reason in words.
+/// Why a replica complained: the value of the label `cause`, and the reason in words.
 pub(super) fn describe_view_change(reason: ViewChangeReason) -> (&'static str, &'static str) {
     match reason {
         ViewChangeReason::NothingExecuted => {
             ("no_progress", "nothing was executed within the view-change timeout")
         }
-        ViewChangeReason::Unfair => {
-            ("unfair_primary", "the primary served other clients, but not one whose request waits")
+        ViewChangeReason::Starvation => {
+            ("starvation", "a request has waited for four view-change timeouts")
         }
-        ViewChangeReason::Slow => ("slow_primary", "the primary orders requests too slowly"),
         ViewChangeReason::NewViewTimeout => {
             ("new_view_timeout", "no new-view arrived within the view-change timeout")
         }
-        ViewChangeReason::Joined => ("joined", "enough other replicas asked for it"),
-        ViewChangeReason::Rotation => {
-            ("rotation", "the primary rotates after a set number of checkpoints")
-        }
+        ViewChangeReason::Joined => ("joined", "enough other replicas have complained"),
+        ViewChangeReason::EndOfTerm => ("end_of_term", "the primary's term is over"),
+        ViewChangeReason::Stopping => ("stopping", "the replica is the primary, and stops"),
         ViewChangeReason::CannotPropose => (
             "cannot_propose",
             "the replica is the primary, and may have forgotten a proposal in a crash",
         ),
-        ViewChangeReason::PrimaryLeft => {
-            ("primary_left", "the primary itself asked for another view")
-        }
-        ViewChangeReason::ReplicaLeft => {
-            ("replica_left", "another replica left the view, and votes again only in the next one")
+        ViewChangeReason::PrimaryResigned => ("primary_resigned", "the primary has resigned"),
+        ViewChangeReason::PrimaryUnavailable => {
+            ("primary_unavailable", "the primary is down or far behind")
         }
         ViewChangeReason::ProvenFaulty => {
             ("faulty_primary", "there is evidence against the primary")

@@ -140,6 +140,7 @@ table!(RawLog of Log { format: LogFormat, level: String });
 table!(RawSettings of Settings {
     view_change_timeout: Time > 0,
     max_view_change_timeout: Time,
+    term: Time > 0,
     status_interval: Time > 0,
     fetch_timeout: Time > 0,
     pipeline: u64 > 0,
@@ -148,8 +149,6 @@ table!(RawSettings of Settings {
     shared_checks_min_requests: usize,
     shared_checks_timeout: Time > 0,
     vote_reservation: u64,
-    slow_primary_factor: u64 > 0,
-    slow_primary_min_delay: Time > 0,
 });
 
 table!(RawLimits of Limits {

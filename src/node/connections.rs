@@ -143,6 +143,10 @@ async fn serve(connection: Connection, context: ConnectionContext) {
     {
         tracing::warn!(%party, %address, suppressed, "closed a connection: {reason}");
     }
+    if let Party::Replica(id) = party {
+        // This fails only if the node stops.
+        let _ = context.inbox.put(party.into(), Event::Disconnected(id), Weight::default()).await;
+    }
 }
 
 /// A type without values: connections are served until an error ends them.

@@ -1,6 +1,6 @@
 //! The events that the event loop handles.
 
-use quorate_core::types::{Digest, Seq, View};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{BatchVerdict, Received, UnverifiedMessage};
 use quorate_net::Party;
 use quorate_storage::StorageError;
@@ -11,6 +11,10 @@ pub(super) enum Event {
     Unverified(Party, UnverifiedMessage),
     /// A message with valid signatures.
     Verified(Party, Received),
+    /// The connection from a peer has closed, after all of its messages.
+    Disconnected(ReplicaId),
+    /// The node will stop soon.
+    HandOver,
     /// The result of checking the signatures in a batch.
     BatchChecked(BatchVerdict),
     /// The result of writing a checkpoint's state to disk.

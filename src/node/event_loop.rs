@@ -224,9 +224,11 @@ impl EventLoop {
     /// messages are dropped.
     fn verify(&mut self, events: Vec<Event>) -> Vec<VerifiedEvent> {
         let mut verified = Vec::with_capacity(events.len());
-        let mut unverified = Vec::new();
+        let (mut unverified, mut disconnected) = (Vec::new(), Vec::new());
         for event in events {
             match event {
+                Event::Disconnected(peer) => disconnected.push(Input::Disconnected(peer)),
+                Event::HandOver => verified.push(VerifiedEvent::Input(Input::HandOver)),
                 Event::StateSaved(result) => verified.push(VerifiedEvent::StateSaved(result)),
                 Event::VotesReserved(view, up_to) => {
                     verified.push(VerifiedEvent::Input(Input::Reserved(view, up_to)));
@@ -248,6 +250,7 @@ impl EventLoop {
                 }
             }
         }
+        verified.extend(disconnected.into_iter().map(VerifiedEvent::Input));
         for forger in forgers {
             self.budgets.punish_bad_signature(forger);
             match forger {
@@ -429,6 +432,9 @@ impl EventLoop {
         if matches!(notice, Notice::Evidence(_) | Notice::BeganEpoch(..)) {
             self.published.set_evidence(report::evidence_of(&self.replica));
         }
+        if matches!(notice, Notice::Entered(_)) {
+            self.publish_due = now;
+        }
         if let Notice::Searched(client) = notice {
             self.budgets.charge(Source::Client(*client), SEARCH_COST);
         }
@@ -458,7 +464,7 @@ impl EventLoop {
             checkpoint_write_error: self.checkpoint_write_error,
             uptime_ms: milliseconds(Span(now.0)),
             next_deadline_ms: milliseconds(self.replica.next_deadline().since(now)),
-            view_change_timer: self.replica.view_change_due().map(|due| TimerStatus {
+            view_change_timer: self.replica.complaint_due().map(|due| TimerStatus {
                 suspected_primary: primary,
                 next_view: self.replica.view().next().0,
                 expires_in_ms: milliseconds(due.since(now)),

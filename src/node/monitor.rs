@@ -141,9 +141,8 @@ impl Monitor {
                 self.metrics.stable_checkpoints.inc();
                 self.times = self.times.split_off(&seq.next());
             }
-            Notice::AsksForView { asked: view, why: reason, .. } => {
-                self.on_view_change(now, *view, *reason);
-            }
+            Notice::Complains { wanted, why, .. } => self.on_complaint(now, *wanted, *why),
+            Notice::AsksForView { asked: view, .. } => tracing::debug!(%view, "sent a view-change"),
             Notice::Entered(view) => {
                 tracing::info!(%view, "entered a view");
                 self.metrics.views_entered.inc();
@@ -182,7 +181,7 @@ impl Monitor {
         }
     }
 
-    fn on_view_change(&mut self, now: Instant, view: View, reason: ViewChangeReason) {
+    fn on_complaint(&mut self, now: Instant, view: View, reason: ViewChangeReason) {
         let (_, words) = describe_view_change(reason);
         tracing::info!(%view, reason = words, "asks for a view change");
         self.metrics.count_view_change(reason);

@@ -8,7 +8,7 @@ use quorate_net::status::{EvidenceRecord, Status};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -67,6 +67,16 @@ impl Node {
         };
         self.ended = None;
         error
+    }
+
+    /// Lets another replica take over if this one is the primary, so that [`Node::stop`] does not pause
+    /// writes. Waits for at most one view-change timeout. From now on, this replica declines its turns.
+    pub async fn hand_over(&self) {
+        self.inbox.put_urgent(Event::HandOver);
+        let timeout = Duration::from_millis(self.status().view_change_timeout_ms);
+        let has_successor = |status: &Status| status.active && !status.is_primary();
+        // Without a quorum, no replica can take over.
+        let _ = tokio::time::timeout(timeout, self.wait_for(has_successor)).await;
     }
 
     /// Stops the node in order. It handles the messages that have arrived, writes its log and

@@ -52,6 +52,10 @@ pub enum Input {
     /// A vote reservation is on disk: in this view, votes up to this number need no sync of
     /// their own (OP-3).
     Reserved(View, Seq),
+    /// The connection from a peer has closed (VC-21).
+    Disconnected(ReplicaId),
+    /// The process will stop soon. From now on, the replica resigns whenever it is the primary (VC-21).
+    HandOver,
     /// The process shuts down. This is the last input.
     Stops,
     /// The result of a signature check that [`Parts::checks`] asked for.
@@ -169,12 +173,21 @@ pub enum Notice {
     Executed(Seq, Digest),
     /// A checkpoint became stable at this replica.
     Stable(Seq, Digest),
-    /// This replica asks for another view.
+    /// This replica wants another view, and keeps voting.
+    Complains {
+        /// The view that it is in, or has asked for.
+        left: View,
+        /// The lowest view that it wants.
+        wanted: View,
+        why: ViewChangeReason,
+    },
+    /// This replica has left its view and asks for another, because a quorum has complained.
     AsksForView {
         /// The view that it was in, or had asked for before.
         left: View,
         /// The view that it asks for now.
         asked: View,
+        /// The reason for its own complaint.
         why: ViewChangeReason,
     },
     /// This replica installed a new-view.
@@ -209,28 +222,28 @@ pub enum Notice {
     StartAnswers(usize, usize),
 }
 
-/// The reason for which a replica asks for another view.
+/// The reason for which a replica complains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ViewChangeReason {
-    /// The view-change timeout passed without progress (VC-1, VC-2).
+    /// Something waited, and no batch was executed for the view-change timeout (VC-1).
     NothingExecuted,
-    /// The primary orders requests of other clients and leaves out one client (VC-1).
-    Unfair,
-    /// The primary takes much longer to propose than agreement takes (VC-14).
-    Slow,
-    /// The new-view did not come in time (VC-7).
+    /// The new-view did not come in time (VC-1).
     NewViewTimeout,
-    /// `W` other replicas ask for the view (VC-6).
+    /// A request or a query has waited for several timeouts (VC-2).
+    Starvation,
+    /// The primary's term is over (VC-20).
+    EndOfTerm,
+    /// `W` other replicas have complained (VC-6).
     Joined,
-    /// The configured rotation is due (VC-14).
-    Rotation,
     /// This replica is the primary, and a restart forbids it to propose the next number (OP-5).
     CannotPropose,
-    /// The primary itself asks to leave its view (OP-5).
-    PrimaryLeft,
-    /// Only one replica has left the view. It can vote again only in the next one (VC-16).
-    ReplicaLeft,
-    /// Evidence proves the primary faulty (EV-2).
+    /// This replica is the primary, and its process is about to stop (VC-21).
+    Stopping,
+    /// The primary has complained about its own view (VC-21).
+    PrimaryResigned,
+    /// The primary's connection has closed, or the next primary is down or far behind (VC-21).
+    PrimaryUnavailable,
+    /// Evidence proves the primary faulty (VC-21).
     ProvenFaulty,
 }
 

@@ -5,7 +5,7 @@
 //! at which the replica must be called even if no input arrives. This crate uses no sockets,
 //! files, clocks, threads or random numbers, and no iteration order that may vary.
 //!
-//! The rules have numbers such as `VC-7`: see `docs/protocol.md`.
+//! The rules have numbers such as `VC-8`: see `docs/protocol.md`.
 //!
 //! # Reading guide
 //!
@@ -64,7 +64,6 @@ use agreement::views::Views;
 use agreement::vote_guard::VoteGuard;
 use epoch::epochs::VotingKeys;
 use mempool::Mempool;
-use observation::observe;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_message::{
@@ -157,6 +156,14 @@ impl Replica {
                     self.vote_reservation.on_durable(view, up_to);
                     (None, Ok(()))
                 }
+                Input::Disconnected(peer) => {
+                    self.peers.note_disconnected(peer);
+                    (None, Ok(()))
+                }
+                Input::HandOver => {
+                    self.watchdog.on_stopping();
+                    (None, Ok(()))
+                }
                 Input::Stops => {
                     if let Some(record) = self.vote_reservation.release(self.view()) {
                         self.out.record(record);
@@ -171,10 +178,6 @@ impl Replica {
             };
             if let Err(reject) = outcome {
                 self.out.notice(Notice::Rejected(from, reject));
-            }
-            if self.watchdog.is_lagging() {
-                // Check after every input: the replica may catch up and fall behind again between ticks.
-                self.watchdog.track_lag(observe!(self));
             }
         }
         self.begin_due_epoch();
@@ -240,6 +243,10 @@ impl Replica {
             VerifiedPeerMessage::Commit(vote) => self.on_commit(vote),
             VerifiedPeerMessage::Checkpoint(vote) => self.on_checkpoint(from, vote),
             VerifiedPeerMessage::ViewChange(view_change) => self.on_view_change(view_change),
+            VerifiedPeerMessage::Complaint(wanted) => {
+                self.on_complaint(from, wanted);
+                Ok(())
+            }
             VerifiedPeerMessage::NewView(new_view) => self.on_new_view(new_view),
             VerifiedPeerMessage::Stable(certificate) => self.on_stable(from, certificate),
             VerifiedPeerMessage::Status(status) => self.on_status(from, status),
@@ -258,11 +265,6 @@ impl Replica {
     }
 
     // Accessors for status, metrics and tests.
-
-    /// When this replica asks for the next view, unless there is progress.
-    pub fn view_change_due(&self) -> Option<Instant> {
-        self.watchdog_deadline().into_iter().chain(self.views.new_view_deadline()).min()
-    }
 
     /// The epoch of this replica. Its messages must be verified for this epoch.
     pub fn epoch(&self) -> &Arc<ActiveEpoch> {
@@ -320,7 +322,7 @@ impl Replica {
 
     /// The current view-change timeout (VC-8).
     pub fn view_change_timeout(&self) -> quorate_core::types::Span {
-        self.watchdog.timeout()
+        self.watchdog.timeouts.view_change()
     }
 
     /// Whether this replica is fetching a state.

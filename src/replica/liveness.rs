@@ -1,66 +1,87 @@
 //! Carries out the decisions of the watchdog and the mempool.
 //!
-//! They can make the replica ask for a later view, propose or forward items that it has received, and
-//! keep evidence. Each of these is safe at any time.
+//! They can make the replica complain, ask for a later view, propose or forward items that it has
+//! received, and keep evidence. Each of these is safe at any time.
 
 use crate::epoch::next_epoch::NextEpoch;
 use crate::observation::observe;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
-use quorate_core::types::{Instant, Seq};
+use quorate_core::types::{Instant, ReplicaId, View};
 use quorate_message::{Evidence, Item, PeerMessage, Reject, Verified};
 
 impl Replica {
-    // Watching the primary.
+    // Complaints.
 
-    /// Returns when this replica suspects the primary for lack of progress.
-    pub(crate) fn watchdog_deadline(&self) -> Option<Instant> {
-        self.watchdog.deadline(self.mempool.pool(), observe!(self))
+    /// Returns when this replica complains about its view, unless there is progress.
+    pub fn complaint_due(&self) -> Option<Instant> {
+        self.watchdog.complaint_due(self.mempool.pool(), observe!(self)).map(|(due, _)| due)
     }
 
-    /// Asks for the next view if the watchdog suspects the primary.
+    /// Complains if the watchdog has a reason.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
-        let replica = observe!(self);
-        self.watchdog.track_lag(replica);
-        if self.watchdog.is_overdue(self.mempool.pool(), replica) {
-            // The keys of some requests may have expired since they arrived.
-            self.mempool.remove_invalid_items(replica);
-        }
-        if let Some(why) = self.watchdog.judge_primary(self.mempool.pool(), replica) {
-            self.suspect_primary(why);
-        }
-    }
-
-    /// Restarts all timers and measurements for a view whose new-view chose up to `last_chosen`.
-    pub(crate) fn restart_view_timers(&mut self, last_chosen: Seq) {
-        self.mempool.on_enter_view(last_chosen, observe!(self));
-        self.watchdog.on_enter_view(last_chosen, self.now.instant);
-        self.update_empty_batch_timer();
-    }
-
-    /// Measures the ordering time of proposals that follow the previous ones without a gap.
-    ///
-    /// Proposals above a gap are not ordered yet, because they cannot be executed. A primary that
-    /// leaves a gap still has room, however many numbers it proposes above it.
-    pub(crate) fn measure_ordering(&mut self) {
         let now = self.now.instant;
-        let mut through = self.watchdog.ordered_through(self.executed());
-        let mut arrivals = Vec::new();
-        if !self.is_active() {
+        if self.complaint_due().is_none_or(|due| due > now) {
             return;
         }
-        loop {
-            let next = through.next();
-            if self.views.slot(next).is_some_and(|slot| slot.proposal.is_some()) {
-                let slot = self.views.slot_mut(next, now);
-                slot.ordered_at = Some(now);
-                arrivals.append(&mut slot.known_since);
-            } else if !self.entries.is_decided(next) {
-                break;
-            }
-            through = next;
+        // The keys of some requests may have expired since they arrived.
+        self.mempool.remove_invalid_items(observe!(self));
+        let complaint = self.watchdog.complaint_due(self.mempool.pool(), observe!(self));
+        let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };
+        if matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::NewViewTimeout) {
+            self.watchdog.timeouts.double(now);
         }
-        self.watchdog.on_ordered(through, arrivals, now);
+        self.complain(self.view().next(), why);
+    }
+
+    /// Tells all peers that this replica wants a later view. It keeps voting until they agree.
+    pub(crate) fn complain(&mut self, wanted: View, why: ViewChangeReason) {
+        self.watchdog.complaints.add_own(wanted, why);
+        self.out.notice(Notice::Complains { left: self.view(), wanted, why });
+        self.repeat_complaint();
+        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        self.process_complaints();
+    }
+
+    /// Sends this replica's complaint, unless it has entered the view that it wants.
+    pub(crate) fn repeat_complaint(&mut self) {
+        let wanted = self.wanted_view();
+        if self.may_vote() && wanted > self.views.last_entered() {
+            self.out.send_now(To::Everyone, PeerMessage::Complaint(wanted));
+        }
+    }
+
+    /// The view of this replica, or the later one that it has complained for.
+    pub fn wanted_view(&self) -> View {
+        self.watchdog.complaints.wanted_by(self.id).max(self.view())
+    }
+
+    /// Handles the complaint of a member.
+    pub(crate) fn on_complaint(&mut self, by: ReplicaId, wanted: View) {
+        self.watchdog.complaints.add(by, wanted);
+        self.process_complaints();
+    }
+
+    /// Joins `W` complaints (VC-6), and leaves the view after `Q` (VC-4).
+    pub(crate) fn process_complaints(&mut self) {
+        let (complaints, current) = (&self.watchdog.complaints, self.view());
+        if !self.may_vote() {
+            return;
+        }
+        if let Some(view) = complaints.view_to_join(current, self.committee) {
+            self.complain(view, ViewChangeReason::Joined);
+        } else if let Some(view) = complaints.view_to_ask_for(current, self.committee) {
+            let why = complaints.own_reason();
+            self.watchdog.on_new_view(&self.settings, self.now.instant);
+            self.start_view_change(view, why);
+        }
+    }
+
+    /// Restarts all timers for the view or the epoch that this replica has entered.
+    pub(crate) fn restart_view_timers(&mut self) {
+        self.mempool.on_enter_view(self.now.instant);
+        self.watchdog.on_new_view(&self.settings, self.now.instant);
+        self.update_empty_batch_timer();
     }
 
     // Proposing and forwarding.
@@ -68,7 +89,7 @@ impl Replica {
     /// Returns when this primary must propose a batch, even if no further request arrives.
     pub(crate) fn proposal_deadline(&self) -> Option<Instant> {
         let seq = self.next_seq_to_propose()?;
-        let agreement_time = || self.watchdog.agreement_time();
+        let agreement_time = || self.watchdog.timeouts.agreement_time();
         let batching = self.mempool.batching_deadline(seq, agreement_time, observe!(self));
         self.empty_batch_deadline().into_iter().chain(batching).min()
     }
@@ -89,8 +110,7 @@ impl Replica {
 
     /// Starts the timer for empty batches when the epoch ends, and stops it afterwards.
     pub(crate) fn update_empty_batch_timer(&mut self) {
-        let (is_owed, is_end_fixed) = (self.needs_empty_batches(), self.epoch_end().is_some());
-        if self.watchdog.track_empty_batches(is_owed, is_end_fixed, self.now.instant) {
+        if self.watchdog.track_empty_batches(self.needs_empty_batches(), self.now.instant) {
             self.peers.hasten_status(self.now.instant, self.settings.status_interval);
         }
     }
@@ -142,24 +162,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Disables EV-2: this replica follows primaries that are proven faulty.
+    /// Makes this replica keep primaries that are proven faulty.
     ///
     /// The simulator uses this to test faulty primaries for longer.
     #[cfg(feature = "testing")]
     pub fn tolerate_faulty_primaries(&mut self) {
         self.watchdog.accusations.tolerate_faulty_primaries();
-    }
-
-    /// Now, if this replica must leave the view of a faulty primary.
-    pub(crate) fn faulty_primary_deadline(&self) -> Option<Instant> {
-        let must_leave = self.may_vote() && self.watchdog.accusations.skips(self.view());
-        must_leave.then_some(self.now.instant)
-    }
-
-    /// Asks for the next view if the primary is proven faulty.
-    pub(crate) fn leave_faulty_primary(&mut self) {
-        if self.faulty_primary_deadline().is_some() {
-            self.suspect_primary(ViewChangeReason::ProvenFaulty);
-        }
     }
 }

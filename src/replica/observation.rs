@@ -21,8 +21,6 @@ pub(crate) struct Observation<'a> {
     /// The highest executed number with a commit certificate.
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
-    /// Maximum batches that a correct primary has in progress.
-    pub(crate) pipeline: u64,
     pub(crate) settings: &'a Settings,
     pub(crate) epoch: &'a ActiveEpoch,
     pub(crate) views: &'a Views,
@@ -53,7 +51,6 @@ macro_rules! observe {
             executed: $replica.executed(),
             provable_through: $replica.provable_through(),
             window_end: $replica.window_end(),
-            pipeline: $replica.pipeline(),
             settings: &$replica.settings,
             epoch: &$replica.epoch,
             views: &$replica.views,

@@ -13,6 +13,8 @@ pub struct Settings {
     /// Maximum view-change timeout. It must exceed the slowest view change that may occur,
     /// including the fetch of missing batches.
     pub max_view_change_timeout: Span,
+    /// Busy time after which the primary is replaced by the next one (VC-20).
+    pub term: Span,
     /// Interval between two status messages to all peers.
     pub status_interval: Span,
     /// Time after which a fetch is sent to another replica.
@@ -39,11 +41,6 @@ pub struct Settings {
     /// Reserved votes need no sync of their own, but a crash may cost this replica some of them
     /// (OP-4). With 0, each vote is synced before it is sent.
     pub vote_reservation: u64,
-    /// Ratio of proposal time to agreement time above which a primary is slow (VC-14). Both are
-    /// medians.
-    pub slow_primary_factor: u64,
-    /// Proposal time below which a primary is never slow.
-    pub slow_primary_min_delay: Span,
 }
 
 impl Default for Settings {
@@ -51,6 +48,7 @@ impl Default for Settings {
         Settings {
             view_change_timeout: Span::milliseconds(1_000),
             max_view_change_timeout: Span::seconds(20),
+            term: Span::seconds(60),
             status_interval: Span::milliseconds(200),
             fetch_timeout: Span::milliseconds(300),
             pipeline: 8,
@@ -59,8 +57,6 @@ impl Default for Settings {
             shared_checks_min_requests: 16,
             shared_checks_timeout: Span::milliseconds(50),
             vote_reservation: 64,
-            slow_primary_factor: 10,
-            slow_primary_min_delay: Span::milliseconds(100),
         }
     }
 }

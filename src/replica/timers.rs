@@ -12,7 +12,7 @@ struct Timer {
 }
 
 /// All timers, in the order in which they run.
-const TIMERS: [Timer; 12] = [
+const TIMERS: [Timer; 11] = [
     Timer { deadline: |replica| replica.participation.query_deadline(), run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
     // Only members report the ends of agreed timers.
@@ -27,9 +27,9 @@ const TIMERS: [Timer; 12] = [
         run: Replica::tick_transfer,
     },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
-    Timer { deadline: Replica::faulty_primary_deadline, run: Replica::leave_faulty_primary },
-    Timer { deadline: Replica::watchdog_deadline, run: Replica::tick_watchdog },
-    Timer { deadline: |replica| replica.views.new_view_deadline(), run: Replica::tick_view_change },
+    // A new primary stops waiting for missing batches after some time (VC-10).
+    Timer { deadline: |_| None, run: Replica::try_send_new_view },
+    Timer { deadline: Replica::complaint_due, run: Replica::tick_watchdog },
     Timer { deadline: Replica::proposal_deadline, run: Replica::propose },
     // The replica answers waiting reads after every input.
     Timer { deadline: Replica::read_deadline, run: |_| {} },

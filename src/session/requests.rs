@@ -120,8 +120,6 @@ struct Sent {
     request: Signed<Request>,
     /// When it was last sent to the primary or to all replicas.
     asked: Instant,
-    /// Whether its first sending went to all replicas.
-    was_broadcast: bool,
     retry_at: Instant,
     pause: Span,
 }
@@ -381,6 +379,12 @@ impl Requests {
         }
     }
 
+    /// Makes all sent requests due for a retry.
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        let sent = self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut());
+        sent.for_each(|sent| sent.retry_at = now);
+    }
+
     /// Takes the executed bundles that need receipts.
     pub(super) fn take_executed(&mut self) -> Vec<ExecutedBundle> {
         std::mem::take(&mut self.executed)
@@ -417,7 +421,7 @@ impl Requests {
         full.into_iter().for_each(|first| self.give_up_receipts(first, ReceiptFailure::NoRoom));
     }
 
-    /// Signs and sends the queued bundles that fit into the window, usually to the primary alone.
+    /// Signs and sends the queued bundles that fit into the window, to the primary alone.
     pub(super) fn send_queued(&mut self, now: Instant, primary: ReplicaId, out: &mut Output) {
         self.make_room();
         self.skip_former_numbers();
@@ -446,12 +450,10 @@ impl Requests {
             }
             let request = sign(&self.author, *first, acknowledged, &bundle.operations);
             let bytes = bundle.bytes();
-            let was_broadcast = self.retry_policy.should_broadcast(now, bytes, &settings);
-            let to = if was_broadcast { Recipient::All } else { Recipient::One(primary) };
-            out.send(to, ClientMessage::Request(request.clone()));
+            out.send(Recipient::One(primary), ClientMessage::Request(request.clone()));
             let pause = self.retry_policy.retry_delay(bytes, &settings);
             let retry_at = now.plus(pause);
-            bundle.sent = Some(Sent { request, asked: now, was_broadcast, retry_at, pause });
+            bundle.sent = Some(Sent { request, asked: now, retry_at, pause });
             self.waiting_operations -= count;
             self.waiting_bytes -= bytes;
             sent_through = Some(RequestNumber(last));
@@ -467,7 +469,7 @@ impl Requests {
             && let Some(sent) = &bundle.sent
         {
             let latency = now.since(sent.asked);
-            self.retry_policy.record_latency(bundle.bytes(), sent.was_broadcast, latency);
+            self.retry_policy.record_latency(bundle.bytes(), latency);
         }
     }
 

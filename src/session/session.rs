@@ -423,6 +423,12 @@ impl<S: Scheme> Session<S> {
         self.ask_for_numbers(now);
     }
 
+    /// Sends the open requests to all replicas at the next tick, because the primary's connection has
+    /// closed (NC-1).
+    pub fn on_primary_disconnected(&mut self, now: Instant) {
+        self.requests.retry_now(now);
+    }
+
     /// Asks the members for another confirmation, e.g. because the clock stood still.
     pub fn forget_confirmation(&mut self) {
         self.confirmation.begin_epoch();

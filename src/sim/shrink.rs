@@ -162,7 +162,7 @@ impl Search<'_> {
         while self.plan.operations > 1 && self.try_change(|plan| plan.operations /= 2) {}
         self.try_change(|plan| plan.operations = plan.operations.saturating_sub(1).max(1));
         self.try_change(|plan| plan.keys = 1);
-        self.try_change(|plan| plan.parameters.rotation = 0);
+        self.try_change(|plan| plan.settings.term = quorate_core::types::Span::seconds(20));
         self.try_change(|plan| plan.heals_at.0 = plan.heals_at.0 * 2 / 3);
     }
 }

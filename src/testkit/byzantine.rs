@@ -196,6 +196,7 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::Batch(batch) => format!("batch {}", batch.digest().short()),
         PeerMessage::Decided(certificate, _) => format!("the decided batch {}", certificate.seq()),
         PeerMessage::Part(seq, ..) => format!("a part of the state at {seq}"),
+        PeerMessage::Complaint(view) => format!("a complaint for view {view}"),
         PeerMessage::NoState(seq) => format!("that it has no state at {seq}"),
         PeerMessage::StartQuery(_) => "a start query".to_owned(),
         PeerMessage::StartAnswer(_) => "a start answer".to_owned(),

@@ -330,6 +330,7 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
     let status = Status {
         view: View(0),
         active: true,
+        votes: true,
         stable: Seq(0),
         executed: stable,
         slots: vec![SlotStatus::Empty; 512].into(),

@@ -218,7 +218,7 @@ async fn writes_stay_fast_under_refused_bundles() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// LI-5, VC-19, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
+/// LI-5, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_withstands_a_flood_at_the_backups() {
     let _alone = ONE_ATTACK.lock().await;
@@ -241,7 +241,7 @@ async fn primary_withstands_a_flood_at_the_backups() {
         let dropped: u64 = (0..4).map(|id| dropped_relays(&processes, id)).sum();
         let view = status_of(&processes, 1).await.view;
         println!("{dropped} requests were dropped; from view {first} to {view}");
-        // A debug build on a busy machine may need more time for a request than VC-19 allows.
+        // A debug build on a busy machine may keep a request waiting for several timeouts (VC-2).
         if dropped == 0 && (view == first || cfg!(debug_assertions)) {
             return;
         }

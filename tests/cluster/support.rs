@@ -108,17 +108,6 @@ impl Cluster {
         Cluster::create_files_with(InitOptions { ports, parameters, ..InitOptions::default() })
     }
 
-    /// Like [`Cluster::create_files`], with this number of replicas.
-    pub fn create_files_for(replicas: u16, parameters: Parameters) -> Cluster {
-        let ports = Ports::Given(ports::free(usize::from(replicas)));
-        Cluster::create_files_with(InitOptions {
-            ports,
-            replicas,
-            parameters,
-            ..InitOptions::default()
-        })
-    }
-
     /// Like [`Cluster::create_files`], with this number of clients.
     pub fn create_files_for_clients(clients: u32) -> Cluster {
         let ports = Ports::Given(ports::free(4));

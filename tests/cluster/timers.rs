@@ -1,18 +1,18 @@
-//! The timers in a node's status: each must expire at the time that the status names.
+//! When real replicas replace their primary: by a timer, at the end of its term, and when it stops.
 
-use crate::support::{Cluster, frequent_checkpoints, replace_in_file, until, within};
+use crate::support::{
+    Cluster, frequent_checkpoints, replace_in_file, start_processes, status_of, until, within,
+};
 use quorate_net::status::Status;
-use quorate_node::Node;
+use quorate_testkit::internal::Processes;
+use std::time::Duration;
 
 /// Tolerance for rounding.
 const ROUNDING_MS: u64 = 50;
 
-/// Long enough that the test sees the timer, also on a busy machine.
-const TIMEOUT: &str = "5s";
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_shows_when_backup_will_suspect_primary() {
-    let mut cluster = start(4).await;
+async fn status_shows_when_backup_will_complain() {
+    let mut cluster = start("view_change_timeout = \"5s\"").await;
     let client = cluster.client(0).await;
     let written = client.put(b"one", b"1").await.expect("written");
     cluster.wait_until_executed(written.seq.0).await;
@@ -28,73 +28,74 @@ async fn status_shows_when_backup_will_suspect_primary() {
     let suspects =
         before.view_change_timer.as_ref().map(|timer| usize::from(timer.suspected_primary));
     assert_eq!(suspects, Some(id(0)));
-    assert!(asks_by_own_timer(node, &before).await);
-    // No other replica asks for a view, so it waits without a timer.
-    let waits_for_others = |status: &Status| !status.active && status.view_change_timer.is_none();
-    within("no timer", node.wait_for(waits_for_others)).await;
+    let timer = before.view_change_timer.as_ref().expect("awaited above");
+    let complaint = |status: &Status| {
+        status.last_view_change.clone().filter(|complaint| complaint.view == timer.next_view)
+    };
+    let after = within("a complaint", node.wait_for(|status| complaint(status).is_some())).await;
+    let ago_ms = complaint(&after).expect("awaited above").ago_ms;
+    let (due, done) = (before.uptime_ms + timer.expires_in_ms, after.uptime_ms - ago_ms);
+    assert!(done + ROUNDING_MS >= due, "{done} is before {due}: {before:?}, {after:?}");
+    // No other replica complains, so it stays in the view, without a timer.
+    assert!(after.active && after.view == view && after.view_change_timer.is_none());
     // The uptime advances, although the rest of the status stays the same.
     let first = node.status().uptime_ms;
     until("a later uptime", async || node.status().uptime_ms > first).await;
     write.abort();
 }
 
+/// VC-20
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_shows_when_replica_will_give_up_on_new_view() {
-    let mut cluster = start(7).await;
+async fn primaries_take_turns_under_load() {
+    let cluster = start(&format!("{NO_TIMEOUTS}\nterm = \"200ms\"")).await;
     let client = cluster.client(0).await;
-    let written = client.put(b"one", b"1").await.expect("written");
-    cluster.wait_until_executed(written.seq.0).await;
-    let view = cluster.wait_until_idle().await;
-    let id = |ahead: u64| usize::try_from((view + ahead) % 7).expect("few");
-    // The primary of this view and that of the next.
-    cluster.stop_replica(id(1)).await;
-    cluster.stop_replica(id(0)).await;
-    let write = tokio::spawn(async move { client.put(b"two", b"2").await });
-    let gives_up = async |ahead: u64| {
-        let node = cluster.node(id(ahead));
-        let waits = |status: &Status| {
-            status.view == view + 1 && !status.active && status.view_change_timer.is_some()
-        };
-        let before = within("a timer", node.wait_for(waits)).await;
-        let timer = before.view_change_timer.as_ref().expect("awaited above");
-        assert_eq!((usize::from(timer.suspected_primary), timer.next_view), (id(1), view + 2));
-        asks_by_own_timer(node, &before).await
-    };
-    // Some of them may follow the others before their own timers expire.
-    let (a, b, c, d, e) =
-        tokio::join!(gives_up(2), gives_up(3), gives_up(4), gives_up(5), gives_up(6));
-    assert!([a, b, c, d, e].contains(&true));
-    within("the write", write).await.expect("no panic").expect("a quorum runs");
+    until("a round of terms", async || {
+        client.put(b"key", b"value").await.expect("written");
+        cluster.node(0).status().view > 4
+    })
+    .await;
 }
 
-/// Starts this number of replicas with the view-change timeout [`TIMEOUT`].
-async fn start(replicas: u16) -> Cluster {
-    let mut cluster = Cluster::create_files_for(replicas, frequent_checkpoints());
-    for id in 0..usize::from(replicas) {
-        let timeout = format!("[settings]\nview_change_timeout = \"{TIMEOUT}\"");
-        replace_in_file(&cluster.layout.replicas[id], "[settings]", &timeout);
-        cluster.start_replica(id).await;
+/// VC-21, NC-1: no timeout or retry of a request could end this test in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_or_killed_primary_is_replaced_without_a_timeout() {
+    let cluster = create_files(NO_TIMEOUTS);
+    let no_retries = "[settings]\nretry_interval = \"1h\"\nmax_retry_interval = \"1h\"";
+    replace_in_file(&cluster.layout.clients[0], "[settings]", no_retries);
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let all_vote = |processes: &mut Processes| {
+        for id in 0..4 {
+            processes.wait_ready(id, Duration::from_secs(120)).expect("it votes");
+        }
+    };
+    all_vote(&mut processes);
+    let client = cluster.client(0).await;
+    client.put(b"key", b"1").await.expect("written");
+    assert!(processes.terminate(0).is_some_and(|status| status.success()));
+    client.put(b"key", b"2").await.expect("written");
+    let complaint = status_of(&processes, 2).await.last_view_change.expect("it has complained");
+    assert!(!complaint.reason.contains("down"), "the primary resigned first: {complaint:?}");
+    processes.start(0).expect("it starts");
+    all_vote(&mut processes);
+    let primary = status_of(&processes, 2).await.primary;
+    processes.kill(primary);
+    client.put(b"key", b"3").await.expect("written");
+}
+
+const NO_TIMEOUTS: &str = "view_change_timeout = \"1h\"\nmax_view_change_timeout = \"1h\"";
+
+fn create_files(settings: &str) -> Cluster {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    for path in &cluster.layout.replicas {
+        replace_in_file(path, "[settings]", &format!("[settings]\n{settings}"));
     }
     cluster
 }
 
-/// Waits until a node asks for the view that its timer names. Returns whether its own timer was
-/// the reason, which then must not have expired early.
-async fn asks_by_own_timer(node: &Node, before: &Status) -> bool {
-    let timer = before.view_change_timer.as_ref().expect("awaited above");
-    let last_view_change = |status: &Status| {
-        status
-            .last_view_change
-            .clone()
-            .filter(|last_view_change| last_view_change.view == timer.next_view)
-    };
-    let after =
-        within("a view change", node.wait_for(|status| last_view_change(status).is_some())).await;
-    let asked = last_view_change(&after).expect("awaited above");
-    if asked.reason == "enough other replicas asked for it" {
-        return false;
+async fn start(settings: &str) -> Cluster {
+    let mut cluster = create_files(settings);
+    for id in 0..4 {
+        cluster.start_replica(id).await;
     }
-    let (due, done) = (before.uptime_ms + timer.expires_in_ms, after.uptime_ms - asked.ago_ms);
-    assert!(done + ROUNDING_MS >= due, "{done} is before {due}: {before:?}, {after:?}");
-    true
+    cluster
 }

@@ -241,6 +241,7 @@ fn status() -> impl Strategy<Value = Status> {
     parts.prop_map(|(view, active, stable, executed, slots, view_changes)| Status {
         view: View(view),
         active,
+        votes: active,
         stable: Seq(stable),
         executed: Seq(executed),
         slots: List(slots),
@@ -284,6 +285,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
             Samples::new().part()
         )),
         number().prop_map(|seq| PeerMessage::NoState(Seq(seq))),
+        number().prop_map(|view| PeerMessage::Complaint(View(view))),
         number().prop_map(|nonce| PeerMessage::StartQuery(Nonce(nonce))),
         start_answer().prop_map(|answer| PeerMessage::StartAnswer(Box::new(answer))),
         evidence().prop_map(PeerMessage::Evidence),
@@ -395,7 +397,6 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             history_bytes: numbers[14],
             time_tolerance: Span(numbers[9]),
             recovery_spacing: Span(numbers[10]),
-            rotation: numbers[11],
         };
         Genesis {
             name: List(name),
@@ -625,6 +626,7 @@ fn signature_covers_each_bit_of_a_message() {
             | PeerMessage::Batch(_)
             | PeerMessage::Part(..)
             | PeerMessage::NoState(_)
+            | PeerMessage::Complaint(_)
             | PeerMessage::StartQuery(_)
             | PeerMessage::StartAnswer(_) => false,
         };

@@ -55,6 +55,7 @@ variants! {
         Evidence(_) => "evidence",
         TimerReport(_) => "timer-report",
         EpochProofs(_) => "links",
+        Complaint(_) => "complaint",
     }
     name_of_client, CLIENT, ClientMessage, "client": {
         Request(_) => "request",
@@ -288,6 +289,7 @@ impl Samples {
         Status {
             view: View(2),
             active: false,
+            votes: true,
             stable: Seq(8),
             executed: Seq(9),
             slots: self.slots().into(),
@@ -326,6 +328,7 @@ impl Samples {
             PeerMessage::Evidence(self.evidence().swap_remove(2)),
             PeerMessage::TimerReport(cluster.timer_report(2, &[(7, Seq(4)), (8, Seq(5))])),
             PeerMessage::EpochProofs(self.epoch_proofs()),
+            PeerMessage::Complaint(View(3)),
         ]
     }
 

@@ -549,7 +549,7 @@ mod domains {
     fn signature_is_invalid_in_other_cluster() {
         let here = Cluster::of(4);
         // The same members with the same keys: only one parameter differs.
-        let there = Cluster::new(4, CLIENTS, Parameters { rotation: 1, ..parameters() });
+        let there = Cluster::new(4, CLIENTS, Parameters { batch_items: 1, ..parameters() });
         assert_eq!(here.genesis.replicas, there.genesis.replicas);
         let (own, other) = (here.genesis.cluster(), there.genesis.cluster());
         assert_ne!(own, other);

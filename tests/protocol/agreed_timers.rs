@@ -157,29 +157,28 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     );
 }
 
-/// VC-1, EP-16: a faulty primary withholds the key of replica 2 for the next epoch.
+/// VC-2, EP-16: a faulty primary withholds the key of replica 2 for the next epoch.
 #[test]
 fn reports_of_timers_do_not_excuse_a_withheld_key() {
     let mut solo = Solo::new(1);
     let key = solo.next_key(2, 0);
     assert_eq!(solo.peer(2, PeerMessage::NextKey(key)).reject(), None);
-    let step = Span(solo.replica().view_change_timeout().0 / 4);
+    let step = Span(solo.replica().view_change_timeout().0 * 3 / 4);
     let decide = |solo: &mut Solo, item: Item| {
         let (batch, seq) = (Batch::new(solo.wall(), vec![item]), solo.executed() + 1);
         solo.decide(0, seq, &batch);
         Seq(seq)
     };
-    // In later rounds, the backup would also suspect the primary for other reasons.
     let reasons = (1..=7).map(|number| {
         let operation = lease(LeaseOperation::Grant(number, Span::seconds(2)));
         let request = solo.request(0, number, number - 1, &[&operation]);
         let started = decide(&mut solo, Item::Request(request));
         let report = solo.timer_report(2, &[(number, started)]);
         decide(&mut solo, Item::TimerReport(report));
-        solo.pass(step).view_change_reasons()
+        solo.pass(step).complaints()
     });
     let first = reasons.flatten().next();
-    assert_eq!(first, Some((1, ViewChangeReason::Unfair)));
+    assert_eq!(first, Some((1, ViewChangeReason::Starvation)));
 }
 
 /// TM-6: the primary orders its own expensive report before those of the correct replicas.

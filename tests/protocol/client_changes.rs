@@ -367,9 +367,9 @@ fn request_with_expired_key_costs_no_view() {
     assert!(!world.replies(3, 1).is_empty(), "the number is blocked for the new key");
 }
 
-/// Client 0 writes for a minute. Nobody suspects the primary.
+/// Client 0 writes for ten seconds. The view stays.
 fn require_same_view_under_load(world: &mut World) {
-    for number in 22..=622 {
+    for number in 22..=122 {
         let request = world.write(0, number);
         world.submit_to_all(&request);
         world.pass(Span::milliseconds(100));

@@ -121,7 +121,7 @@ fn request_stops_waiting_when_its_number_is_executed() {
     let batch = solo.batch_of(&[&second]);
     solo.decide(0, 1, &batch);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
-    assert!(solo.pass(Span::seconds(30)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(30)).complaints().is_empty());
 }
 
 /// CL-5.
@@ -149,7 +149,7 @@ fn request_stops_waiting_when_it_is_refused_at_execution() {
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 1, &batch);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
-    assert!(solo.pass(Span::seconds(30)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(30)).complaints().is_empty());
 }
 
 /// CL-1: a client sends an operation again, with a new one in the same request.

@@ -106,7 +106,7 @@ fn backup_forwards_next_key_and_waits_for_it() {
         *to == To::Peer(R0) && **message == PeerMessage::NextKey(next.clone())
     };
     assert!(out.peers().iter().any(is_forwarded));
-    assert_eq!(solo.view(), 1);
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)]);
 }
 
 #[test]
@@ -242,19 +242,20 @@ fn empty_batches_end_epoch_of_idle_cluster() {
     assert!(world.digests().iter().all(|digest| *digest == world.digests()[0]));
 }
 
-/// CP-4: a faulty primary lets one batch be executed in each timeout.
+/// CP-4, VC-20: a faulty primary lets one batch be executed in each timeout.
 #[test]
-fn primary_cannot_delay_end_of_epoch() {
-    let mut solo = Solo::new(1);
+fn primary_delays_end_of_epoch_for_one_term_at_most() {
+    let settings = Settings { term: Span::seconds(2), ..Settings::default() };
+    let mut solo = Solo::with(4, 1, parameters(), settings);
     let next = solo.next_key(3, 1);
     solo.order_next_key(1, &next);
     let mut reasons = Vec::new();
     for seq in 2..6 {
         let batch = Batch::new(Timestamp(solo.wall().0 + seq), Vec::new());
         solo.decide(0, seq, &batch);
-        reasons.extend(solo.pass(Span::milliseconds(900)).view_change_reasons());
+        reasons.extend(solo.pass(Span::milliseconds(900)).complaints());
     }
-    assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
+    assert_eq!(reasons, [(1, ViewChangeReason::EndOfTerm)]);
 }
 
 /// EP-5: each replica is the first primary of one of these epochs.

@@ -6,7 +6,7 @@ use quorate_message::{
     Batch, ClientMessage, Item, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
     StartAnswer, Status, ToClient,
 };
-use quorate_replica::{Notice, Settings, ViewChangeReason};
+use quorate_replica::{Input, Notice, Settings};
 use world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 
 /// `docs/testing.md` shows this test as an example.
@@ -20,21 +20,21 @@ fn stopped_primary_is_replaced() {
     assert_eq!(world.replies(0, 1).len(), 3);
 }
 
-/// Two clients have more open requests than the primary can order within a view-change timeout.
+/// Two clients have more open requests than the primary can order within one view-change timeout.
 #[test]
 fn fair_primary_with_long_backlog_keeps_view() {
     let parameters = Parameters { batch_items: 1, ..parameters() };
     let mut world = World::with(4, parameters, Settings::default());
-    for number in 1..=40 {
+    for number in 1..=20 {
         world.submit_to_all(&world.write(0, number));
         world.submit_to_all(&world.write(1, number));
     }
     world.hold(|_| true);
     let start = world.now;
-    while world.executed() != [80; 4] {
+    while world.executed().iter().any(|executed| *executed < 40) {
         pass_with_latency(&mut world, Span::milliseconds(100));
     }
-    assert!(world.now > start.plus(Span::seconds(3)), "the backlog outlasts the timeout");
+    assert!(world.now > start.plus(Span::milliseconds(1_500)), "the backlog outlasts the timeout");
     assert_eq!(world.views(), [View(0); 4]);
 }
 
@@ -63,28 +63,6 @@ fn idle_cluster_sends_few_messages() {
     let links = 4 * 3;
     assert!(world.history.len() - before <= 12 * links, "more than about one per second and link");
     assert_eq!(world.views(), [View(0); 4]);
-}
-
-/// P11: the primary proposes four numbers at once, but the number below them only just before the
-/// view-change timeout. So messages flow all the time, but hardly any batch is executed.
-#[test]
-fn primary_that_delays_lowest_number_is_replaced() {
-    let mut world = World::new(4);
-    world.crash(R0);
-    for round in 0..8 {
-        let gap = 1 + 5 * round;
-        for place in 1..=4 {
-            let request = world.write(0, 4 * round + place);
-            world.submit_to_all(&request);
-            propose(&mut world, gap + place, vec![Item::Request(request)]);
-        }
-        world.pass(Span::milliseconds(900));
-        propose(&mut world, gap, vec![]);
-        world.pass(Span::milliseconds(10));
-    }
-    let slow =
-        |notice: &Notice| matches!(notice, Notice::AsksForView { why: ViewChangeReason::Slow, .. });
-    assert!(world.notices_of(R1).any(slow), "{:?}", world.executed());
 }
 
 #[test]
@@ -120,7 +98,7 @@ fn primary_that_proposes_only_empty_batches_is_replaced() {
     world.submit_to_all(&world.write(0, 1));
     for seq in 1..=30 {
         propose(&mut world, seq, vec![]);
-        world.pass(Span::milliseconds(100));
+        world.pass(Span::milliseconds(150));
     }
     assert!(world.replies(0, 1).len() >= 3, "{:?} {:?}", world.views(), world.executed());
 }
@@ -135,7 +113,7 @@ fn primary_that_proposes_only_executed_requests_is_replaced() {
     world.submit_to_all(&world.write(0, 2));
     for seq in 2..=30 {
         propose(&mut world, seq, vec![Item::Request(old.clone())]);
-        world.pass(Span::milliseconds(100));
+        world.pass(Span::milliseconds(150));
     }
     assert!(world.replies(0, 2).len() >= 3, "{:?} {:?}", world.views(), world.executed());
 }
@@ -211,19 +189,6 @@ fn answers_to_many_statuses_are_limited() {
 }
 
 #[test]
-fn rotation_does_not_raise_view_change_timeout() {
-    let parameters = Parameters { rotation: 1, ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
-    world.order(1..=60);
-    for id in 0..4 {
-        assert_eq!(
-            world.replica(id).view_change_timeout(),
-            Settings::default().view_change_timeout
-        );
-    }
-}
-
-#[test]
 fn undecided_batch_in_log_is_decided_after_restart() {
     let mut world = World::new(4);
     world.lose(|flight| {
@@ -254,9 +219,7 @@ fn request_is_forwarded_again_with_next_status() {
 /// NC-2: the client does not repeat its requests. They are beyond its window, so no operation is executed.
 #[test]
 fn many_lost_forwarded_requests_are_ordered_within_the_timeout() {
-    // The loss must not count as a slow primary.
-    let settings = Settings { slow_primary_min_delay: Span::seconds(1), ..Settings::default() };
-    let mut world = World::with(4, parameters(), settings);
+    let mut world = World::new(4);
     world.lose(|flight| matches!(flight.message, PeerMessage::Relay(_)));
     for number in 513..=1_024 {
         let request = world.request(0, number, 0, &[b""]);
@@ -291,23 +254,6 @@ fn undecided_batches_of_old_views_are_deleted() {
     for replica in world.running() {
         assert!(replica.memory_usage().batches <= 2, "{:?}", replica.memory_usage());
     }
-}
-
-#[test]
-fn vote_far_ahead_does_not_delay_fairness_check() {
-    let mut world = World::new(4);
-    world.crash(R0);
-    let far = world.commit(R0, 0, 32, Digest([7; 32]));
-    for to in [R1, R2, R3] {
-        world.inject(R0, to, PeerMessage::Commit(far.clone()));
-    }
-    world.submit_to_all(&world.write(0, 1));
-    for seq in 1..=25 {
-        let other = world.write(1, seq);
-        propose(&mut world, seq, vec![Item::Request(other)]);
-        world.pass(Span::milliseconds(300));
-    }
-    assert!(world.replies(0, 1).len() >= 3, "{:?} {:?}", world.views(), world.executed());
 }
 
 #[test]
@@ -355,7 +301,8 @@ fn restarted_replicas_vote_again_on_executed_batches() {
         matches!(flight.message, PeerMessage::Prepare(_) | PeerMessage::Propose(..))
     });
     world.submit_to_all(&world.write(0, 10));
-    world.pass(Span::milliseconds(1_500));
+    world.input(R0, Input::HandOver);
+    world.pass(Span::milliseconds(500));
     assert_eq!(world.views(), [View(1); 3]);
     let three = [0, 1, 3].map(ReplicaId);
     three.into_iter().for_each(|id| world.crash(id));
@@ -392,7 +339,7 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     assert!(world.to_clients.iter().any(is_answered), "the replica waits until 32 is executed");
 }
 
-/// VC-18: the primary is faulty. It alone has the prepares of replicas 1 and 2, which lose them in a crash (OP-3).
+/// VC-2: the primary is faulty. It alone has the prepares of replicas 1 and 2, which lose them in a crash (OP-3).
 /// It shows them the certificate when they restart, and falls silent.
 #[test]
 fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
@@ -411,7 +358,7 @@ fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
     assert_eq!(answers_about_numbers(&world), 3, "the client needs a quorum");
 }
 
-/// VC-18: the backups commit the last number of the window. The primary fills the gap just fast enough for VC-2.
+/// VC-2: the backups commit the last number of the window. The primary fills the gap just fast enough for VC-1.
 #[test]
 fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     let mut world = World::new(4);
@@ -419,7 +366,7 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     propose(&mut world, 32, Vec::new());
     world.deliver_all();
     ask_for_numbers(&mut world, &[R1, R2, R3]);
-    for seq in 1..=6 {
+    for seq in 1..=7 {
         let request = world.write(0, seq);
         propose(&mut world, seq, vec![Item::Request(request)]);
         world.pass(Span::milliseconds(700));
@@ -427,7 +374,7 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     assert_eq!(answers_about_numbers(&world), 3);
 }
 
-/// CL-9: reads are dropped after ten seconds. With a longer timeout, VC-18 cannot prevent such a delay.
+/// CL-9: reads are dropped after ten seconds. With a longer timeout, VC-2 cannot prevent such a delay.
 #[test]
 fn query_for_request_numbers_is_answered_however_late() {
     let settings = Settings { view_change_timeout: Span::seconds(16), ..Settings::default() };
@@ -461,7 +408,7 @@ fn idle_replica_sends_its_status_often_while_a_peer_is_behind() {
     assert!(world.history.iter().filter(is_status).count() >= 4);
 }
 
-/// VC-18, VC-3
+/// VC-2, VC-3
 #[test]
 fn query_at_restarted_replica_that_is_behind_costs_no_view() {
     let mut world = World::new(4);
@@ -487,6 +434,7 @@ fn status_at_genesis() -> PeerMessage {
     PeerMessage::Status(Status {
         view: View(0),
         active: true,
+        votes: true,
         stable: Seq(0),
         executed: Seq(0),
         slots: List::default(),
@@ -522,49 +470,7 @@ fn answer_start_query(world: &mut World, restarted: ReplicaId, highest: Prepared
     world.inject(R0, restarted, PeerMessage::StartAnswer(Box::new(answer)));
 }
 
-/// Replica 3 has left the view alone, so each quorum needs replica 2. That one votes just before the others
-/// would suspect the primary.
-#[test]
-fn faulty_replica_does_not_set_the_pace_for_long() {
-    let mut world = World::new(4);
-    world.isolate(R3);
-    world.submit(&world.write(0, 1), R3);
-    world.pass(Span::seconds(2));
-    world.heal();
-    world.order(1..=1);
-    assert_eq!(world.views(), [0, 0, 0, 1].map(View));
-    for number in 2..=120 {
-        world.hold(|flight| flight.from == R2);
-        world.submit_to_all(&world.write(0, number));
-        world.pass(Span::milliseconds(300));
-        world.release();
-        world.deliver_all();
-    }
-    world.pass(Span::seconds(3));
-    assert!(world.views().iter().all(|view| *view >= View(1)), "{:?}", world.views());
-    assert!(world.have_all_executed(120), "{:?}", world.executed());
-}
-
-/// VC-16: without load, a view that ends for this reason has not failed.
-#[test]
-fn following_a_replica_again_and_again_keeps_the_timeout() {
-    let mut world = World::new(4);
-    for round in 1..=3 {
-        world.isolate(R3);
-        world.submit(&world.write(0, round), R3);
-        world.pass(Span::seconds(2));
-        world.heal();
-        world.pass(Span::seconds(60));
-    }
-    // Replica 3 does not suspect itself in view 3.
-    assert_eq!(world.views(), [View(3); 4]);
-    let timeout = world.node(R0).settings.view_change_timeout;
-    for id in [R0, R1, R2] {
-        assert_eq!(world.node(id).replica().view_change_timeout(), timeout, "{id:?}");
-    }
-}
-
-/// VC-1.
+/// VC-2.
 #[test]
 fn primary_that_proposes_only_void_requests_is_replaced() {
     let mut world = World::new(4);
@@ -576,7 +482,7 @@ fn primary_that_proposes_only_void_requests_is_replaced() {
     let void = Signed::sign(body, &world.genesis.cluster(), &key);
     for seq in 1..=30 {
         propose(&mut world, seq, vec![Item::Request(void.clone())]);
-        world.pass(Span::milliseconds(100));
+        world.pass(Span::milliseconds(150));
     }
     assert!(world.replies(0, 1).len() >= 3);
 }
@@ -601,9 +507,9 @@ fn propose(world: &mut World, seq: u64, items: Vec<Item>) {
     }
 }
 
-/// How often a replica asked for another view.
+/// How often a replica complained.
 fn view_changes_of(world: &World, id: ReplicaId) -> usize {
-    world.notices_of(id).filter(|notice| matches!(notice, Notice::AsksForView { .. })).count()
+    world.notices_of(id).filter(|notice| matches!(notice, Notice::Complains { .. })).count()
 }
 
 /// CL-6: a client has the primary order a request above its window again and again. The backups hold

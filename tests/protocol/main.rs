@@ -28,5 +28,6 @@ mod shared_checks;
 mod specification;
 mod start_queries;
 mod synchronisation;
+mod terms;
 mod view_change;
 mod vote_reservation;

@@ -47,7 +47,7 @@ provoked! {
     NotAMember => vote_sent_by_replica_that_left(),
     OldView => vote_of_an_old_view(),
     FutureView => vote_of_a_future_view(),
-    ChangingViews => vote_during_view_change(),
+    ChangingViews => proposal_during_view_change(),
     BelowWindow => vote_at_the_stable_checkpoint(),
     AboveWindow => vote_above_the_window(),
     Duplicate => repeated_vote(),
@@ -212,12 +212,12 @@ fn vote_of_a_future_view() -> Option<Reject> {
     solo.commit_from(2, 1, 1, digest).reject()
 }
 
-fn vote_during_view_change() -> Option<Reject> {
+fn proposal_during_view_change() -> Option<Reject> {
     let mut solo = Solo::new(3);
     solo.view_change_from(1, 1);
     solo.view_change_from(2, 1);
-    let digest = solo.batch(1).digest();
-    solo.commit_from(2, 1, 1, digest).reject()
+    let batch = solo.batch(1);
+    solo.propose(1, 1, &batch).reject()
 }
 
 fn vote_at_the_stable_checkpoint() -> Option<Reject> {

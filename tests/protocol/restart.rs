@@ -1,14 +1,14 @@
 //! Restarts from the disk: rules ST-1 to ST-3.
 
 use quorate_core::types::{ReplicaId, Seq, Span, View};
-use quorate_message::{Fetch, Parameters, PeerMessage, Reject};
+use quorate_message::{Fetch, PeerMessage, Reject};
 use quorate_replica::{
-    Durable, Effects, Input, Now, Participation, Record, Settings, StartError, VerifiedRecord,
+    Durable, Effects, Input, Now, Participation, Record, StartError, VerifiedRecord,
     ViewChangeReason,
 };
 use quorate_state::Tree;
 use world::solo::{Out, Solo};
-use world::{Disk, World, parameters};
+use world::{Disk, World};
 
 /// ST-3, S8: votes after the restart have the same bytes.
 #[test]
@@ -192,13 +192,15 @@ fn restarted_replica_signs_checkpoint_that_was_saved_but_not_signed() {
     assert_eq!(solo.restart().checkpoints().len(), 1);
 }
 
-/// ST-1: the same step signs a view-change (for a rotation) and compacts the log.
+/// ST-1: the same step signs a view-change and compacts the log.
 #[test]
 fn view_change_signed_during_log_compaction_stays_in_log() {
-    let parameters = Parameters { rotation: 1, ..parameters() };
-    let mut solo = Solo::with(4, 3, parameters, Settings::default());
+    let mut solo = Solo::new(3);
     solo.decide_up_to(8);
-    let out = solo.stabilise(8);
+    solo.peer(1, PeerMessage::Complaint(View(1)));
+    let stable = solo.certified(8, solo.disk.states[&Seq(8)].digest());
+    let view_change = solo.view_change_with(ReplicaId(2), 1, Some(stable), Vec::new());
+    let out = solo.peer(2, PeerMessage::ViewChange(view_change));
     assert!(out.compaction.is_some());
     assert_eq!(out.view_changes().len(), 1);
     let holds = |record: &Record| matches!(record, Record::ViewChange(logged) if *logged == out.view_changes()[0]);
@@ -207,7 +209,7 @@ fn view_change_signed_during_log_compaction_stays_in_log() {
     assert_eq!(solo.view(), 1, "the view-change is in the log");
 }
 
-/// VC-2: the proposal is undecided, so its timer runs after the restart.
+/// VC-1: the proposal is undecided, so its timer runs after the restart.
 #[test]
 fn restarted_backup_starts_timer_for_undecided_proposals() {
     for is_prepared in [false, true] {
@@ -221,11 +223,7 @@ fn restarted_backup_starts_timer_for_undecided_proposals() {
         solo.restart();
         let timeout = solo.replica().view_change_timeout();
         let out = solo.pass(timeout);
-        assert_eq!(
-            out.view_change_reasons(),
-            [(1, ViewChangeReason::NothingExecuted)],
-            "{is_prepared}"
-        );
+        assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)], "{is_prepared}");
     }
 }
 

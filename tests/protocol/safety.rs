@@ -2,30 +2,12 @@
 
 use quorate_core::types::{ClientId, Digest, Epoch, Seq, Span, View};
 use quorate_kv::KeyValue;
-use quorate_message::{Parameters, PeerMessage};
+use quorate_message::PeerMessage;
 use quorate_replica::{Durable, Input, Outgoing, Participation, Record};
 use quorate_state as service;
 use quorate_state::{Context, Data, KeyRange, RawService};
 use std::sync::Arc;
-use world::{Disk, R0, R1, R2, R3, World, parameters};
-
-/// The input that makes a checkpoint stable also ends the view. So the compaction and the
-/// view-change are recorded together, and neither may be lost.
-#[test]
-fn view_change_recorded_with_checkpoint_survives_restart() {
-    let rotating = Parameters { rotation: 1, ..parameters() };
-    let mut world = World::with(4, rotating, Default::default());
-    world.lose(|flight| matches!(flight.message, PeerMessage::ViewChange(_)));
-    world.order(1..=8);
-    assert_eq!(world.views(), [View(1); 4]);
-    assert!(!world.replica(1).is_active());
-
-    world.restart(R1);
-    assert_eq!(world.replica(1).view(), View(1));
-    assert!(!world.replica(1).is_active(), "it would vote in an abandoned view");
-    world.deliver_all();
-    assert!(world.is_voting(R1));
-}
+use world::{Disk, R0, R1, R2, R3, World};
 
 /// A second restart reads the log that the first one wrote.
 #[test]
@@ -110,8 +92,9 @@ fn starting_replica_sets_no_new_view_timer() {
     let mut world = World::new(4);
     world.order(1..=2);
     world.isolate(R3);
-    world.submit(&world.write(1, 1), R3);
-    world.pass(Span::seconds(2));
+    for other in [R1, R2] {
+        world.inject(other, R3, PeerMessage::Complaint(View(1)));
+    }
     assert_eq!(world.replica(3).view(), View(1));
     world.restart(R3);
     for other in [R1, R2] {

@@ -128,8 +128,7 @@ fn replica_halts_if_its_log_lacks_own_signature() {
 #[test]
 fn replica_halts_if_its_log_lacks_own_new_view() {
     let mut solo = Solo::new(1);
-    solo.submit(&solo.write(0, 1));
-    solo.pass(solo.replica().view_change_timeout());
+    solo.others_complain(1);
     assert_eq!((solo.view(), solo.replica().is_active()), (1, false));
     let _ = solo.start();
     let view_changes = [0, 1, 2].map(|by| solo.view_change(by, 1)).to_vec();
@@ -223,11 +222,11 @@ fn restart_during_view_change_starts_no_timer_before_answers() {
     solo.view_change_from(0, 1);
     solo.view_change_from(2, 1);
     let out = solo.pass(Span::seconds(30));
-    assert!(out.view_change_reasons().is_empty());
+    assert!(out.complaints().is_empty());
     assert_eq!(solo.view(), 1);
     solo.answer_start();
     let timeout = solo.replica().view_change_timeout();
-    assert_eq!(solo.pass(timeout).view_change_reasons().len(), 1, "now the timer runs");
+    assert_eq!(solo.pass(timeout).complaints().len(), 1, "now the timer runs");
 }
 
 /// A replica that has just started, before any answer.

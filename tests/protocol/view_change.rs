@@ -1,4 +1,4 @@
-//! View change: rules VC-1 to VC-15.
+//! View change: rules VC-1 to VC-15. Terms are in `terms`.
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::List;
@@ -8,7 +8,7 @@ use quorate_message::{
 };
 use quorate_replica::{Notice, Record, Settings, To, ViewChangeReason};
 use world::parameters;
-use world::solo::{Behind, Out, Solo, put};
+use world::solo::{Behind, Out, Solo};
 
 /// VC-6.
 #[test]
@@ -32,29 +32,101 @@ fn replies_name_the_current_view() {
 
 /// VC-1.
 #[test]
-fn backup_asks_for_next_view_if_nothing_executes_in_time() {
+fn backup_complains_if_nothing_executes_in_time() {
     let mut solo = with_waiting_request(1);
     let timeout = solo.replica().view_change_timeout();
-    assert!(solo.pass(Span(timeout.0 - 1)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
     let out = solo.pass(Span(1));
-    assert_eq!(out.view_change_reasons(), [(1, ViewChangeReason::NothingExecuted)]);
-    assert_eq!(senders(&out.view_changes()), [1]);
-    assert_eq!(out.view_changes()[0].body.view, View(1));
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert!(out.view_changes().is_empty());
+}
+
+/// VC-4: a complaint binds its sender to nothing.
+#[test]
+fn backup_keeps_voting_until_a_quorum_complains() {
+    let mut solo = with_waiting_request(1);
+    assert_eq!(solo.pass(Span::seconds(100)).complaints().len(), 1);
+    solo.peer(2, PeerMessage::Complaint(View(1)));
+    let batch = solo.batch(1);
+    assert_eq!(solo.prepare_batch(0, 1, &batch).commits().len(), 1);
+    let out = solo.peer(3, PeerMessage::Complaint(View(1)));
+    assert_eq!((senders(&out.view_changes()), solo.view()), (vec![1], 1));
+}
+
+/// VC-6, VC-4: with `W` complaints, a faulty replica could make one correct replica leave alone.
+#[test]
+fn weak_quorum_of_complaints_is_joined_but_ends_no_view() {
+    let mut solo = Solo::of(7, 6);
+    let mut complain = |by| solo.peer(by, PeerMessage::Complaint(View(1)));
+    assert!(complain(1).complaints().is_empty() && complain(2).complaints().is_empty());
+    let out = complain(3);
+    assert_eq!(
+        (out.complaints(), out.view_changes()),
+        (vec![(1, ViewChangeReason::Joined)], vec![])
+    );
+    assert_eq!(complain(4).view_changes().len(), 1);
+}
+
+/// VC-4.
+#[test]
+fn complaint_is_repeated_until_the_view_is_entered() {
+    let mut solo = with_waiting_request(2);
+    let repeats = |solo: &mut Solo| {
+        let out = solo.pass(Span::milliseconds(500));
+        !out.pick(|message| matches!(message, PeerMessage::Complaint(View(1))).then_some(()))
+            .is_empty()
+    };
+    solo.pass(Span::seconds(2));
+    assert!(repeats(&mut solo));
+    solo.others_complain(1);
+    solo.restart();
+    assert!(repeats(&mut solo));
+    solo.enter(1, Vec::new());
+    assert!(!repeats(&mut solo));
+}
+
+/// VC-2, P10: other clients are served all the time.
+#[test]
+fn backup_complains_if_one_request_waits_for_four_timeouts() {
+    let mut solo = with_waiting_request(1);
+    for seq in 1..=8 {
+        let batch = solo.batch(seq);
+        solo.decide(0, seq, &batch);
+        let expected = Vec::from_iter((seq == 8).then_some((1, ViewChangeReason::Starvation)));
+        assert_eq!(solo.pass(Span::milliseconds(500)).complaints(), expected);
+    }
+    assert_eq!(solo.replica().view_change_timeout(), solo.settings.view_change_timeout);
+}
+
+/// VC-13.
+#[test]
+fn votes_that_overtake_the_new_view_count() {
+    let mut solo = Solo::new(3);
+    let batch = solo.batch(1);
+    solo.propose(0, 1, &batch);
+    solo.others_complain(1);
+    let mut out = solo.prepare_from(2, 1, 1, batch.digest());
+    for by in [1, 2] {
+        out.extend(solo.commit_from(by, 1, 1, batch.digest()));
+    }
+    assert_eq!((out.votes(), solo.executed()), (0, 0));
+    let certificate = solo.prepared(0, 1, batch.digest(), &[1, 2]);
+    assert_eq!(solo.enter(1, vec![certificate]).executed(), [1]);
 }
 
 #[test]
 fn backup_without_waiting_requests_keeps_view() {
     let mut solo = Solo::new(1);
-    assert!(solo.pass(Span::seconds(100)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(100)).complaints().is_empty());
 }
 
 #[test]
 fn primary_does_not_suspect_itself() {
     let mut solo = with_waiting_request(0);
-    assert!(solo.pass(Span::seconds(100)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(100)).complaints().is_empty());
 }
 
-/// VC-1: the execution of any operation restarts the timer.
+/// VC-1: the execution of any batch restarts the timer.
 #[test]
 fn execution_restarts_view_change_timer() {
     let mut solo = with_waiting_request(1);
@@ -62,61 +134,8 @@ fn execution_restarts_view_change_timer() {
     solo.pass(Span(timeout.0 - 1));
     let batch = solo.batch(1);
     solo.decide(0, 1, &batch);
-    assert!(solo.pass(Span(timeout.0 - 1)).view_change_reasons().is_empty());
-    assert_eq!(solo.pass(Span(1)).view_change_reasons().len(), 1);
-}
-
-/// VC-1, P10: a request has waited for `T`. Then more than one fair round of other clients'
-/// requests is executed.
-#[test]
-fn backup_leaves_primary_that_ignores_one_client() {
-    let mut solo = with_waiting_request(1);
-    let timeout = solo.replica().view_change_timeout();
-    let step = Span(timeout.0 / 8);
-    let mut seq = 0;
-    let mut serve = |solo: &mut Solo, client: u32| {
-        seq += 1;
-        let request = solo.request(client, seq, 0, &[&put("a", "b")]);
-        let batch = solo.batch_of(&[&request]);
-        solo.decide(0, seq, &batch)
-    };
-    // Batches executed within the first `T` do not count: the primary may not have known the
-    // request.
-    for _ in 0..8 {
-        serve(&mut solo, 0);
-        assert!(solo.pass(step).view_change_reasons().is_empty());
-    }
-    // One fair round is allowed.
-    for client in [0, 1, 2] {
-        serve(&mut solo, client);
-        assert!(solo.pass(step).view_change_reasons().is_empty(), "client {client}");
-    }
-    serve(&mut solo, 2);
-    assert_eq!(solo.tick().view_change_reasons(), [(1, ViewChangeReason::Unfair)]);
-}
-
-/// VC-1, VC-3: no checkpoint becomes stable, so the window is full.
-#[test]
-fn full_window_does_not_excuse_unfair_primary() {
-    let mut solo = with_waiting_request(1);
-    for seq in 1..=32 {
-        let request = solo.request(0, seq, 0, &[&put("a", "b")]);
-        let batch = solo.batch_of(&[&request]);
-        solo.decide(0, seq, &batch);
-    }
-    assert_eq!(solo.executed(), 32);
-    let timeout = solo.replica().view_change_timeout();
-    assert_eq!(solo.pass(timeout).view_change_reasons(), [(1, ViewChangeReason::Unfair)]);
-}
-
-#[test]
-fn primary_is_not_unfair_before_timeout() {
-    let mut solo = with_waiting_request(1);
-    for seq in 1..=24 {
-        let batch = solo.batch(seq);
-        solo.decide(0, seq, &batch);
-    }
-    assert!(solo.tick().view_change_reasons().is_empty());
+    assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
+    assert_eq!(solo.pass(Span(1)).complaints().len(), 1);
 }
 
 /// VC-3.
@@ -125,7 +144,7 @@ fn timers_stop_while_certified_checkpoint_is_ahead() {
     let mut solo = with_waiting_request(1);
     let certificate = solo.certified(8, Digest::of(b"somewhere"));
     solo.peer(2, PeerMessage::Stable(certificate));
-    assert!(solo.pass(Span::seconds(50)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
 }
 
 /// VC-3.
@@ -134,7 +153,7 @@ fn timers_stop_during_state_transfer() {
     let mut behind = Behind::new(1);
     let request = behind.solo.write(3, 1);
     behind.solo.submit(&request);
-    assert!(behind.solo.pass(Span::seconds(50)).view_change_reasons().is_empty());
+    assert!(behind.solo.pass(Span::seconds(50)).complaints().is_empty());
     assert_eq!(behind.solo.replica().memory_usage().waiting, 1);
 }
 
@@ -147,7 +166,7 @@ fn timers_stop_while_weak_quorum_is_ahead() {
     solo.decide(0, 2, &batch);
     solo.status_from(2, 0, 0, 2);
     solo.status_from(3, 0, 0, 2);
-    assert!(solo.pass(Span::seconds(50)).view_change_reasons().is_empty());
+    assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
 }
 
 /// VC-3: a faulty primary sends its certificates only to replica 2, which has left the view.
@@ -158,11 +177,11 @@ fn replica_outside_view_does_not_excuse_primary() {
     solo.decide(0, 2, &batch);
     solo.status_from(2, 1, 0, 2);
     solo.status_from(0, 0, 0, 2);
-    let reasons = solo.pass(Span::seconds(5)).view_change_reasons();
+    let reasons = solo.pass(Span::seconds(5)).complaints();
     assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
 }
 
-/// VC-17: a faulty primary lets this replica fall behind again and again, and never executes the waiting
+/// VC-2, VC-3: a faulty primary lets this replica fall behind again and again, and never executes the waiting
 /// request.
 #[test]
 fn repeated_gaps_do_not_excuse_primary() {
@@ -174,11 +193,11 @@ fn repeated_gaps_do_not_excuse_primary() {
         solo.decide(0, first + 1, &high);
         solo.status_from(2, 0, 0, first + 1);
         solo.status_from(3, 0, 0, first + 1);
-        reasons.extend(solo.pass(Span::milliseconds(900)).view_change_reasons());
+        reasons.extend(solo.pass(Span::milliseconds(900)).complaints());
         solo.decide(0, first, &low);
-        reasons.extend(solo.pass(Span::milliseconds(100)).view_change_reasons());
+        reasons.extend(solo.pass(Span::milliseconds(100)).complaints());
     }
-    assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
+    assert_eq!(reasons, [(1, ViewChangeReason::Starvation)]);
 }
 
 /// VC-3: number 2 is decided, and number 1 is missing. Fewer than `W` replicas have executed it,
@@ -189,10 +208,7 @@ fn timers_run_if_missing_number_was_executed_by_too_few() {
     let batch = solo.batch(2);
     solo.decide(0, 2, &batch);
     solo.status_from(2, 0, 0, 2);
-    assert_eq!(
-        solo.pass(Span::seconds(2)).view_change_reasons(),
-        [(1, ViewChangeReason::NothingExecuted)]
-    );
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::NothingExecuted)]);
 }
 
 /// NC-2.
@@ -210,22 +226,19 @@ fn backup_forwards_request_until_execution() {
     assert!(solo.pass(Span::seconds(3)).relays().is_empty());
 }
 
-/// VC-2.
+/// VC-1.
 #[test]
-fn backup_leaves_primary_if_proposal_stays_undecided() {
+fn backup_complains_if_proposal_stays_undecided() {
     let mut solo = Solo::new(1);
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
-    assert_eq!(
-        solo.pass(Span::seconds(2)).view_change_reasons(),
-        [(1, ViewChangeReason::NothingExecuted)]
-    );
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::NothingExecuted)]);
 }
 
 /// ST-1.
 #[test]
 fn view_change_leaves_after_sync_of_its_record() {
-    let (_, out) = after_timeout(1);
+    let (_, out) = after_leaving(1);
     assert!(!out.sends_votes_before_sync());
     let view_change = &out.view_changes()[0];
     assert!(
@@ -241,7 +254,7 @@ fn no_votes_in_old_view_after_view_change() {
     let mut solo = Solo::new(1);
     let (batch, next) = (solo.batch(1), solo.batch(2));
     solo.propose(0, 1, &batch);
-    solo.pass(Span::seconds(2));
+    solo.others_complain(1);
     assert_eq!(solo.view(), 1);
     let mut out = solo.prepare_from(2, 0, 1, batch.digest());
     assert_eq!(out.reject(), Some(Reject::OldView));
@@ -252,7 +265,7 @@ fn no_votes_in_old_view_after_view_change() {
 /// VC-4, ST-3.
 #[test]
 fn no_votes_in_old_view_after_restart() {
-    let (mut solo, _) = after_timeout(2);
+    let (mut solo, _) = after_leaving(2);
     solo.restart();
     let batch = solo.batch(1);
     let out = solo.propose(0, 1, &batch);
@@ -263,7 +276,7 @@ fn no_votes_in_old_view_after_restart() {
 /// VC-4: a view change stops prepares and commits only.
 #[test]
 fn replica_executes_and_signs_checkpoints_during_view_change() {
-    let (mut solo, _) = after_timeout(1);
+    let (mut solo, _) = after_leaving(1);
     let out = solo.decide_up_to(8);
     assert_eq!(out.executed().len(), 8);
     assert_eq!(out.checkpoints().len(), 1);
@@ -273,7 +286,7 @@ fn replica_executes_and_signs_checkpoints_during_view_change() {
 /// VC-4, VC-15: the replica repeats the same bytes to peers that lack them.
 #[test]
 fn view_change_is_repeated_until_view_is_entered() {
-    let (mut solo, out) = after_timeout(3);
+    let (mut solo, out) = after_leaving(3);
     let view_change = out.view_changes()[0].clone();
     assert_eq!(solo.status_from(2, 0, 0, 0).view_changes(), std::slice::from_ref(&view_change));
     assert_eq!(solo.status_from(2, 0, 0, 0).view_changes(), [view_change]);
@@ -285,45 +298,30 @@ fn view_change_is_repeated_until_view_is_entered() {
     assert!(solo.status_from(2, 0, 0, 0).view_changes().is_empty());
 }
 
-/// VC-7: view-changes for later views count, too.
-#[test]
-fn timer_for_new_view_starts_with_quorum_of_view_changes() {
-    let (mut solo, _) = after_timeout(3);
-    assert!(solo.pass(Span::seconds(100)).view_change_reasons().is_empty(), "one of three");
-    solo.view_change_from(0, 1);
-    assert!(solo.pass(Span::seconds(100)).view_change_reasons().is_empty(), "two of three");
-    solo.view_change_from(2, 7);
-    let timeout = solo.replica().view_change_timeout();
-    assert!(solo.pass(Span(timeout.0 - 1)).view_change_reasons().is_empty());
-    assert_eq!(solo.pass(Span(1)).view_change_reasons(), [(2, ViewChangeReason::NewViewTimeout)]);
-}
-
-/// VC-6, VC-7: two view-changes of others make the replica join. With its own, these are `Q`.
+/// VC-6, VC-1: two view-changes of others make the replica join. With its own, these are `Q`.
 #[test]
 fn joins_view_change_of_weak_quorum_then_starts_timer() {
     let mut solo = Solo::new(3);
     solo.view_change_from(1, 1);
     let out = solo.view_change_from(2, 1);
-    assert_eq!(out.view_change_reasons(), [(1, ViewChangeReason::Joined)]);
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::Joined)]);
     let timeout = solo.replica().view_change_timeout();
-    assert_eq!(solo.pass(timeout).view_change_reasons(), [(2, ViewChangeReason::NewViewTimeout)]);
+    assert_eq!(solo.pass(timeout).complaints(), [(2, ViewChangeReason::NewViewTimeout)]);
 }
 
 /// VC-8.
 #[test]
 fn timeout_doubles_with_each_failed_view_up_to_maximum() {
     let settings = Settings { max_view_change_timeout: Span::seconds(7), ..Settings::default() };
+    // No peer sends a status here. With this interval, none counts as down.
+    let settings = Settings { status_interval: Span::seconds(10), ..settings };
     let mut solo = Solo::with(7, 6, parameters(), settings);
-    let ask = |solo: &mut Solo, view: u64| {
-        for by in 0..4 {
-            solo.view_change_from(by, view);
-        }
-    };
+    let ask = |solo: &mut Solo, view: u64| solo.others_complain(view);
     ask(&mut solo, 1);
     let mut timeouts = vec![solo.replica().view_change_timeout()];
     for view in 2..=5 {
         let out = solo.pass(solo.replica().view_change_timeout());
-        assert_eq!(out.view_change_reasons(), [(view, ViewChangeReason::NewViewTimeout)]);
+        assert_eq!(out.complaints(), [(view, ViewChangeReason::NewViewTimeout)]);
         timeouts.push(solo.replica().view_change_timeout());
         ask(&mut solo, view);
     }
@@ -335,83 +333,53 @@ fn timeout_doubles_with_each_failed_view_up_to_maximum() {
     solo.enter(7, Vec::new());
     let request = solo.write(0, 1);
     solo.submit(&request);
-    assert!(solo.pass(Span(Span::seconds(7).0 - 1)).view_change_reasons().is_empty());
-    assert_eq!(solo.pass(Span(1)).view_change_reasons().len(), 1);
+    assert!(solo.pass(Span(Span::seconds(7).0 - 1)).complaints().is_empty());
+    assert_eq!(solo.pass(Span(1)).complaints().len(), 1);
 }
 
-/// VC-8.
+/// VC-8: one step for each timeout with progress.
 #[test]
-fn timeout_shrinks_as_awaited_requests_execute() {
+fn timeout_shrinks_as_batches_execute() {
     let mut solo = Solo::new(3);
-    for view in 1..=3 {
-        solo.view_change_from(1, view);
-        solo.view_change_from(2, view);
-    }
+    solo.others_complain(1);
+    solo.pass(Span::seconds(1));
+    solo.others_complain(2);
+    solo.pass(Span::seconds(2));
     solo.enter(4, Vec::new());
-    let long = solo.replica().view_change_timeout();
-    assert!(long > solo.settings.view_change_timeout.times(4));
-    solo.pass(long);
-    // No replica waited for this request.
-    let batch = solo.batch_of(&[&solo.write(1, 1)]);
-    solo.decide(4, 1, &batch);
-    assert_eq!(solo.replica().view_change_timeout(), long);
-    // Two requests executed at the same time are one step.
-    for number in 1..=2 {
-        let request = solo.write(0, number);
-        solo.submit(&request);
-        let batch = solo.batch_of(&[&request]);
-        solo.decide(4, number + 1, &batch);
-        assert_eq!(solo.replica().view_change_timeout(), long.halved());
+    let mut timeouts = Vec::new();
+    for (seq, pause) in (1..).zip([0, 4, 0, 2, 1]) {
+        solo.pass(Span::seconds(pause));
+        let batch = solo.batch(seq);
+        solo.decide(4, seq, &batch);
+        timeouts.push(solo.replica().view_change_timeout());
     }
-    for number in 3..=10 {
-        solo.pass(solo.replica().view_change_timeout());
-        let request = solo.write(0, number);
-        solo.submit(&request);
-        let batch = solo.batch_of(&[&request]);
-        solo.decide(4, number + 1, &batch);
-    }
-    assert_eq!(
-        solo.replica().view_change_timeout(),
-        solo.settings.view_change_timeout,
-        "the minimum"
-    );
+    assert_eq!(timeouts, [4, 2, 2, 1, 1].map(Span::seconds));
 }
 
 /// VC-6.
 #[test]
 fn replica_joins_lowest_view_of_weak_quorum() {
     let mut solo = Solo::new(3);
-    assert!(solo.view_change_from(2, 9).view_change_reasons().is_empty());
+    assert!(solo.view_change_from(2, 9).complaints().is_empty());
     let out = solo.view_change_from(1, 5);
-    assert_eq!(out.view_change_reasons(), [(5, ViewChangeReason::Joined)]);
+    assert_eq!(out.complaints(), [(5, ViewChangeReason::Joined)]);
     assert_eq!(out.view_changes()[0].body.view, View(5));
     let mut solo = Solo::of(7, 6);
     solo.view_change_from(3, 4);
-    assert!(solo.view_change_from(1, 4).view_change_reasons().is_empty(), "two of three");
-    assert_eq!(solo.view_change_from(2, 8).view_change_reasons(), [(4, ViewChangeReason::Joined)]);
+    assert!(solo.view_change_from(1, 4).complaints().is_empty(), "two of three");
+    assert_eq!(solo.view_change_from(2, 8).complaints(), [(4, ViewChangeReason::Joined)]);
 }
 
-/// VC-6, V1. (The primary is an exception: backups follow it out of its own view, OP-5.)
+/// VC-6, V1. (The primary is an exception: backups follow it out of its own view, VC-21.)
 #[test]
 fn view_changes_of_one_backup_move_no_replica() {
     let mut solo = Solo::new(3);
     for view in (1..50).chain([1_000_000]) {
-        assert!(solo.view_change_from(1, view).view_change_reasons().is_empty());
+        assert!(solo.view_change_from(1, view).complaints().is_empty());
     }
     assert_eq!(solo.view(), 0);
     assert_eq!(solo.replica().memory_usage().view_changes, 1);
-    assert!(solo.pass(Span::seconds(100)).view_change_reasons().is_empty());
-}
-
-/// VC-16: the only replica that has left the view could not vote for as long as the view lasts.
-#[test]
-fn only_replica_that_left_the_view_is_followed() {
-    let mut solo = Solo::new(3);
-    assert!(solo.pass(Span::seconds(25)).view_change_reasons().is_empty());
-    assert!(solo.view_change_from(1, 1).view_change_reasons().is_empty());
-    assert!(solo.pass(Span::seconds(4)).view_change_reasons().is_empty());
-    let reasons = solo.pass(Span::seconds(6)).view_change_reasons();
-    assert_eq!(reasons, [(1, ViewChangeReason::ReplicaLeft)]);
+    assert!(solo.pass(Span::seconds(100)).complaints().is_empty());
 }
 
 /// V1: one view-change is kept for each sender.
@@ -421,7 +389,7 @@ fn only_highest_view_change_of_each_sender_is_kept() {
     assert_eq!(solo.view_change_from(0, 1_000_000).reject(), None);
     assert_eq!(solo.view_change_from(0, 2).reject(), Some(Reject::OldView));
     assert_eq!(solo.view_change_from(0, 1_000_000).reject(), Some(Reject::Duplicate));
-    assert_eq!(solo.view_change_from(1, 3).view_change_reasons(), [(3, ViewChangeReason::Joined)]);
+    assert_eq!(solo.view_change_from(1, 3).complaints(), [(3, ViewChangeReason::Joined)]);
 }
 
 /// EV-1.
@@ -538,12 +506,7 @@ fn new_primary_sends_new_view_only_with_quorum_of_view_changes() {
         for from in &others[..solo.committee.quorum() - 2] {
             out.extend(solo.view_change_from(*from, 1));
         }
-        if replicas == 4 {
-            // With four replicas, one view-change is below `W`: the replica needs its own reason.
-            let request = solo.write(0, 1);
-            solo.submit(&request);
-            out.extend(solo.pass(Span::seconds(1)));
-        }
+        out.extend(solo.others_complain(1));
         assert_eq!(solo.view(), 1);
         assert!(out.new_views().is_empty(), "{replicas}");
         let out = solo.view_change_from(others[solo.committee.quorum() - 2], 1);
@@ -557,7 +520,7 @@ fn new_primary_sends_new_view_only_with_quorum_of_view_changes() {
 
 #[test]
 fn view_changes_for_other_views_do_not_count_for_new_view() {
-    let (mut solo, _) = after_timeout(1);
+    let (mut solo, _) = after_leaving(1);
     solo.view_change_from(0, 5);
     let out = solo.view_change_from(2, 1);
     assert!(out.new_views().is_empty());
@@ -567,7 +530,7 @@ fn view_changes_for_other_views_do_not_count_for_new_view() {
 /// ST-1, VC-11.
 #[test]
 fn new_view_leaves_after_sync_of_its_record() {
-    let (mut solo, _) = after_timeout(1);
+    let (mut solo, _) = after_leaving(1);
     solo.view_change_from(0, 1);
     let out = solo.view_change_from(2, 1);
     assert!(!out.sends_votes_before_sync());
@@ -633,7 +596,7 @@ fn new_primary_leaves_out_view_change_with_unavailable_batch() {
     out.extend(solo.view_change_from(3, 1));
     assert!(out.new_views().is_empty());
     assert!(!out.fetches().is_empty(), "it tries to fetch the batch first");
-    let out = solo.pass(solo.replica().view_change_timeout());
+    let out = solo.pass(Span::milliseconds(900));
     assert_eq!(senders(&out.new_views()[0].body.view_changes), [1, 2, 3]);
     assert!(out.new_views()[0].body.pre_prepares.is_empty());
     assert_eq!(solo.view(), 1);
@@ -735,7 +698,7 @@ fn replica_below_checkpoint_of_new_view_starts_state_transfer() {
     assert_eq!(solo.view(), 1);
     let out = solo.pass(Span::seconds(1));
     assert!(out.fetches().iter().any(|(_, fetch)| *fetch == Fetch::Decided(Seq(1))));
-    assert!(out.view_change_reasons().is_empty());
+    assert!(out.complaints().is_empty());
     for from in [0, 1, 2] {
         solo.peer(from, PeerMessage::Stable(certificate.clone()));
     }
@@ -751,8 +714,8 @@ fn waiting_requests_go_to_new_primary_with_new_timer() {
     assert_eq!(out.relays().len(), 1);
     assert_eq!(out.relays()[0].0, To::Peer(ReplicaId(1)));
     let timeout = solo.replica().view_change_timeout();
-    assert!(solo.pass(Span(timeout.0 - 1)).view_change_reasons().is_empty());
-    assert_eq!(solo.pass(Span(1)).view_change_reasons(), [(2, ViewChangeReason::NothingExecuted)]);
+    assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
+    assert_eq!(solo.pass(Span(1)).complaints(), [(2, ViewChangeReason::NothingExecuted)]);
 }
 
 /// The replica knows the request only from a pre-prepare of the old view.
@@ -897,104 +860,6 @@ fn checkpoint_votes_and_certificates_are_repeated() {
     assert!(out.peers().is_empty());
 }
 
-/// Writes a value. The primary proposes it after `delay`, and the agreement takes a while.
-fn write_slowly(
-    solo: &mut Solo,
-    view: u64,
-    bytes: usize,
-    [delay, agreement]: [Span; 2],
-) -> Vec<(u64, ViewChangeReason)> {
-    let number = solo.executed() + 1;
-    let request = solo.request(0, number, 0, &[&put("key", &"x".repeat(bytes))]);
-    solo.submit(&request);
-    let mut out = solo.pass(delay);
-    let batch = solo.batch_of(&[&request]);
-    out.extend(solo.prepare_batch(view, number, &batch));
-    out.extend(solo.pass(agreement));
-    for by in solo.others().into_iter().take(2) {
-        out.extend(solo.commit_from(by, view, number, batch.digest()));
-    }
-    assert_eq!(solo.executed(), number);
-    if number.is_multiple_of(8) {
-        out.extend(solo.stabilise(number));
-    }
-    out.extend(solo.tick());
-    out.view_change_reasons()
-}
-
-/// VC-14, P11: a faulty primary makes agreement slow, too, or orders large requests late.
-#[test]
-fn backup_leaves_slow_primary_despite_slow_agreement_or_large_requests() {
-    for (bytes, delay, agreement) in [(1, 700, 200), (100_000, 400, 0)] {
-        let mut solo = Solo::with(4, 3, parameters(), Settings::default());
-        let times = [delay, agreement].map(Span::milliseconds);
-        let cause = (0..20).find_map(|_| write_slowly(&mut solo, 0, bytes, times).first().copied());
-        assert_eq!(cause, Some((1, ViewChangeReason::Slow)), "{bytes} bytes");
-    }
-}
-
-/// VC-14, P11: afterwards, the limit is doubled.
-#[test]
-fn backup_leaves_primary_that_became_slow() {
-    let settings = Settings { view_change_timeout: Span::seconds(60), ..Settings::default() };
-    let mut solo = Solo::with(4, 3, parameters(), settings);
-    let round =
-        |solo: &mut Solo, view: u64, delay: Span| write_slowly(solo, view, 1, [delay, Span::ZERO]);
-    for _ in 0..20 {
-        assert!(round(&mut solo, 0, Span::milliseconds(90)).is_empty(), "below the minimum delay");
-    }
-    let delay = Span::milliseconds(150);
-    let cause = (0..40).find_map(|_| round(&mut solo, 0, delay).first().copied());
-    assert_eq!(cause, Some((1, ViewChangeReason::Slow)));
-    solo.enter(1, Vec::new());
-    for _ in 0..40 {
-        assert!(round(&mut solo, 1, delay).is_empty(), "the limit is doubled");
-    }
-}
-
-/// VC-19
-#[test]
-fn burst_of_one_client_does_not_make_primary_look_slow() {
-    assert_eq!(order_burst(Span::milliseconds(2)), None);
-}
-
-/// VC-19
-#[test]
-fn backup_leaves_primary_that_orders_a_burst_slowly() {
-    assert_eq!(order_burst(Span::milliseconds(4)), Some((1, ViewChangeReason::Slow)));
-}
-
-/// VC-19
-#[test]
-fn burst_of_one_client_does_not_excuse_delays_of_another() {
-    let settings = Settings { view_change_timeout: Span::seconds(60), ..Settings::default() };
-    let mut solo = Solo::with(4, 3, parameters(), settings);
-    for number in 1..=200 {
-        solo.submit(&solo.write(1, number));
-    }
-    let times = [Span::milliseconds(150), Span::ZERO];
-    let cause = (0..20).find_map(|_| write_slowly(&mut solo, 0, 1, times).first().copied());
-    assert_eq!(cause, Some((1, ViewChangeReason::Slow)));
-}
-
-/// A backup receives 256 requests of a client at once, and the primary takes `time_each` for each. Returns the
-/// backup's first view-change.
-fn order_burst(time_each: Span) -> Option<(u64, ViewChangeReason)> {
-    let mut solo = Solo::new(3);
-    let requests: Vec<_> = (1..=256).map(|number| solo.write(0, number)).collect();
-    requests.iter().for_each(|request| drop(solo.submit(request)));
-    (1..).zip(requests.chunks(16)).find_map(|(seq, requests)| {
-        let mut out = solo.pass(time_each.times(16));
-        let batch = solo.batch_of(&requests.iter().collect::<Vec<_>>());
-        out.extend(solo.prepare_batch(0, seq, &batch));
-        for by in solo.others().into_iter().take(2) {
-            out.extend(solo.commit_from(by, 0, seq, batch.digest()));
-        }
-        out.extend(solo.tick());
-        out.view_change_reasons().first().copied()
-    })
-}
-
 /// A replica that has received a request of client 3.
 fn with_waiting_request(id: u16) -> Solo {
     let mut solo = Solo::new(id);
@@ -1003,12 +868,10 @@ fn with_waiting_request(id: u16) -> Solo {
     solo
 }
 
-/// A replica that has asked for view 1, because its request was not executed in time.
-fn after_timeout(id: u16) -> (Solo, Out) {
+/// A replica with a waiting request that has asked for view 1.
+fn after_leaving(id: u16) -> (Solo, Out) {
     let mut solo = with_waiting_request(id);
-    let timeout = solo.replica().view_change_timeout();
-    let out = solo.pass(timeout);
-    assert_eq!(solo.view(), 1);
+    let out = solo.others_complain(1);
     (solo, out)
 }
 

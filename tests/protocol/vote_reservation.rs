@@ -101,25 +101,19 @@ fn restarted_backup_prepares_in_next_view() {
 
 /// OP-5.
 #[test]
-fn restarted_primary_with_reserved_range_leaves_its_view() {
+fn restarted_primary_with_reserved_range_resigns() {
     let mut primary = solo(0);
     let out = primary.submit(&primary.write(0, 1));
     sync_reservation(&mut primary, &out);
     let out = primary.restart();
-    assert_eq!(out.view_change_reasons(), [(1, ViewChangeReason::CannotPropose)]);
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::CannotPropose)]);
 
     let mut backup = solo(2);
-    let out = backup.view_change_from(0, 1);
-    assert_eq!(out.view_change_reasons(), [(1, ViewChangeReason::PrimaryLeft)]);
-    let senders: Vec<u16> =
-        out.view_changes().iter().map(|view_change| view_change.body.by.0).collect();
-    assert_eq!(senders, [0, 2], "the primary's view-change is forwarded");
-    let mut other = solo(2);
-    assert_eq!(
-        other.view_change_from(3, 1).view_change_reasons(),
-        [],
-        "replica 3 is not the primary"
-    );
+    backup.peer(3, PeerMessage::Complaint(View(1)));
+    assert_eq!(backup.tick().complaints(), [], "replica 3 is not the primary");
+    let mut backup = solo(2);
+    backup.peer(0, PeerMessage::Complaint(View(1)));
+    assert_eq!(backup.tick().complaints(), [(1, ViewChangeReason::PrimaryResigned)]);
 }
 
 /// At a regular stop, the log holds all votes, and the rest of the range is released.
@@ -131,7 +125,7 @@ fn regular_stop_releases_reserved_range() {
     let out = primary.input(Input::Stops);
     assert_eq!(reservation(&out), Some((View(0), Seq(1))));
     let out = primary.restart();
-    assert_eq!(out.view_change_reasons(), []);
+    assert_eq!(out.complaints(), []);
     assert_eq!(primary.submit(&primary.write(1, 1)).proposals().len(), 1);
 
     let mut backup = solo(1);

@@ -357,7 +357,7 @@ impl Scenario {
                 "clients" => clients = number(),
                 "k" => rules.checkpoint_interval = number(),
                 "l" => rules.window = number(),
-                "rotation" => rules.rotation = number(),
+                "term" => settings.term = span(value),
                 "batch" => rules.batch_items = number(),
                 "window" => rules.client_window = number(),
                 "bundle" => rules.bundle_operations = number(),
@@ -650,9 +650,11 @@ impl Scenario {
                     self.world().crafted_new_view(claim, view, view_changes, &how, other);
                 PeerMessage::NewView(new_view)
             }
+            "complaint" => PeerMessage::Complaint(view),
             "status" => PeerMessage::Status(Status {
                 view,
                 active: true,
+                votes: true,
                 stable: Seq(words.number("stable").unwrap_or(0)),
                 executed: Seq(words.number("executed").unwrap_or(0)),
                 slots: List::default(),

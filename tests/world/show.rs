@@ -22,6 +22,7 @@ pub fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Prepare(_) => "prepare",
         PeerMessage::Commit(_) => "commit",
         PeerMessage::Checkpoint(_) => "checkpoint",
+        PeerMessage::Complaint(_) => "complaint",
         PeerMessage::ViewChange(_) => "view-change",
         PeerMessage::NewView(_) => "new-view",
         PeerMessage::Stable(_) => "stable",
@@ -59,6 +60,7 @@ pub fn seq(message: &PeerMessage) -> Option<Seq> {
         | PeerMessage::StartQuery(_)
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)
+        | PeerMessage::Complaint(_)
         | PeerMessage::EpochProofs(_) => None,
     }
 }
@@ -223,7 +225,8 @@ pub fn notice(notice: &Notice) -> Option<String> {
             return None;
         }
         Notice::Stable(seq, _) => format!("stable at {seq}"),
-        Notice::AsksForView { asked: view, why, .. } => format!("asks for view {view}: {why:?}"),
+        Notice::Complains { wanted, why, .. } => format!("wants view {wanted}: {why:?}"),
+        Notice::AsksForView { asked, .. } => format!("asks for view {asked}"),
         Notice::Entered(view) => format!("enters view {view}"),
         Notice::Evidence(found) => {
             format!("has evidence against {:?}: {}", found.accused(), evidence(found))

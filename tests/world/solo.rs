@@ -274,6 +274,15 @@ impl Solo {
         out
     }
 
+    /// Enough other replicas complain that this one leaves for a view.
+    pub fn others_complain(&mut self, view: u64) -> Out {
+        let mut out = Out::default();
+        for by in self.others().into_iter().take(self.committee.quorum() - 1) {
+            out.extend(self.peer(by, PeerMessage::Complaint(View(view))));
+        }
+        out
+    }
+
     pub fn view_change_from(&mut self, by: u16, view: u64) -> Out {
         let view_change = self.view_change(by, view);
         self.peer(by, PeerMessage::ViewChange(view_change))
@@ -328,6 +337,7 @@ impl Solo {
         Status {
             view: View(view),
             active: true,
+            votes: true,
             stable: Seq(stable),
             executed: Seq(executed),
             slots: List::default(),
@@ -487,9 +497,9 @@ impl Out {
     }
 
     /// The views that the replica asked for, with the reasons.
-    pub fn view_change_reasons(&self) -> Vec<(u64, ViewChangeReason)> {
+    pub fn complaints(&self) -> Vec<(u64, ViewChangeReason)> {
         self.events(|notice| match notice {
-            Notice::AsksForView { asked: view, why, .. } => Some((view.0, *why)),
+            Notice::Complains { wanted: view, why, .. } => Some((view.0, *why)),
             _ => None,
         })
     }

@@ -22,24 +22,19 @@ pub(super) fn diagnose(rows: &[Row], committee: Committee) -> Vec<String> {
         ));
     }
     let statuses = || rows.iter().filter_map(|row| row.answer.as_ref().ok());
-    lines.extend(statuses().map(|status| pending_step(status, statuses(), committee)));
+    lines.extend(statuses().map(|status| pending_step(status, committee)));
     lines.extend(statuses().flat_map(|status| lost_connections(status, rows)));
     lines
 }
 
 /// What one replica waits for, and when it acts by itself.
-fn pending_step<'a>(
-    status: &Status,
-    all: impl Iterator<Item = &'a Status>,
-    committee: Committee,
-) -> String {
+fn pending_step(status: &Status, committee: Committee) -> String {
     let Status { id, view, primary, .. } = status;
     let (quorum, next) = (committee.quorum(), view.saturating_add(1));
     let timeout = status.view_change_timer.as_ref().map(|timer| match timer.expires_in_ms {
         0 => "now".to_owned(),
         ms => format!("in {}", span(ms)),
     });
-    let requesting = all.filter(|other| other.is_voting() && other.view >= *view).count();
     let requests = match status.memory.waiting_requests {
         0 => "no client requests pending".to_owned(),
         1 => "1 client request pending".to_owned(),
@@ -58,24 +53,19 @@ fn pending_step<'a>(
             status.participation
         );
     }
-    if !status.active && requesting < quorum {
-        let since = status.last_view_change.as_ref().filter(|request| request.view == *view);
-        let since = since.map_or_else(String::new, |request| {
-            format!(" for {} ({})", span(request.ago_ms), request.reason)
-        });
+    if let Some(complaint) = status.last_view_change.as_ref().filter(|wanted| wanted.view > *view) {
         return format!(
-            "replica {id} has requested view {view}{since}; {requesting} of {quorum} required \
-             replicas request it, so no timeout is running; {requests}"
+            "replica {id} has requested view {} for {} ({}), and waits for {quorum} replicas to \
+             request it; {requests}",
+            complaint.view,
+            span(complaint.ago_ms),
+            complaint.reason
         );
     }
-    if !status.active {
-        let timeout = timeout.unwrap_or_else(|| {
-            format!("{} after it learns of all these requests", span(status.view_change_timeout_ms))
-        });
+    if let Some(timeout) = timeout.as_ref().filter(|_| !status.active) {
         return format!(
-            "replica {id} waits for the new-view message of replica {primary} for view {view}, \
-             which \
-             {requesting} replicas request; it requests view {next} {timeout}; {requests}"
+            "replica {id} waits for the new-view message of replica {primary} for view {view}; it \
+             requests view {next} {timeout}; {requests}"
         );
     }
     if status.is_primary() {
@@ -145,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn view_change_without_quorum_has_no_timeout() {
+    fn complaint_without_quorum_has_no_timeout() {
         let requests_view = json!({
-            "view": 1, "active": false, "primary": 1, "memory": pending(2),
+            "memory": pending(2),
             "last_view_change": {"view": 1, "reason": "nothing was executed", "ago_ms": 3_000},
         });
         let rows = [row(0, json!({})), row(1, requests_view), unreachable(2), unreachable(3)];
@@ -160,8 +150,8 @@ mod tests {
         );
         assert_eq!(
             lines[2],
-            "replica 1 has requested view 1 for 3.0 s (nothing was executed); 1 of 3 required \
-             replicas request it, so no timeout is running; 2 client requests pending"
+            "replica 1 has requested view 1 for 3.0 s (nothing was executed), and waits for 3 \
+             replicas to request it; 2 client requests pending"
         );
     }
 
@@ -172,18 +162,12 @@ mod tests {
                 json!({"suspected_primary": 1, "next_view": 2, "expires_in_ms": expires_in_ms});
             json!({"view": 1, "active": false, "primary": 1, "view_change_timer": timer})
         };
-        let without_timer = json!({"view": 1, "active": false, "primary": 1});
-        let rows = [
-            row(0, requests_view(800)),
-            unreachable(1),
-            row(2, requests_view(0)),
-            row(3, without_timer),
-        ];
+        let rows =
+            [row(0, requests_view(800)), unreachable(1), row(2, requests_view(0)), unreachable(3)];
         let lines = diagnosis(&rows);
-        for (line, when) in [(1, "in 800 ms"), (2, "now"), (3, "2.0 s after it learns of")] {
+        for (line, when) in [(1, "in 800 ms"), (2, "now")] {
             let expected = format!(
-                "waits for the new-view message of replica 1 for view 1, which 3 replicas request; \
-                 it requests view 2 {when}"
+                "waits for the new-view message of replica 1 for view 1; it requests view 2 {when}"
             );
             assert!(lines[line].contains(&expected), "{lines:?}");
         }

@@ -1,7 +1,6 @@
 //! Checkpoints, the window, garbage collection and divergence (CP-1, CP-2, CP-5).
 
 use super::tally::{Counted, Tally};
-use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::Missing;
 use crate::{Compaction, Notice, Record, Replica, To};
@@ -408,6 +407,10 @@ impl Replica {
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
         self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
+        if self.executed() >= self.window_end() {
+            self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
+        }
+        self.watchdog.on_stable_checkpoint();
         self.checkpoints.advance(certificate);
         self.entries.remove_through(seq);
         self.views.remove_through(seq);
@@ -417,11 +420,7 @@ impl Replica {
         self.delete_unused_batches();
         self.vote_guard.forget_settled(seq, self.view());
         self.compact_below = Some(seq);
-        self.watchdog.prune(self.mempool.pool());
         self.advance_all_slots();
-        if let Some(why) = self.watchdog.on_stable_checkpoint(observe!(self)) {
-            self.suspect_primary(why);
-        }
         self.propose();
     }
 

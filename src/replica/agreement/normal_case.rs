@@ -1,9 +1,9 @@
 //! The normal case: propose, prepare, commit, execute (NC-3 to NC-9).
 
 use super::tally::Counted;
+use super::views::EarlyVote;
 use crate::observation::observe;
 use crate::sync::fetches::Missing;
-use crate::watchdog::earliest_arrivals;
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::{
@@ -17,7 +17,7 @@ impl Replica {
     /// Proposes waiting requests, as far as the pipeline and the batching delay allow.
     pub(crate) fn propose(&mut self) {
         while let Some(seq) = self.next_seq_to_propose() {
-            let agreement_time = || self.watchdog.agreement_time();
+            let agreement_time = || self.watchdog.timeouts.agreement_time();
             let should_delay = self.mempool.should_delay_batch(seq, agreement_time, observe!(self));
             if should_delay && !self.is_empty_batch_due() {
                 return;
@@ -163,19 +163,14 @@ impl Replica {
     fn accept_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>, batch: Option<Batch>) {
         self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let seq = proposal.body.seq;
-        let (mut known_since, mut bytes) = (Vec::new(), 0);
+        let bytes = batch.as_ref().map_or(0, Batch::size);
         if let Some(batch) = batch {
-            bytes = batch.size();
-            known_since = earliest_arrivals(self.mempool.pool(), &batch);
             self.mark_proposed(seq, &batch);
             self.store_batch(batch);
         }
         let now = self.now.instant;
         self.fetches.remove(Missing::Proposal(seq));
-        let slot = self.views.accept(proposal, now);
-        slot.known_since = known_since;
-        slot.bytes = bytes;
-        self.measure_ordering();
+        self.views.accept(proposal, now).bytes = bytes;
         self.advance_slot(seq);
         // If the number was decided before its batch arrived, it can be executed now.
         self.execute_decided();
@@ -199,6 +194,11 @@ impl Replica {
             return Err(Reject::FromSelf);
         }
         self.peers.store_latest(&vote);
+        if self.views.awaits(view) {
+            self.require_window(seq)?;
+            self.views.keep_early_vote(EarlyVote::Prepare(vote));
+            return Ok(());
+        }
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
         if let Counted::Conflicting(earlier) =
@@ -220,6 +220,11 @@ impl Replica {
             return Err(Reject::FromSelf);
         }
         self.peers.store_latest(&vote);
+        if self.views.awaits(view) {
+            self.require_window(seq)?;
+            self.views.keep_early_vote(EarlyVote::Commit(vote));
+            return Ok(());
+        }
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
         if let Counted::Conflicting(earlier) =
@@ -335,7 +340,6 @@ impl Replica {
             self.fetch_batch(digest, voters);
         }
         self.entries.add_decided(certificate);
-        self.measure_ordering();
         self.execute_decided();
     }
 
@@ -363,8 +367,11 @@ impl Replica {
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.out.notice(Notice::Executed(seq, digest));
-        let was_awaited = self.mempool.on_executed(&executed, observe!(self));
-        self.watchdog.on_executed(batch.as_ref(), &executed, was_awaited, observe!(self));
+        self.mempool.on_executed(&executed, observe!(self));
+        if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.accepted_at) {
+            self.watchdog.timeouts.measure_agreement(self.now.instant.since(accepted));
+        }
+        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
         self.update_empty_batch_timer();
         if executed.changed_timers {
             let (executor, now) = (&self.executor, self.now.instant);

@@ -104,7 +104,7 @@ impl Replica {
             let is_from_primary = from == proposal.body.by;
             if is_from_primary {
                 let lateness = self.fetches.missing_for(Missing::Proposal(seq), now);
-                self.watchdog.on_proposal(lateness);
+                self.watchdog.timeouts.measure_lateness(lateness);
             }
             self.fetches.on_proposal_received(is_from_primary, batch.size());
             let body = BatchState::Unverified(batch);
@@ -153,7 +153,8 @@ impl Replica {
     /// The proposal has aged on its way. The timeout is the estimate of that delay, and grows if it is
     /// too low.
     fn is_time_near(&self, time: Timestamp) -> bool {
-        let delay = if time < self.now.wall { self.watchdog.timeout() } else { Span::ZERO };
+        let delay =
+            if time < self.now.wall { self.watchdog.timeouts.view_change() } else { Span::ZERO };
         time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
     }
 
@@ -172,7 +173,7 @@ impl Replica {
         let must_replace =
             |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
         batch.signatures() < self.settings.shared_checks_min_requests
-            || now.since(since) >= self.watchdog.check_timeout()
+            || now.since(since) >= self.watchdog.timeouts.check_timeout()
             || checkers(self.committee, self.view(), seq).any(|checker| must_replace(&checker))
     }
 
@@ -217,7 +218,7 @@ impl Replica {
     /// Returns when this replica stops waiting for others to check a batch.
     pub(crate) fn shared_check_deadline(&self) -> Option<Instant> {
         let since = self.awaiting_others().map(|(_, unaccepted)| unaccepted.since).min();
-        since.map(|since| since.plus(self.watchdog.check_timeout()))
+        since.map(|since| since.plus(self.watchdog.timeouts.check_timeout()))
     }
 
     /// Returns the proposals that wait for others to check their signatures.
@@ -233,7 +234,7 @@ impl Replica {
         if self.shared_check_deadline().is_none_or(|due| due > self.now.instant) {
             return;
         }
-        let (now, timeout) = (self.now.instant, self.watchdog.check_timeout());
+        let (now, timeout) = (self.now.instant, self.watchdog.timeouts.check_timeout());
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
             .filter(|(_, unaccepted)| now.since(unaccepted.since) >= timeout)
@@ -245,7 +246,7 @@ impl Replica {
             let is_silent =
                 |id: &ReplicaId| *id != self.id && !votes().any(|vote| vote.body.by == *id);
             for checker in checkers(self.committee, self.view(), seq).filter(is_silent) {
-                self.checkers.distrust(checker, now, self.watchdog.check_timeout());
+                self.checkers.distrust(checker, now, self.watchdog.timeouts.check_timeout());
             }
             self.try_accept(seq);
         }
@@ -258,7 +259,7 @@ impl Replica {
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
-            self.checkers.distrust(by, self.now.instant, self.watchdog.check_timeout());
+            self.checkers.distrust(by, self.now.instant, self.watchdog.timeouts.check_timeout());
         }
     }
 }

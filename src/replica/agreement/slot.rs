@@ -75,12 +75,6 @@ pub(crate) struct Slot {
     pub(crate) since: Instant,
     /// When the proposal was accepted.
     pub(crate) accepted_at: Option<Instant>,
-    /// When this number and all lower ones had been proposed.
-    pub(crate) ordered_at: Option<Instant>,
-    /// The earliest arrival times of requests in the batch, to detect a slow primary.
-    ///
-    /// Only requests count that the primary could have proposed at once.
-    pub(crate) known_since: Vec<Instant>,
     /// Whether this replica has sent its proposal to a voter for another one.
     pub(crate) conflict_shown: bool,
 }
@@ -96,8 +90,6 @@ impl Slot {
             bytes: 0,
             since,
             accepted_at: None,
-            ordered_at: None,
-            known_since: Vec::new(),
             conflict_shown: false,
         }
     }

@@ -1,6 +1,6 @@
 //! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-13).
 
-use super::views::EnteredView;
+use super::views::{EarlyVote, EnteredView};
 use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
@@ -15,30 +15,17 @@ use std::sync::Arc;
 impl Replica {
     // Asking for a view.
 
-    /// Asks for the next view (VC-4).
-    pub(crate) fn suspect_primary(&mut self, why: ViewChangeReason) {
-        self.start_view_change(self.view().next(), why);
-    }
-
-    /// Leaves the current view and sends a view-change for another.
+    /// Leaves the current view and sends a view-change for a later one (VC-4).
     ///
-    /// It skips views with a proven-faulty primary (EV-2). From then on, this replica signs no
-    /// pre-prepare, prepare or commit of a lower view.
-    fn start_view_change(&mut self, mut view: View, why: ViewChangeReason) {
-        if !self.may_vote() {
-            return;
-        }
-        while self.watchdog.accusations.skips(view) {
-            view = view.next();
-        }
+    /// From then on, this replica signs no pre-prepare, prepare or commit of a lower view.
+    pub(crate) fn start_view_change(&mut self, view: View, why: ViewChangeReason) {
         self.out.notice(Notice::AsksForView { left: self.view(), asked: view, why });
         self.requeue_undecided_requests();
-        self.watchdog.on_leave_view(why, observe!(self));
         self.views.leave_for(view);
         self.peers.note_view_change(self.now.instant);
         self.fetches.remove_proposals();
         self.send_view_change();
-        self.process_view_changes();
+        self.try_send_new_view();
     }
 
     /// Signs, records and sends a view-change for the current view (VC-5).
@@ -60,13 +47,12 @@ impl Replica {
 
     /// Puts the requests of undecided batches back into the pool, so that timers cover them.
     pub(crate) fn requeue_undecided_requests(&mut self) {
-        let (now, fence) = (self.now.instant, self.highest_seen());
         let accepted = self.views.accepted(self.executed().next());
         let undecided = accepted.filter(|(seq, _)| !self.entries.is_decided(*seq));
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.executor.is_open(item, self.epoch.parameters.client_window, self.now.wall) {
-                self.mempool.requeue(item.clone(), now, fence);
+                self.mempool.add(item.clone(), self.now.instant);
             }
         }
     }
@@ -97,47 +83,9 @@ impl Replica {
             return Err(Reject::OldView);
         }
         self.views.add_view_change(view_change);
-        self.process_view_changes();
+        self.on_complaint(by, view);
+        self.try_send_new_view();
         Ok(())
-    }
-
-    /// Acts on the view-changes received so far.
-    ///
-    /// This replica joins the view change of others, follows its primary out of the view, starts
-    /// the timer for the new-view, or sends the new-view.
-    pub(crate) fn process_view_changes(&mut self) {
-        if let Some(view) = self.views.view_to_join().filter(|_| self.may_vote()) {
-            self.start_view_change(view, ViewChangeReason::Joined);
-            return;
-        }
-        if self.may_vote() && self.views.has_primary_left() {
-            self.leave_with_primary();
-            return;
-        }
-        if self.may_vote() {
-            let deadline = self.now.instant.plus(self.watchdog.timeout());
-            self.views.start_new_view_timer(deadline);
-        }
-        self.try_send_new_view();
-    }
-
-    /// Leaves the view with its primary, and forwards the primary's view-change to all peers.
-    ///
-    /// A faulty primary may have sent it to only some replicas.
-    fn leave_with_primary(&mut self) {
-        if let Some(view_change) = self.views.view_change_of(self.views.primary()) {
-            let message = PeerMessage::ViewChange(Signed::clone(view_change));
-            self.out.send_now(To::Everyone, message);
-        }
-        self.start_view_change(self.view().next(), ViewChangeReason::PrimaryLeft);
-    }
-
-    /// Retries to send the new-view, and asks for the next view after the deadline.
-    pub(crate) fn tick_view_change(&mut self) {
-        self.try_send_new_view();
-        if self.views.new_view_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
-            self.suspect_primary(ViewChangeReason::NewViewTimeout);
-        }
     }
 
     // Sending a new-view, as the new primary.
@@ -189,7 +137,7 @@ impl Replica {
                 self.fetch_batch(*digest, voters.clone());
             }
             // The other half of the timeout remains for the new-view to reach the backups.
-            let (now, timeout) = (self.now.instant, self.watchdog.timeout().halved());
+            let (now, timeout) = (self.now.instant, self.watchdog.timeouts.view_change().halved());
             if now.since(self.views.note_missing_batches(now)) < timeout {
                 return None;
             }
@@ -277,6 +225,7 @@ impl Replica {
         let entered = Arc::new(entered);
         let body = &entered.body;
         self.requeue_undecided_requests();
+        let early_votes = self.views.take_early_votes();
         self.views.enter(Arc::clone(&entered), self.stable());
         self.peers.note_view_change(self.now.instant);
         self.out.notice(Notice::Entered(body.view));
@@ -289,7 +238,7 @@ impl Replica {
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         let is_ruled_out = |view, seq| self.views.is_ruled_out(view, seq);
         self.reads.lower_barrier(body.view, chosen_up_to, self.executor.executed(), is_ruled_out);
-        self.restart_view_timers(chosen_up_to);
+        self.restart_view_timers();
         if let Some(certificate) = entered.stable() {
             self.learn_certificate(certificate);
         }
@@ -298,8 +247,13 @@ impl Replica {
         self.advance_all_slots();
         self.forward(self.mempool.items_for_new_primary(observe!(self)));
         self.propose();
-        // Replicas, the new primary among them, may have asked for a later view already.
-        self.process_view_changes();
+        for vote in early_votes {
+            // A vote that no longer fits is dropped, as if it had arrived now.
+            let _ = match vote {
+                EarlyVote::Prepare(vote) => self.on_prepare(vote),
+                EarlyVote::Commit(vote) => self.on_commit(vote),
+            };
+        }
     }
 
     /// Marks the requests of chosen batches as proposed, and fetches the batches that are missing.

@@ -2,7 +2,9 @@
 
 use super::slot::{Slot, UnacceptedProposal};
 use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
-use quorate_message::{Evidence, NewView, PrePrepare, Signed, Status, Verified, ViewChange};
+use quorate_message::{
+    Commit, Evidence, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange, Vote, VoteId,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -35,11 +37,17 @@ impl Active {
 /// The state of a view change.
 #[derive(Default)]
 struct Changing {
-    /// When this replica asks for the next view (VC-7). Set once `Q` replicas have asked for this
-    /// one.
-    new_view_deadline: Option<Instant>,
+    /// Votes of the awaited view that have overtaken its new-view; at most one prepare and one commit of
+    /// each member for each number of the window.
+    early_votes: BTreeMap<(VoteId, ReplicaId), EarlyVote>,
     /// Since when this replica, as the new primary, has lacked a chosen batch.
     missing_batches_since: Option<Instant>,
+}
+
+/// A vote of the view that this replica has asked for.
+pub(crate) enum EarlyVote {
+    Prepare(Verified<Signed<Prepare>>),
+    Commit(Verified<Signed<Commit>>),
 }
 
 /// The new-view by which this replica entered its view.
@@ -226,7 +234,12 @@ impl Views {
 
     /// Drops the slots up to a stable checkpoint.
     pub(crate) fn remove_through(&mut self, stable: Seq) {
-        let Some(active) = self.active_mut() else { return };
+        let active = match &mut self.status {
+            ViewStatus::Active(active) => active,
+            ViewStatus::Changing(changing) => {
+                return changing.early_votes.retain(|(vote, _), _| vote.seq > stable);
+            }
+        };
         active.slots.retain(|seq, _| *seq > stable);
         active.unaccepted_seqs.retain(|seq| *seq > stable);
         active.next_seq = active.next_seq.max(stable.next());
@@ -343,71 +356,31 @@ impl Views {
         self.view_changes.values()
     }
 
-    /// Returns the view-changes that a peer needs to follow this replica out of its view.
-    pub(crate) fn view_changes_for(&self, status: &Status) -> Vec<Verified<Signed<ViewChange>>> {
-        let is_behind = status.view < self.current;
-        let own = self.own_view_change();
-        let own = own.filter(|_| is_behind || !status.view_changes.contains(&self.id));
-        // The peer's primary may have asked to leave its view, and not all received that.
-        let primary = self.view_change_of(self.committee.primary(status.view));
-        let primary = primary.filter(|message| is_behind && message.body.view > status.view);
-        own.into_iter().chain(primary).cloned().collect()
-    }
-
     /// Whether this replica has sent a view-change for the current view.
     pub(crate) fn has_asked(&self) -> bool {
         self.own_view_change().is_some_and(|own| own.body.view == self.current)
     }
 
-    /// Whether this backup is in a view that its primary has asked to leave (OP-5).
-    pub(crate) fn has_primary_left(&self) -> bool {
-        let view_change = self.view_change_of(self.primary());
-        let has_left = view_change.is_some_and(|message| message.body.view > self.current);
-        has_left && self.is_active() && !self.is_primary()
+    /// Whether this replica has asked for this view, and not entered it yet.
+    pub(crate) fn awaits(&self, view: View) -> bool {
+        view == self.current && !self.is_active()
     }
 
-    /// Whether another replica has left this view, and does not vote in it any more (VC-16).
-    ///
-    /// A correct one then asks for the next view, or for one that follows those of faulty primaries.
-    pub(crate) fn has_any_left(&self) -> bool {
-        let last = View(self.current.0 + self.committee.size() as u64);
-        let has_left = |(sender, message): (&ReplicaId, &Verified<Signed<ViewChange>>)| {
-            *sender != self.id && message.body.view > self.current && message.body.view <= last
+    /// Keeps a vote until the new-view arrives. Otherwise it would be missed until it is repeated, and
+    /// writes would pause for that long.
+    pub(crate) fn keep_early_vote(&mut self, vote: EarlyVote) {
+        let key = match &vote {
+            EarlyVote::Prepare(vote) => (vote.body.id(), vote.body.by),
+            EarlyVote::Commit(vote) => (vote.body.id(), vote.body.by),
         };
-        self.view_changes.iter().any(has_left)
-    }
-
-    /// Returns the view that this replica must join (VC-6).
-    ///
-    /// It is the lowest one above the current view that a peer asks for, if `W` peers ask for such.
-    pub(crate) fn view_to_join(&self) -> Option<View> {
-        let others = self.view_changes.iter().filter(|(sender, _)| **sender != self.id);
-        let views = others.map(|(_, view_change)| view_change.body.view);
-        let higher: Vec<View> = views.filter(|view| *view > self.current).collect();
-        let is_enough = higher.len() >= self.committee.weak_quorum();
-        higher.into_iter().min().filter(|_| is_enough)
-    }
-
-    /// Starts the timer for the new-view, unless it runs already (VC-7).
-    ///
-    /// This needs view-changes of `Q` replicas, this one included, for this view or a higher one.
-    pub(crate) fn start_new_view_timer(&mut self, deadline: Instant) {
-        let view_changes = self.view_changes.values();
-        let count = view_changes.filter(|signed| signed.body.view >= self.current).count();
-        if self.has_asked()
-            && count >= self.committee.quorum()
-            && let ViewStatus::Changing(changing) = &mut self.status
-        {
-            changing.new_view_deadline.get_or_insert(deadline);
+        if let ViewStatus::Changing(changing) = &mut self.status {
+            changing.early_votes.entry(key).or_insert(vote);
         }
     }
 
-    /// Returns when this replica stops waiting for the new-view.
-    pub(crate) fn new_view_deadline(&self) -> Option<Instant> {
-        match &self.status {
-            ViewStatus::Changing(changing) => changing.new_view_deadline,
-            ViewStatus::Active(_) => None,
-        }
+    pub(crate) fn take_early_votes(&mut self) -> Vec<EarlyVote> {
+        let ViewStatus::Changing(changing) = &mut self.status else { return Vec::new() };
+        std::mem::take(&mut changing.early_votes).into_values().collect()
     }
 
     /// Notes that this new primary lacks a chosen batch. Returns since when it has lacked any.

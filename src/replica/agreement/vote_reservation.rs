@@ -117,13 +117,13 @@ impl Replica {
         self.vote_guard.forbid_lost_votes(self.view(), chosen, up_to);
     }
 
-    /// Asks for the next view if this primary may not propose the next number (OP-5).
-    pub(crate) fn abdicate_if_votes_lost(&mut self) {
+    /// Resigns if this primary may not propose the next number (OP-5).
+    pub(crate) fn resign_if_votes_lost(&mut self) {
         let next = self.views.next_seq(self.executed());
         if self.views.is_primary()
             && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
         {
-            self.suspect_primary(ViewChangeReason::CannotPropose);
+            self.complain(self.view().next(), ViewChangeReason::CannotPropose);
         }
     }
 }

@@ -257,6 +257,7 @@ impl Replica {
         self.peers = Peers::new(self.now.instant);
         self.fetches = Fetches::default();
         self.vote_reservation = VoteReservation::default();
+        self.watchdog.complaints.begin_epoch();
         self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
         self.reads.reset_barrier(seq);
@@ -265,7 +266,7 @@ impl Replica {
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
         self.mempool.on_new_epoch();
         self.agreed_timers.begin_epoch(self.executor.state());
-        self.restart_view_timers(seq);
+        self.restart_view_timers();
         if self.executed() < seq || self.checkpoints.diverged {
             self.begin_transfer(start);
         }

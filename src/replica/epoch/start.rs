@@ -474,7 +474,7 @@ impl Replica {
         self.participation = Participation::Voting;
         self.vote_guard.forget_left_views();
         self.out.notice(Notice::MayVote);
-        self.watchdog.on_voting(self.now.instant);
+        self.watchdog.restart_timers(self.now.instant);
         self.checkpoints.states().into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
         // The end of the epoch is known only with the state.
         self.views.remove_above(self.window_end());
@@ -483,8 +483,9 @@ impl Replica {
         // The log may hold proposals without their batches.
         let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
         accepted.into_iter().for_each(|(_, digest)| self.fetch_batch(digest, Vec::new()));
-        self.abdicate_if_votes_lost();
-        self.process_view_changes();
+        self.resign_if_votes_lost();
+        self.process_complaints();
+        self.try_send_new_view();
         self.propose();
     }
 

@@ -19,7 +19,7 @@
 mod batching_delay;
 mod pool;
 
-pub(crate) use pool::{Pool, Requester, requester_of};
+pub(crate) use pool::Pool;
 
 use crate::observation::Observation;
 use crate::serve::executor::Executed;
@@ -29,7 +29,7 @@ use quorate_message::batch::ItemKey;
 use quorate_message::{Item, Parameters};
 
 /// Maximum requests of each client that a replica forwards to a new primary.
-const MAX_FORWARDED_PER_CLIENT: usize = 64;
+const MAX_FORWARDED_PER_CLIENT: usize = 512;
 
 /// The waiting items, and the rules for batching and forwarding them.
 pub(crate) struct Mempool {
@@ -49,25 +49,8 @@ impl Mempool {
     // Events.
 
     /// Adds a verified item. Returns false if its number is taken or its requester's queue is full.
-    ///
-    /// `had_room` says whether the primary could propose the item immediately.
-    pub(crate) fn add(
-        &mut self,
-        item: Item,
-        had_room: bool,
-        highest_proposed: Seq,
-        replica: &Observation<'_>,
-    ) -> bool {
-        // A correct primary proposes at most a pipeline ahead. So a proposal far ahead does not
-        // excuse it for longer.
-        let max_highest = replica.executed.plus(replica.pipeline.saturating_mul(2));
-        let excused_through = highest_proposed.min(max_highest).plus(replica.pipeline);
-        self.pool.insert_with_room(item, replica.now, excused_through, had_room)
-    }
-
-    /// Takes back an item of an accepted batch that its view did not decide.
-    pub(crate) fn requeue(&mut self, item: Item, now: Instant, excused_through: Seq) {
-        self.pool.insert(item, now, excused_through);
+    pub(crate) fn add(&mut self, item: Item, now: Instant) -> bool {
+        self.pool.insert(item, now)
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
@@ -75,13 +58,11 @@ impl Mempool {
         self.pool.mark_proposed(item);
     }
 
-    /// Removes the items that the batch just executed has settled. Returns whether one of its own
-    /// items waited here.
-    pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) -> bool {
+    /// Removes the items that the batch just executed has settled.
+    pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) {
         let executor = replica.executor;
-        let mut was_awaited = false;
         for item in &executed.items {
-            was_awaited |= match &item.refused {
+            match &item.refused {
                 Some(request) => self.pool.remove_refused(request),
                 None => self.pool.remove_executed(item.key),
             };
@@ -104,15 +85,14 @@ impl Mempool {
             });
         }
         self.delay.count_expected_clients(&executed.items, &self.pool);
-        was_awaited
     }
 
-    /// Removes the items that a fetched state has settled. Returns whether the oldest one was among them.
+    /// Removes the items that a fetched state has settled.
     ///
     /// The skipped batches may have refused requests, which need another place in the order. So only the
     /// items of later batches still count as proposed.
-    pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) -> bool {
-        let (oldest, executor) = (self.pool.oldest(), replica.executor);
+    pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
+        let executor = replica.executor;
         for client in self.pool.clients() {
             let is_open = |number| executor.may_execute(client, number);
             self.pool.remove_all_settled(client, executor.state().floor(client), is_open);
@@ -123,12 +103,11 @@ impl Mempool {
         for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
             batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
         }
-        self.pool.oldest() != oldest
     }
 
-    /// Restarts the timers of all items for a view whose new-view chose up to `last_chosen`.
-    pub(crate) fn on_enter_view(&mut self, last_chosen: Seq, replica: &Observation<'_>) {
-        self.pool.restart_timers(replica.now, last_chosen.plus(replica.pipeline));
+    /// Restarts the timers of all items for a new view.
+    pub(crate) fn on_enter_view(&mut self, now: Instant) {
+        self.pool.restart_timers(now);
     }
 
     /// Removes announcements and timer reports, which are signed for one epoch.

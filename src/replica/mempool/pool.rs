@@ -1,7 +1,7 @@
 //! The requests that this replica knows and has not executed.
 //!
 //! The primary picks batches from the pool, one requester after another (NC-3). A backup
-//! watches the pool to see that the primary orders them (VC-1). A place in the pool belongs to
+//! watches the pool to see that the primary orders them (VC-2). A place in the pool belongs to
 //! the client and the request's number, not to its content (CL-6).
 //!
 //! Bounds: numbers of a client can reach up to four times its window above its acknowledged
@@ -9,7 +9,7 @@
 //! requests of a client. It takes no more of them once they have the bytes of a few batches.
 //! Requests that find no place are dropped, and the client repeats them.
 
-use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, Span};
+use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire;
 use quorate_message::batch::ItemKey;
 use quorate_message::{Item, Request};
@@ -33,9 +33,6 @@ const MAX_FURTHER_FORWARDED: usize = 512;
 /// Minimum bytes of a large item. Smaller ones are forwarded without a limit.
 const MIN_LARGE_BYTES: usize = 4 << 10;
 
-/// Time that the primary may take for each earlier request of the same client that still waits (VC-19).
-const TIME_PER_EARLIER_REQUEST: Span = Span::milliseconds(2);
-
 /// The replica or client that sent an item. The primary serves requesters in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
@@ -56,7 +53,7 @@ type Number = u64;
 /// that none of its items waits forever.
 type Arrival = u64;
 
-pub(crate) fn requester_of(key: ItemKey) -> (Requester, Number) {
+pub(super) fn requester_of(key: ItemKey) -> (Requester, Number) {
     let place = |digest: Digest| u64::from_le_bytes(std::array::from_fn(|at| digest.0[at]));
     match key {
         ItemKey::Request(client, RequestNumber(number), _) => (Requester::Client(client), number),
@@ -72,14 +69,9 @@ pub struct PendingItem {
     pub item: Item,
     /// When it arrived at this replica, or this view began.
     pub since: Instant,
-    /// The last batch that the primary may have proposed before it knew the item. Batches up to
-    /// this one do not make the primary unfair.
-    pub excused_through: Seq,
-    /// When the primary should be ready to propose the item, if it had room at the item's arrival (VC-19).
-    expected_at_primary: Option<Instant>,
     proposed: bool,
-    /// When the request last got a higher acknowledgement, and what excused the primary then.
-    renewed: (Instant, Seq),
+    /// When the request last got a higher acknowledgement.
+    renewed: Instant,
     arrival: Arrival,
     /// When the item was last forwarded to the primary.
     forwarded: Instant,
@@ -142,30 +134,16 @@ impl Pool {
 
     /// Adds an item, unless its number is taken or its requester has no room. Returns whether it
     /// was added.
-    pub(super) fn insert(&mut self, item: Item, since: Instant, excused_through: Seq) -> bool {
-        self.insert_with_room(item, since, excused_through, false)
-    }
-
-    /// Adds an item, and notes whether the primary has room to propose it at once.
-    pub(super) fn insert_with_room(
-        &mut self,
-        item: Item,
-        since: Instant,
-        excused_through: Seq,
-        had_room: bool,
-    ) -> bool {
+    pub(super) fn insert(&mut self, item: Item, since: Instant) -> bool {
         let (requester, number) = requester_of(item.key());
         if !self.has_room(requester, number) {
-            self.renew(&item, since, excused_through);
+            self.renew(&item, since);
             return false;
         }
         let arrival = self.next;
         self.next += 1;
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
-        // A large item takes longer to reach the primary: one second for each megabyte.
-        let transit = Span(bytes as u64);
-        let queueing = TIME_PER_EARLIER_REQUEST.times(queue.unproposed.len() as u64);
         queue.bytes += bytes;
         queue.operations += operations_in(&item);
         self.bytes += bytes;
@@ -176,10 +154,8 @@ impl Pool {
         let pending = PendingItem {
             item,
             since,
-            excused_through,
-            expected_at_primary: had_room.then(|| since.plus(transit).plus(queueing)),
             proposed: false,
-            renewed: (since, excused_through),
+            renewed: since,
             arrival,
             forwarded: since,
             pause: Span(0),
@@ -201,7 +177,7 @@ impl Pool {
     }
 
     /// Replaces a request by the same one that acknowledges more results. The old one may be refused.
-    fn renew(&mut self, item: &Item, now: Instant, excused_through: Seq) {
+    fn renew(&mut self, item: &Item, now: Instant) {
         let Item::Request(new) = item else { return };
         let (requester, number) = requester_of(item.key());
         let Some(queue) = self.queues.get_mut(&requester) else { return };
@@ -218,7 +194,7 @@ impl Pool {
             change(&mut self.unproposed_bytes);
         }
         pending.item = item.clone();
-        pending.renewed = (now, excused_through);
+        pending.renewed = now;
     }
 
     /// Returns the number of items.
@@ -318,13 +294,11 @@ impl Pool {
     }
 
     /// Prepares the pool for a new view: no item is proposed, and all timers start again.
-    pub(super) fn restart_timers(&mut self, now: Instant, excused_through: Seq) {
+    pub(super) fn restart_timers(&mut self, now: Instant) {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
             pending.since = now;
-            pending.excused_through = excused_through;
-            pending.renewed = (now, excused_through);
-            pending.expected_at_primary = None;
+            pending.renewed = now;
             (pending.forwarded, pending.pause) = (now, Span(0));
         }
     }
@@ -358,8 +332,7 @@ impl Pool {
         if let Some(PendingItem { item: Item::Request(request), renewed, .. }) = pending
             && request.body.renews(refused)
         {
-            let (since, excused_through) = renewed;
-            self.insert(Item::Request(request), since, excused_through);
+            self.insert(Item::Request(request), renewed);
         }
         is_removed
     }
@@ -462,22 +435,10 @@ impl Pool {
         }
     }
 
-    /// Returns when the primary should have had an unproposed item, if it had room for it.
-    pub(crate) fn arrival_with_room(&self, key: ItemKey) -> Option<Instant> {
-        self.find(key).filter(|pending| !pending.proposed)?.expected_at_primary
-    }
-
     /// Returns when the oldest item arrived.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         let (requester, number) = self.arrived.values().next()?;
         self.queues.get(requester)?.items.get(number).map(|pending| pending.since)
-    }
-
-    pub(crate) fn oldest_of_each(&self) -> impl Iterator<Item = (Requester, &PendingItem)> {
-        self.queues.iter().filter_map(|(requester, queue)| {
-            let oldest = queue.arrived.values().next()?;
-            Some((*requester, queue.items.get(oldest)?))
-        })
     }
 
     /// Returns the oldest items of each requester, to forward them to a new primary.
@@ -591,12 +552,6 @@ impl Pool {
         }
         items
     }
-
-    /// Returns the lowest `excused_through` of all items.
-    pub(crate) fn min_excused(&self) -> Option<Seq> {
-        let items = self.queues.values().flat_map(|queue| queue.items.values());
-        items.map(|pending| pending.excused_through).min()
-    }
 }
 
 /// Limits the large items that are forwarded at once.
@@ -659,9 +614,8 @@ mod tests {
         let (anna, bert) = (Requester::Client(ANNA), Requester::Client(BERT));
         assert_eq!(pick_all(&mut pool), [(anna, 7), (bert, 1), (anna, 3), (anna, 5)]);
         assert_eq!(pick_all(&mut pool), []);
-        pool.restart_timers(Instant(20), Seq(4));
+        pool.restart_timers(Instant(20));
         assert_eq!(pick_all(&mut pool), [(bert, 1), (anna, 7), (anna, 3), (anna, 5)]);
-        assert_eq!(pool.min_excused(), Some(Seq(4)));
     }
 
     /// Covers K6.
@@ -678,7 +632,7 @@ mod tests {
         assert_eq!(pool.held(), 3);
         assert_eq!(pick_all(&mut pool).len(), 3);
         assert_eq!(pool.backlog(), (0, 0));
-        pool.restart_timers(Instant(2), Seq(0));
+        pool.restart_timers(Instant(2));
         assert_eq!(pool.backlog().0, 3);
     }
 
@@ -699,7 +653,7 @@ mod tests {
         let anna = Requester::Client(ANNA);
         assert_eq!(forwarded(&mut pool, 3_100), [(anna, 2)]);
         assert!(!pool.try_forward_again(first.key(), Instant(9_000), Span(100)));
-        pool.restart_timers(Instant(9_000), Seq(0));
+        pool.restart_timers(Instant(9_000));
         assert_eq!(forwarded(&mut pool, 9_099), []);
         assert_eq!(forwarded(&mut pool, 9_100), [(anna, 1), (anna, 2)]);
     }
@@ -822,9 +776,6 @@ mod tests {
         add(&mut pool, request(ANNA, 2, &[b"x"]), 2);
         add(&mut pool, request(BERT, 1, &[b"x"]), 3);
         assert_eq!(pool.oldest(), Some(Instant(1)));
-        let oldest: Vec<Instant> =
-            pool.oldest_of_each().map(|(_, pending)| pending.since).collect();
-        assert_eq!(oldest, [Instant(2), Instant(1)]);
         pool.remove_executed(request(BERT, 9, &[b"x"]).key());
         assert_eq!(pool.oldest(), Some(Instant(2)));
     }
@@ -852,7 +803,7 @@ mod tests {
     }
 
     fn add(pool: &mut Pool, item: Item, since: u64) -> bool {
-        pool.insert(item, Instant(since), Seq(0))
+        pool.insert(item, Instant(since))
     }
 
     fn pick_all(pool: &mut Pool) -> Vec<(Requester, Number)> {

@@ -85,11 +85,7 @@ impl Replica {
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
     pub(crate) fn enqueue_item(&mut self, item: Item) -> Result<(), Reject> {
-        let (highest, replica) = (self.highest_proposed(), observe!(self));
-        // Other replicas may withhold an announcement from the primary, so it does not measure it.
-        let had_room = matches!(item, Item::Request(_))
-            && self.watchdog.primary_has_room(self.mempool.pool(), replica);
-        if !self.mempool.add(item.clone(), had_room, highest, replica) {
+        if !self.mempool.add(item.clone(), self.now.instant) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {

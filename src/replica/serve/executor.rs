@@ -60,9 +60,6 @@ pub struct ExecutedItem {
     pub key: ItemKey,
     /// The last number of the request.
     pub last: u64,
-    /// Whether the item was executed or refused for the first time. Repeated items do not count as
-    /// service to the client.
-    pub is_first_time: bool,
     /// The request, if one of its operations was refused.
     pub refused: Option<Box<Request>>,
 }
@@ -75,8 +72,6 @@ pub struct Executed {
     pub items: Vec<ExecutedItem>,
     /// Requests without effect, because their keys are not those of the client.
     pub void: Vec<ItemKey>,
-    /// Whether any operation was executed for the first time.
-    pub served: bool,
     /// Whether the batch may have changed the plan for the next epoch.
     pub planned: bool,
     /// Whether the batch changed clients.
@@ -210,39 +205,34 @@ impl Executor {
         let last_timer_change = self.state.last_timer_change();
         for item in batch.into_iter().flat_map(Batch::items) {
             let mut refused = None;
-            let is_first_time = match item {
-                // Anybody may sign a request in the name of a client. It has no effect, and does not
-                // count as work of the primary.
+            match item {
+                // Anybody may sign a request in the name of a client. It has no effect.
                 Item::Request(request) if !self.is_signed(&request.body) => {
                     executed.void.push(item.key());
                     continue;
                 }
                 Item::Request(request) => {
-                    let (is_first_time, is_refused) = self.apply(&request.body, &mut executed);
+                    let is_refused = self.apply(&request.body, &mut executed);
                     refused = is_refused.then(|| Box::new(request.body.clone()));
-                    is_first_time
                 }
                 Item::NextKey(next) => {
-                    let has_effect = self.accepts_next_key(&next.body, self.agreed.time);
-                    if has_effect {
+                    if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
                         self.agreed.next_epoch.announce(&next.body, self.agreed.time);
                     }
-                    has_effect
                 }
                 // A renewal in the same batch counts.
                 Item::TimerReport(_) => continue,
-            };
+            }
             let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last, is_first_time, refused });
+            executed.items.push(ExecutedItem { key, last, refused });
         }
         let mut work = BTreeMap::new();
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
-            let is_first_time =
-                self.report_timers(&report.body, work.entry(report.body.replica).or_default());
+            self.report_timers(&report.body, work.entry(report.body.replica).or_default());
             let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last, is_first_time, refused: None });
+            executed.items.push(ExecutedItem { key, last, refused: None });
         }
         executed.changed_timers = self.state.last_timer_change() != last_timer_change;
         executed.changed_clients = self.state.last_client_change() != last_client_change;
@@ -265,12 +255,10 @@ impl Executor {
             && report.ended.iter().any(is_open)
     }
 
-    /// Executes a report of timers. Returns whether it had an effect.
-    fn report_timers(&mut self, report: &TimerReport, work: &mut u64) -> bool {
+    /// Executes a report of timers.
+    fn report_timers(&mut self, report: &TimerReport, work: &mut u64) {
         let committee = self.configuration.committee();
-        let Some(committee) = committee.filter(|_| self.accepts_report(report)) else {
-            return false;
-        };
+        let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
         for (id, started) in &report.ended {
@@ -281,7 +269,6 @@ impl Executor {
             let report = (report.replica, epoch, *started);
             *work += self.state.report_timer(&moment, *id, report, needed);
         }
-        true
     }
 
     /// Whether the client of a request has the key that signed it.
@@ -338,10 +325,9 @@ impl Executor {
         }
     }
 
-    /// Executes a request. Returns whether any operation was executed or refused for the first
-    /// time, and whether any was refused.
-    fn apply(&mut self, request: &Request, executed: &mut Executed) -> (bool, bool) {
-        let (mut is_first_time, mut is_refused) = (false, false);
+    /// Executes a request. Returns whether any operation was refused.
+    fn apply(&mut self, request: &Request, executed: &mut Executed) -> bool {
+        let mut is_refused = false;
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let reference = RequestRef {
             client: request.client,
@@ -361,12 +347,10 @@ impl Executor {
         for result in self.state.execute_with(&moment, reference, execute_command) {
             let (seq, operation, outcome) = match result.outcome {
                 ExecutionOutcome::Executed(kept) => {
-                    executed.served = true;
-                    is_first_time = true;
                     (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
                 }
                 ExecutionOutcome::Refused(refusal) => {
-                    (is_first_time, is_refused) = (true, true);
+                    is_refused = true;
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
                 // A stored result is sent again only to a client that asks for it, and pays (LI-2).
@@ -375,7 +359,7 @@ impl Executor {
             let (client, number) = (request.client, result.number);
             executed.answers.push(OperationReply { client, number, seq, operation, outcome });
         }
-        (is_first_time, is_refused)
+        is_refused
     }
 
     /// Writes the protocol's data and the sessions into the tree, and takes a snapshot of it.

@@ -86,17 +86,16 @@ impl Replica {
         self.peers.schedule_status(now.plus(self.settings.status_interval.times(factor)));
         let status = self.status();
         self.out.send_now(To::Everyone, PeerMessage::Status(status));
+        self.repeat_complaint();
         // The status does not show that the first certificate of the epoch is missing.
         if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
             self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
-        let overdue = self.mempool.take_overdue(self.watchdog.timeout(), observe!(self));
+        let overdue =
+            self.mempool.take_overdue(self.watchdog.timeouts.view_change(), observe!(self));
         self.forward(overdue);
         self.fetch_decided();
         self.free_unused_states();
-        if idle {
-            self.watchdog.prune(self.mempool.pool());
-        }
     }
 
     /// Whether this replica has nothing to do, and no replica is known to be behind.
@@ -132,6 +131,7 @@ impl Replica {
         Status {
             view: self.view(),
             active: self.is_active(),
+            votes: self.may_vote(),
             stable: self.stable(),
             executed,
             slots,
@@ -149,6 +149,9 @@ impl Replica {
             // The peer must learn within its timeout that it is behind (VC-3).
             self.peers.hasten_status(now, self.settings.status_interval);
         }
+        if status.votes {
+            self.peers.measure_lag(from, status.executed, self.provable_through(), now);
+        }
         let of_member = self.committee.has(from).then(|| status.clone());
         if self.peers.on_status(from, of_member, now, pause) {
             let may_have_data = self.may_have_data(from);
@@ -163,9 +166,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Helps a peer into the current view: with the new-view, or with the messages that made this
-    /// replica leave the peer's view.
+    /// Helps a peer into the current view: with the evidence against its primary, and with the new-view or
+    /// this replica's view-change.
     fn help_with_view(&mut self, from: ReplicaId, status: &Status) {
+        let evidence = self.watchdog.accusations.against(self.committee.primary(status.view));
+        if let Some(evidence) = evidence.filter(|_| status.view < self.wanted_view()).cloned() {
+            self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
+        }
         let is_there = status.view > self.view() || (status.view == self.view() && status.active);
         if is_there {
             return;
@@ -174,16 +181,11 @@ impl Replica {
             self.answer_with_new_view(from);
             return;
         }
-        let missing = self.views.view_changes_for(status);
-        let certificates = missing.iter().map(|message| message.body.prepared.len()).sum();
-        if self.try_repeat_view(from, certificates) {
-            let messages = missing.into_iter().map(Verified::into_inner);
-            self.answer(from, messages.map(PeerMessage::ViewChange).collect());
-        }
-        // Or the primary is proven faulty, and the peer lacks the evidence.
-        let evidence = self.watchdog.accusations.against(self.committee.primary(status.view));
-        if let Some(evidence) = evidence.filter(|_| status.view < self.view()).cloned() {
-            self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
+        let is_missing = status.view < self.view() || !status.view_changes.contains(&self.id);
+        if let Some(own) = self.views.own_view_change().filter(|_| is_missing).cloned()
+            && self.try_repeat_view(from, own.body.prepared.len())
+        {
+            self.answer(from, vec![PeerMessage::ViewChange(own.into_inner())]);
         }
     }
 
@@ -196,7 +198,7 @@ impl Replica {
         let longest = self.settings.max_view_change_timeout.halved();
         let pause = SIGNATURE_CHECK_TIME.times(signatures as u64).min(longest);
         // A peer that missed the original must get a copy before it gives up on the view.
-        let first_pause = pause.min(self.watchdog.timeout().halved());
+        let first_pause = pause.min(self.watchdog.timeouts.view_change().halved());
         self.peers.try_repeat_view(to, self.now.instant, first_pause, pause)
     }
 
@@ -230,8 +232,8 @@ impl Replica {
         let now = self.now.instant;
         let long_ago = Instant(now.0.saturating_sub(self.settings.status_interval.0));
         // Large batches may still be on their way.
-        let max_transit = self.watchdog.timeout().halved().halved();
-        let transit = self.watchdog.agreement_time().times(2).min(max_transit);
+        let max_transit = self.watchdog.timeouts.view_change().halved().halved();
+        let transit = self.watchdog.timeouts.agreement_time().times(2).min(max_transit);
         let batch_pause = self.settings.status_interval.max(transit);
         let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);
         let max_bytes = max_answer_bytes(&self.epoch.parameters);

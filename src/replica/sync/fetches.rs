@@ -218,7 +218,7 @@ impl Replica {
         let item = Missing::Proposal(seq);
         let voters = self.views.voters_for_missing_proposal(seq);
         let is_eager = self.fetches.eager_fetches > 0 && !self.fetches.contains(item);
-        let grace = if is_eager { Span(0) } else { self.watchdog.grace_period() };
+        let grace = if is_eager { Span(0) } else { self.watchdog.timeouts.grace_period() };
         self.fetches.add(item, voters, self.now.instant, grace);
         if is_eager {
             self.fetch_proposal(seq);
@@ -235,14 +235,14 @@ impl Replica {
             self.fetches.remove(item);
             return;
         }
-        let max_pause = self.watchdog.timeout();
+        let max_pause = self.watchdog.timeouts.view_change();
         if seq.since(self.executed()) > self.pipeline().saturating_mul(2) {
             // A correct primary does not propose so far ahead yet.
             self.fetches.postpone(item, self.now.instant.plus(max_pause));
             return;
         }
         let doublings = (attempts + 1).min(MAX_DOUBLINGS);
-        let pause = self.watchdog.grace_period().times(1 << doublings).min(max_pause);
+        let pause = self.watchdog.timeouts.grace_period().times(1 << doublings).min(max_pause);
         self.ask_next(item, pause, Fetch::Proposal(self.view(), seq));
     }
 

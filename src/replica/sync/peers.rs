@@ -23,6 +23,12 @@ struct Peer {
     status: Option<Status>,
     /// When its last message arrived.
     heard: Option<Instant>,
+    /// Whether its connection has closed since.
+    is_disconnected: bool,
+    /// The peer has executed everything that this replica had executed at this time.
+    caught_up_at: Instant,
+    /// A later time, and the number that this replica had executed then.
+    next_mark: (Instant, Seq),
     /// When this replica last answered its status.
     helped: Option<Instant>,
     /// When this replica last sent it the proofs of this epoch.
@@ -56,6 +62,8 @@ struct DecidedFetch {
 /// All other replicas.
 pub(crate) struct Peers {
     peers: BTreeMap<ReplicaId, Peer>,
+    /// When this replica started, or began the epoch.
+    created: Instant,
     decided_fetch: Option<DecidedFetch>,
     /// When this replica sends its next status.
     status_due: Instant,
@@ -70,6 +78,7 @@ impl Peers {
     pub(crate) fn new(now: Instant) -> Peers {
         Peers {
             peers: BTreeMap::new(),
+            created: now,
             decided_fetch: None,
             status_due: now,
             view_fetch_due: now,
@@ -79,7 +88,33 @@ impl Peers {
 
     /// Notes that a peer is connected.
     pub(crate) fn note_heard(&mut self, from: ReplicaId, now: Instant) {
-        self.peers.entry(from).or_default().heard = Some(now);
+        let peer = self.peers.entry(from).or_default();
+        (peer.heard, peer.is_disconnected) = (Some(now), false);
+    }
+
+    pub(crate) fn note_disconnected(&mut self, peer: ReplicaId) {
+        self.peers.entry(peer).or_default().is_disconnected = true;
+    }
+
+    /// Whether the peer's connection has closed since its last message.
+    pub(crate) fn is_disconnected(&self, peer: ReplicaId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.is_disconnected)
+    }
+
+    /// Notes the numbers that a voting peer and this replica have executed.
+    pub(crate) fn measure_lag(&mut self, from: ReplicaId, executed: Seq, own: Seq, now: Instant) {
+        let peer = self.peers.entry(from).or_default();
+        let (marked_at, mark) = peer.next_mark;
+        if executed >= mark.min(own) {
+            peer.caught_up_at = if executed >= own { now } else { marked_at };
+            peer.next_mark = (now, own);
+        }
+    }
+
+    /// The latest time whose batches the peer is known to have executed. It stands still while the peer is
+    /// down, may not vote, or is stuck (VC-21).
+    pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
+        self.peers.get(&peer).map_or(self.created, |peer| peer.caught_up_at.max(self.created))
     }
 
     /// Returns the number of other members from which a message arrived within this time.

@@ -304,9 +304,8 @@ impl Replica {
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
-        let was_awaited = self.mempool.on_state_fetched(observe!(self));
-        let skipped = seq.since(previous.executed());
-        self.watchdog.on_state_fetched(skipped, was_awaited, self.now.instant);
+        self.mempool.on_state_fetched(observe!(self));
+        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
         self.update_empty_batch_timer();
         self.execute_decided();
         self.propose();

@@ -1,4 +1,4 @@
-//! Evidence against faulty replicas, and leaving the views of faulty primaries (EV-1 to EV-3).
+//! Evidence against faulty replicas, which ends their views (EV-1, VC-21).
 //!
 //! Safety does not need evidence. But a primary that equivocates can delay all requests without
 //! ever exceeding a timeout. Evidence ends its view at once. It counts in its epoch only.
@@ -26,16 +26,15 @@ fn is_same_accusation(first: &Evidence, second: &Evidence) -> bool {
 
 /// The evidence of this epoch, and the primaries that this replica skips because of it.
 pub(crate) struct Accusations {
-    id: ReplicaId,
     epoch: Arc<ActiveEpoch>,
     records: Vec<Verified<Evidence>>,
-    /// Disables EV-2. Only the simulator can set it.
+    /// Ignores evidence against primaries. Only the simulator can set it.
     tolerates_faulty_primaries: bool,
 }
 
 impl Accusations {
-    pub(crate) fn new(id: ReplicaId, epoch: Arc<ActiveEpoch>) -> Accusations {
-        Accusations { id, epoch, records: Vec::new(), tolerates_faulty_primaries: false }
+    pub(crate) fn new(epoch: Arc<ActiveEpoch>) -> Accusations {
+        Accusations { epoch, records: Vec::new(), tolerates_faulty_primaries: false }
     }
 
     #[cfg(feature = "testing")]
@@ -89,15 +88,14 @@ impl Accusations {
         evidence.min_by_key(|evidence| wire::size::<Evidence>(evidence))
     }
 
-    /// Whether this replica skips a view, because its primary is proven faulty (EV-2).
+    /// Whether this replica skips a view, because its primary is proven faulty (VC-21).
     ///
-    /// It never skips itself, and skips no view if more than `f` replicas are proven faulty (EV-3).
+    /// With evidence against more than `f` replicas, it skips none: views might never stop changing.
     pub(crate) fn skips(&self, view: View) -> bool {
         let committee = self.epoch.committee();
         let primary = committee.primary(view);
         let is_faulty = |id: &ReplicaId| self.records.iter().any(|known| known.accused() == *id);
-        primary != self.id
-            && is_faulty(&primary)
+        is_faulty(&primary)
             && !self.tolerates_faulty_primaries
             && committee.replicas().filter(is_faulty).count() <= committee.faults()
     }

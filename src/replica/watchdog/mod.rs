@@ -1,43 +1,74 @@
 //! Decides when to leave a view. **A mistake here makes the cluster slow**, or stalls it: a faulty
 //! primary stays, or a correct one is replaced.
 //!
+//! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when enough
+//! replicas complain. There are four reasons, all in [`Watchdog::complaint_due`]:
+//!
+//! | rule | the replica complains if |
+//! | --- | --- |
+//! | VC-1 | something waits, and no batch is executed for the timeout |
+//! | VC-2 | one request or query waits for four timeouts |
+//! | VC-20 | the primary's term is over |
+//! | VC-21 | the primary has resigned, is unavailable, or is proven faulty |
+//!
+//! None of them needs to be precise: a view change is cheap, and a faulty primary that escapes the
+//! others stays for one term.
+//!
 //! # Invariants
 //!
 //! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons to
-//!   leave the view. It cannot sign, send or write anything, and leaving a view is safe at any time.
+//!   complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
 //! - The view-change timeout never grows beyond its configured maximum (VC-8). It also extends the
 //!   tolerance for the age of a proposal (NC-6).
-//! - A replica that is behind does not blame the primary for its own lag (VC-3).
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | this one | the events and the verdicts (VC-1 to VC-3, VC-14, VC-16 to VC-19) |
-//! | `progress` | the view-change timeout, its timers, and latency samples (VC-8) |
-//! | `fairness` | the requesters that recent batches served (VC-1) |
+//! | this one | the reasons to complain |
+//! | `complaints` | the complaints of all members, and when they end a view (VC-4, VC-6) |
+//! | `timeout` | the view-change timeout (VC-8), and the latencies that other timers scale with |
 //! | `evidence` | the replicas that are proven faulty (EV) |
 
+mod complaints;
 mod evidence;
-mod fairness;
-mod progress;
+mod timeout;
 
 pub use evidence::MAX_EVIDENCE;
 
-use crate::mempool::{Pool, requester_of};
+use crate::mempool::Pool;
 use crate::observation::Observation;
-use crate::serve::executor::Executed;
+use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Settings, ViewChangeReason};
+use complaints::Complaints;
 use evidence::Accusations;
-use fairness::Fairness;
-use progress::{Blame, MAX_SAMPLES_AT_ONCE, ProgressMonitor};
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
-use quorate_message::{ActiveEpoch, Batch};
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_message::ActiveEpoch;
 use std::sync::Arc;
+use timeout::Timeouts;
 
-/// Watches the primary, to detect one that is silent, unfair, slow or proven faulty.
+/// View-change timeouts after which one request or query starves (VC-2).
+const STARVATION_TIMEOUTS: u64 = 4;
+
+/// The lag above which a replica is passed over as the primary, in status intervals of an idle
+/// cluster (VC-21).
+const MAX_LAG_INTERVALS: u64 = 3;
+
+/// Watches the primary.
 pub(crate) struct Watchdog {
-    progress: ProgressMonitor,
-    fairness: Fairness,
+    pub(crate) complaints: Complaints,
+    pub(crate) timeouts: Timeouts,
     pub(crate) accusations: Accusations,
+    /// When this replica last asked for a view, entered one, or began to vote.
+    restarted: Instant,
+    /// When a batch was last executed, or the timers were restarted.
+    last_progress: Instant,
+    /// Since when the epoch needs empty batches (CP-4).
+    empty_batches_owed: Option<Instant>,
+    /// The rest of the primary's term (VC-20).
+    term_left: Span,
+    /// How much longer a term that is over may wait for a stable checkpoint.
+    grace_left: Span,
+    /// Whether this process is about to stop, and so resigns whenever it is the primary.
+    is_stopping: bool,
 }
 
 impl Watchdog {
@@ -47,290 +78,147 @@ impl Watchdog {
         settings: &Settings,
         now: Instant,
     ) -> Watchdog {
-        Watchdog {
-            progress: ProgressMonitor::new(settings, now),
-            fairness: Fairness::default(),
-            accusations: Accusations::new(id, epoch),
-        }
+        let mut watchdog = Watchdog {
+            complaints: Complaints::new(id),
+            timeouts: Timeouts::new(settings, now),
+            accusations: Accusations::new(epoch),
+            restarted: now,
+            last_progress: now,
+            empty_batches_owed: None,
+            term_left: Span::ZERO,
+            grace_left: Span::ZERO,
+            is_stopping: false,
+        };
+        watchdog.on_new_view(settings, now);
+        watchdog
     }
 
     // Verdicts.
 
-    /// Returns the reason to leave the view now, if the primary is silent, unfair or slow.
-    pub(crate) fn judge_primary(
-        &mut self,
+    /// Returns when and why this replica complains about its view, unless something happens before.
+    pub(crate) fn complaint_due(
+        &self,
         pool: &Pool,
         replica: &Observation<'_>,
-    ) -> Option<ViewChangeReason> {
-        if !watches_primary(replica) {
-            None
-        } else if self.is_timed_out(pool, replica) {
-            Some(ViewChangeReason::NothingExecuted)
-        } else if self.is_primary_unfair(pool, replica) {
-            Some(ViewChangeReason::Unfair)
-        } else if self.progress.is_primary_slow() {
-            self.progress.double_slow_tolerance();
-            Some(ViewChangeReason::Slow)
-        } else if replica.views.has_any_left() && self.progress.may_follow(replica.now) {
-            // That replica votes again only in the next view. Until then, a quorum may need the faulty replicas.
-            // A faulty replica may only pretend to have left, so each view lasts for a minimum time.
-            Some(ViewChangeReason::ReplicaLeft)
+    ) -> Option<(Instant, ViewChangeReason)> {
+        let (views, timeout) = (replica.views, self.timeouts.view_change());
+        if !replica.may_vote || self.complaints.has_complained(replica.id, views.current()) {
+            return None;
+        }
+        if let Some(why) = self.why_primary_is_gone(replica) {
+            return Some((replica.now, why));
+        }
+        if !views.is_active() {
+            return Some((self.last_progress.plus(timeout), ViewChangeReason::NewViewTimeout));
+        }
+        if self.term_left == Span::ZERO && self.grace_left == Span::ZERO {
+            return Some((replica.now, ViewChangeReason::EndOfTerm));
+        }
+        if views.is_primary() || is_behind(replica) {
+            return None;
+        }
+        let oldest = pool.oldest().into_iter().chain(replica.reads.blocked_since(replica.executed));
+        let oldest = oldest.min();
+        let waiting = [oldest, oldest_undecided(replica), self.empty_batches_owed];
+        let stall = waiting.into_iter().flatten().min().map(|since| {
+            (since.max(self.last_progress).plus(timeout), ViewChangeReason::NothingExecuted)
+        });
+        let starvation = oldest.map(|since| {
+            let limit = timeout.times(STARVATION_TIMEOUTS);
+            (since.max(self.restarted).plus(limit), ViewChangeReason::Starvation)
+        });
+        stall.into_iter().chain(starvation).min()
+    }
+
+    /// Returns why there is no point in waiting for the primary of the current view (VC-21).
+    fn why_primary_is_gone(&self, replica: &Observation<'_>) -> Option<ViewChangeReason> {
+        let (views, primary) = (replica.views, replica.views.primary());
+        let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
+        let lags = || replica.now.since(replica.peers.caught_up_at(primary)) > max_lag;
+        if views.is_primary() {
+            self.is_stopping.then_some(ViewChangeReason::Stopping)
+        } else if self.accusations.skips(views.current()) {
+            Some(ViewChangeReason::ProvenFaulty)
+        } else if self.complaints.has_complained(primary, views.current()) {
+            Some(ViewChangeReason::PrimaryResigned)
+        } else if replica.peers.is_disconnected(primary) || !views.is_active() && lags() {
+            Some(ViewChangeReason::PrimaryUnavailable)
         } else {
             None
         }
     }
 
-    /// Whether [`Self::judge_primary`] would blame the primary for something that has waited too long.
-    pub(crate) fn is_overdue(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
-        watches_primary(replica)
-            && (self.is_timed_out(pool, replica) || self.is_primary_unfair(pool, replica))
-    }
-
-    /// Returns when this replica suspects the primary for lack of progress.
-    pub(crate) fn deadline(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
-        if !watches_primary(replica) || self.is_behind(replica) {
-            return None;
-        }
-        // After a restart, executed batches must be decided again: a peer that lacks them may
-        // find the commit certificates nowhere else.
-        let slots = replica.views.slots(replica.provable_through.next());
-        let slots =
-            slots.filter(|(seq, _)| *seq > replica.executed || !replica.entries.is_decided(*seq));
-        let undecided = slots.filter_map(|(_, slot)| slot.proposed()).min();
-        let blocked_query = replica.reads.blocked_since(self.ordered_through(replica.executed));
-        let query_deadline = blocked_query.map(|since| self.progress.query_deadline(since));
-        self.progress.deadline(undecided, pool.oldest()).into_iter().chain(query_deadline).min()
-    }
-
-    fn is_timed_out(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
-        self.deadline(pool, replica).is_some_and(|due| due <= replica.now)
-    }
-
-    /// Whether a client has waited for the timeout while others were served repeatedly (VC-1).
-    ///
-    /// A full window is no excuse: the primary chose whom it served in it.
-    fn is_primary_unfair(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
-        if self.lacks_batches(replica) {
-            return false;
-        }
-        let overdue = pool
-            .oldest_of_each()
-            .filter(|(_, waiting)| waiting.since.plus(self.timeout()) <= replica.now)
-            .map(|(requester, waiting)| (requester, waiting.excused_through));
-        self.fairness.is_any_starved(overdue)
-    }
-
-    /// Whether this replica is behind its peers, so that the primary is not at fault (VC-3).
-    ///
-    /// If this replica has executed its whole window, it waits for a checkpoint, not for the primary.
-    /// The window ends with the epoch.
-    fn is_behind(&self, replica: &Observation<'_>) -> bool {
-        self.lacks_batches(replica)
-            || replica.provable_through.max(replica.checkpoints.highest_certified())
-                >= replica.window_end
-    }
-
-    /// Whether others have executed more than this replica.
-    ///
-    /// A commit certificate above the executed number is not enough. The primary may have left a
-    /// gap below it, and then no replica can execute it. After a state transfer, there may be no
-    /// certificate yet. Replicas that have left the view do not count: the primary could send
-    /// certificates only to one of them, and keep all others behind.
-    fn lacks_batches(&self, replica: &Observation<'_>) -> bool {
-        let (view, executed) = (replica.views.current(), replica.executed);
-        let weak_quorum = replica.epoch.committee().weak_quorum();
-        let may_have_gap = self.is_lagging()
-            || replica.entries.last_decided() > Some(executed)
-            || replica.reads.blocked_since(executed).is_some();
-        replica.checkpoints.highest_certified() > executed
-            || replica.is_in_transfer
-            || may_have_gap && replica.peers.count_ahead(view, executed.next()) >= weak_quorum
-    }
-
-    /// Whether the primary could propose a new request immediately. This depends on the numbers in
-    /// progress and the requests that already wait.
-    pub(crate) fn primary_has_room(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
-        let ordered = self.ordered_through(replica.executed);
-        let (items, bytes) = pool.backlog();
-        let parameters = &replica.epoch.parameters;
-        let has_backlog =
-            items as u64 >= parameters.batch_items || bytes as u64 >= parameters.batch_bytes;
-        ordered.since(replica.executed) < replica.pipeline.div_ceil(2)
-            && replica.views.bytes_in_flight(replica.executed, ordered)
-                < parameters.batch_bytes.div_ceil(2)
-            && (!has_backlog || self.neglects_backlog(pool, replica))
-    }
-
-    /// Whether the primary is idle or sends small batches despite a backlog. If so, the backlog does not
-    /// explain its latency.
-    fn neglects_backlog(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
-        let is_long = |since| replica.now.since(since) > replica.settings.slow_primary_min_delay;
-        let is_idle = self.ordered_through(replica.executed) == replica.executed
-            && is_long(self.last_progress());
-        (is_idle || !self.fairness.is_latest_large()) && pool.oldest().is_some_and(is_long)
-    }
-
     // Events.
 
-    /// Restarts the timers, because this replica may vote from now on.
-    pub(crate) fn on_voting(&mut self, now: Instant) {
-        self.progress.restart_timers(now);
+    /// Starts the timers and the term of a view that this replica has asked for or entered.
+    pub(crate) fn on_new_view(&mut self, settings: &Settings, now: Instant) {
+        (self.term_left, self.grace_left) = (settings.term, settings.term.halved().halved());
+        self.timeouts.delay_shrinking(now);
+        self.restart_timers(now);
     }
 
-    /// Notes how long a proposal of the primary arrived after the first vote for it.
-    pub(crate) fn on_proposal(&mut self, lateness: Span) {
-        self.progress.measure_lateness(lateness);
+    /// Restarts the timers, because nothing that waited so far was the primary's fault.
+    pub(crate) fn restart_timers(&mut self, now: Instant) {
+        (self.restarted, self.last_progress) = (now, now);
     }
 
-    /// Notes that all numbers up to `through` are ordered, with the [`earliest_arrivals`] of their batches.
-    pub(crate) fn on_ordered(&mut self, through: Seq, arrivals: Vec<Instant>, now: Instant) {
-        self.progress.measure_ordering(through, arrivals, now);
+    /// Notes that a batch was executed, a state fetched, or a full window opened.
+    ///
+    /// The time since the previous one counts towards the term, but at most one timeout. After a longer
+    /// pause, either the cluster was idle, or VC-1 applies.
+    pub(crate) fn on_progress(&mut self, pool: &Pool, now: Instant) {
+        let busy = now.since(self.last_progress).min(self.timeouts.view_change());
+        self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
+        self.term_left = self.term_left.minus(busy);
+        self.last_progress = now;
+        self.timeouts.shrink(pool.oldest(), now);
     }
 
-    /// Notes the batch that was just executed. `was_awaited` says whether one of its items waited here.
-    pub(crate) fn on_executed(
-        &mut self,
-        batch: Option<&Batch>,
-        executed: &Executed,
-        was_awaited: bool,
-        replica: &Observation<'_>,
-    ) {
-        let (seq, now, parameters) = (replica.executed, replica.now, &replica.epoch.parameters);
-        let ordered_at = replica.views.slot(seq).and_then(|slot| slot.ordered_at);
-        self.progress.measure_agreement(ordered_at, now);
-        let (bytes, items) = (batch.map_or(0, Batch::size) as u64, executed.items.len() as u64);
-        let fill = (100 * bytes / parameters.batch_bytes).max(100 * items / parameters.batch_items);
-        self.progress.note_execution(executed.served, fill, now);
-        if was_awaited {
-            self.progress.shrink_timeout(now);
-        }
-        self.fairness.record_fill(seq, fill);
-        if watches_primary(replica) {
-            for item in executed.items.iter().filter(|item| item.is_first_time) {
-                let (requester, number) = requester_of(item.key);
-                self.fairness.record(seq, requester, number);
-            }
+    /// Ends a term that is over: just after a stable checkpoint, view-changes have few certificates.
+    pub(crate) fn on_stable_checkpoint(&mut self) {
+        if self.term_left == Span::ZERO {
+            self.grace_left = Span::ZERO;
         }
     }
 
-    /// Notes that a state transfer skipped `batches`, and whether they served the oldest waiting item.
-    pub(crate) fn on_state_fetched(&mut self, batches: u64, was_awaited: bool, now: Instant) {
-        self.progress.note_fetched(batches);
-        if was_awaited {
-            self.progress.note_operation(now);
-        }
+    /// Makes this replica resign whenever it is the primary.
+    pub(crate) fn on_stopping(&mut self) {
+        self.is_stopping = true;
     }
 
-    /// Counts a stable checkpoint. Returns a reason to leave the view if the rotation is due (VC-14).
-    pub(crate) fn on_stable_checkpoint(
-        &mut self,
-        replica: &Observation<'_>,
-    ) -> Option<ViewChangeReason> {
-        let (stable, rotation) = (replica.checkpoints.stable(), replica.epoch.parameters.rotation);
-        let is_due = self.progress.count_checkpoint(stable, rotation);
-        if !is_due || !replica.views.is_active() {
-            return None;
-        }
-        // With short views, the timeout would otherwise double at each turn of a silent primary, and never
-        // shrink in time.
-        self.progress.halve_timeout();
-        Some(ViewChangeReason::Rotation)
-    }
-
-    /// Adjusts the timeout just before this replica leaves its view (VC-8).
-    pub(crate) fn on_leave_view(&mut self, why: ViewChangeReason, replica: &Observation<'_>) {
-        use ViewChangeReason::*;
-        let views = replica.views;
-        let blame = match why {
-            _ if self.accusations.skips(views.current()) => Blame::NotTimeout,
-            CannotPropose | PrimaryLeft | ReplicaLeft => Blame::NotTimeout,
-            Joined if views.has_primary_left() => Blame::NotTimeout,
-            Joined if views.is_active() && self.progress.may_others_follow(replica.now) => {
-                Blame::NotTimeout
-            }
-            Joined | NothingExecuted | Unfair | Slow | NewViewTimeout | Rotation | ProvenFaulty => {
-                Blame::PrimaryOrTimeout
-            }
-        };
-        self.progress.leave_view(blame);
-        self.fairness.clear();
-    }
-
-    /// Restarts all timers and measurements for a view whose new-view chose up to `last_chosen`.
-    pub(crate) fn on_enter_view(&mut self, last_chosen: Seq, now: Instant) {
-        self.fairness.clear();
-        self.progress.enter_view(last_chosen, now);
-    }
-
-    /// Excuses the primary while this replica is behind (VC-3, VC-17).
-    pub(crate) fn track_lag(&mut self, replica: &Observation<'_>) {
-        self.progress.track_lag(self.is_behind(replica), replica.now);
-    }
-
-    /// Runs the timer for empty batches while the primary owes them (CP-4). Returns whether it starts now.
-    pub(crate) fn track_empty_batches(
-        &mut self,
-        is_owed: bool,
-        is_end_fixed: bool,
-        now: Instant,
-    ) -> bool {
-        self.progress.track_empty_batches(is_owed, is_end_fixed, now)
-    }
-
-    /// Forgets the batches that no waiting item can hold against the primary.
-    pub(crate) fn prune(&mut self, pool: &Pool) {
-        self.fairness.prune(pool.min_excused());
-    }
-
-    // Measurements, which other timers scale with.
-
-    /// The view-change timeout (VC-8).
-    pub(crate) fn timeout(&self) -> Span {
-        self.progress.timeout()
-    }
-
-    /// The median agreement time in this view, or 0 without samples.
-    pub(crate) fn agreement_time(&self) -> Span {
-        self.progress.agreement_time()
-    }
-
-    /// How long a proposal may arrive after the first vote for it (NC-11).
-    pub(crate) fn grace_period(&self) -> Span {
-        self.progress.grace_period()
-    }
-
-    /// How long this replica waits for others to check a batch (OP-2).
-    pub(crate) fn check_timeout(&self) -> Span {
-        self.progress.check_timeout()
+    /// Notes whether the primary owes empty batches (CP-4). Returns whether that begins now.
+    pub(crate) fn track_empty_batches(&mut self, is_owed: bool, now: Instant) -> bool {
+        let begins = is_owed && self.empty_batches_owed.is_none();
+        self.empty_batches_owed = is_owed.then(|| self.empty_batches_owed.unwrap_or(now));
+        begins
     }
 
     /// When a batch was last executed, or the timers were restarted.
     pub(crate) fn last_progress(&self) -> Instant {
-        self.progress.last_progress()
-    }
-
-    /// The number up to which all numbers have a proposal or are decided.
-    pub(crate) fn ordered_through(&self, executed: Seq) -> Seq {
-        self.progress.ordered_through(executed)
-    }
-
-    /// Whether this replica was behind at the last call of [`Self::track_lag`].
-    pub(crate) fn is_lagging(&self) -> bool {
-        self.progress.is_lagging()
+        self.last_progress
     }
 }
 
-/// Whether this replica judges the primary.
-fn watches_primary(replica: &Observation<'_>) -> bool {
-    replica.may_vote && replica.is_active_backup()
+/// Returns when the oldest undecided proposal arrived.
+///
+/// After a restart, executed batches must be decided again: a peer that lacks them may find the commit
+/// certificates nowhere else.
+fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
+    let slots = replica.views.slots(replica.provable_through.next());
+    let slots =
+        slots.filter(|(seq, _)| *seq > replica.executed || !replica.entries.is_decided(*seq));
+    slots.filter_map(|(_, slot)| slot.proposed()).min()
 }
 
-/// Returns when the longest-known requests of a batch arrived here. Only requests that the
-/// primary had room for count.
-pub(crate) fn earliest_arrivals(pool: &Pool, batch: &Batch) -> Vec<Instant> {
-    let arrivals = batch.items().iter().filter_map(|item| pool.arrival_with_room(item.key()));
-    let mut arrivals: Vec<Instant> = arrivals.collect();
-    arrivals.sort_unstable();
-    arrivals.truncate(MAX_SAMPLES_AT_ONCE);
-    arrivals
+/// Whether this replica waits for its peers or for a checkpoint, not for the primary (VC-3).
+///
+/// Replicas that have left the view do not count as ahead: the primary could send certificates only to
+/// one of them, and keep all others behind.
+fn is_behind(replica: &Observation<'_>) -> bool {
+    let (executed, certified) = (replica.executed, replica.checkpoints.highest_certified());
+    let ahead = replica.peers.count_ahead(replica.views.current(), executed.next());
+    replica.is_in_transfer
+        || certified > executed
+        || replica.provable_through.max(certified) >= replica.window_end
+        || ahead >= replica.epoch.committee().weak_quorum()
 }

@@ -135,7 +135,7 @@ describe_structs! {
     Parameters {
         protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,
         bundle_bytes, client_window, client_kept_bytes, result_bytes, data_bytes, history_bytes,
-        time_tolerance, recovery_spacing, rotation,
+        time_tolerance, recovery_spacing,
     }
     Right { keys, read, write }
     Rights {

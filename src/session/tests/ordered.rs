@@ -167,28 +167,6 @@ fn fast_answers_restore_the_usual_retry_interval() {
     assert_eq!(time_until_all_are_asked(client, "b"), 100);
 }
 
-/// NC-1: backups must hear of some requests without the primary, or they cannot tell that it is
-/// slow.
-#[test]
-fn slow_client_sometimes_sends_small_request_to_all_replicas() {
-    let broadcasts = |latency, bytes| {
-        let mut client = client_with_latency(Span(latency), 1, bytes);
-        (41..=80)
-            .filter(|number| {
-                client.submit(&[&"b".repeat(bytes)]);
-                let (to, _) = client.requests().remove(0);
-                client.wait(Span(latency));
-                client
-                    .deliver_replies(0..3, &executed(*number, *number, &"b".repeat(bytes), "fine"));
-                to == Recipient::All
-            })
-            .count()
-    };
-    assert_eq!(broadcasts(10, 1), 0, "answers are fast");
-    assert_eq!(broadcasts(50, 1), 10, "at most one in two retry intervals");
-    assert_eq!(broadcasts(50, LARGE), 0, "large requests are never broadcast");
-}
-
 /// Neither a primary that answers only after the retry, nor one that answers just before it.
 #[test]
 fn slow_primary_gains_little_time() {

@@ -269,6 +269,7 @@ impl Visit for PeerMessage {
             | PeerMessage::Fetch(_)
             | PeerMessage::Part(_, _, _)
             | PeerMessage::NoState(_)
+            | PeerMessage::Complaint(_)
             | PeerMessage::StartQuery(_) => false,
         }
     }

@@ -201,21 +201,6 @@ impl Checker {
         }
     }
 
-    /// Checks that a replica joins a view only if a correct replica asked for it or a later one
-    /// (VC-6).
-    pub(super) fn check_joined_view(&mut self, id: ReplicaId, left: u64, view: u64) {
-        // The replica skips views whose primary is proven faulty (EV-2).
-        let epoch = self.epoch_of(id);
-        let is_passed = |view: &u64| self.may_skip(epoch, self.primary(epoch, *view));
-        let passed = (left + 1..view).rev().take_while(is_passed).count() as u64;
-        let authors = self.ledger.view_change_authors_from(epoch, view - passed);
-        if !authors.iter().any(|author| *author != id && self.honest.contains(author)) {
-            let problem =
-                format!("{id:?} joined v{view}, which only faulty replicas asked for: {authors:?}");
-            self.fail(Invariant::Certificates, problem);
-        }
-    }
-
     /// Checks that a quorum may have asked for a view that a replica enters.
     pub(super) fn check_view_change_quorum(&mut self, id: ReplicaId, view: u64) {
         let epoch = self.epoch_of(id);

@@ -90,6 +90,7 @@ pub fn votes_in(epoch: Epoch, message: &PeerMessage) -> Vec<Vote> {
         | PeerMessage::Decided(..)
         | PeerMessage::Part(..)
         | PeerMessage::NoState(_)
+        | PeerMessage::Complaint(_)
         | PeerMessage::StartQuery(_)
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)

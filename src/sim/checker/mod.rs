@@ -15,7 +15,7 @@
 //! | `disk` | data is on disk before a vote that depends on it is sent |
 //! | `promises` | no later record or compaction takes that data back |
 //! | `vote_reservation` | votes that need no sync are reserved and written |
-//! | `primaries` | backups leave a failed primary and keep a working one |
+//! | `primaries` | complaints, terms, and the end of views |
 //! | `replay` | executes the agreed history again, with a simple model |
 //! | `clients` | models the clients; [`quorate_kv::model`] models the store |
 //! | `timers` | no replica reports the end of a timer too early |
@@ -60,8 +60,8 @@ use quorate_message::{
     ActiveEpoch, Batch, Body, Evidence, Genesis, Item, NextKey, Parameters, PeerMessage, Request,
     Signed, ToClient, Verified,
 };
+use quorate_replica::Record;
 use quorate_replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
-use quorate_replica::{Record, ViewChangeReason};
 use quorate_session::Ticket;
 use replay::{Replay, StateSummary};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,7 +142,9 @@ struct Observation {
     instant: Instant,
     /// Whether the replica votes. While it starts, it may hold more votes of former views.
     may_vote: bool,
-    /// Whether the replica takes part in its view and holds requests to order.
+    /// Whether the replica takes part in its view, and has not complained about it.
+    is_content: bool,
+    /// Whether it also holds requests to order.
     waits: bool,
     view_change_timeout: Span,
 }
@@ -620,17 +622,10 @@ impl Checker {
                     format!("{id:?} reports a rolled-back disk, which is intact"),
                 );
             }
-            Notice::AsksForView { left, asked, why } => {
-                match why {
-                    ViewChangeReason::Joined => self.check_joined_view(id, left.0, asked.0),
-                    ViewChangeReason::PrimaryLeft => {
-                        self.check_followed_primary(id, left.0, asked.0)
-                    }
-                    _ => {}
-                }
-                self.check_skipped_primaries(id, left.0, asked.0, *why);
-                self.check_left_primary(id, left.0, *why);
+            Notice::Complains { left, wanted, why } => {
+                self.check_complaint(id, left.0, wanted.0, *why);
             }
+            Notice::AsksForView { asked, .. } => self.check_complaint_quorum(id, asked.0),
             Notice::MayVote => self.check_first_checkpoint(id),
             Notice::Rejected(..)
             | Notice::Searched(_)
@@ -818,6 +813,7 @@ impl Checker {
         let end = end.min(replica.stable().0.saturating_add(window));
         let has_room = replica.executed().0 < end;
         let takes_part = may_vote && replica.is_active() && !replica.is_in_transfer() && has_room;
+        let is_content = may_vote && replica.is_active() && replica.wanted_view() == replica.view();
         let observation = Observation {
             view: replica.view().0,
             stable: replica.stable().0,
@@ -826,7 +822,8 @@ impl Checker {
             wall: now.wall,
             instant: now.instant,
             may_vote,
-            waits: takes_part && held.waiting > 0,
+            is_content,
+            waits: is_content && takes_part && held.waiting > 0,
             view_change_timeout: replica.view_change_timeout(),
         };
         if !self.observations.contains_key(&id) {
@@ -848,6 +845,7 @@ impl Checker {
             self.check_waiting_reads(id, replica, held.questions);
         }
         self.check_wait(id, &observation);
+        self.check_term(id, &observation);
         if before.executed != observation.executed {
             self.check_summary(
                 id,

@@ -1,11 +1,12 @@
-//! Checks that backups leave a failed primary and keep a working one.
+//! Checks complaints: a failed primary is replaced, a working one is kept for its term, and faulty
+//! replicas can neither end a view nor choose the next one.
 
 use super::{Checker, Invariant, Observation};
-use quorate_core::types::{Epoch, Instant, ReplicaId};
-use quorate_replica::ViewChangeReason;
+use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
+use quorate_replica::{Settings, ViewChangeReason};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Steps that a backup may take after its timeout before it leaves the view.
+/// Steps that a backup may take after its timeout before it complains.
 const STEPS: u64 = 8;
 
 /// Time during which a backup has work and executes nothing.
@@ -18,10 +19,24 @@ struct Wait {
     late: Option<(Instant, u64)>,
 }
 
-/// Observed waits and entered views.
+/// A replica's time in one view.
+#[derive(Clone, Copy)]
+struct Term {
+    view: (Epoch, u64),
+    /// The last executed number, and when it was executed.
+    executed: (u64, Instant),
+    /// A lower bound of the busy time.
+    busy: Span,
+}
+
+/// Observed waits, terms, complaints and entered views.
 #[derive(Default)]
 pub(super) struct PrimaryChecks {
     waits: BTreeMap<ReplicaId, Wait>,
+    terms: BTreeMap<ReplicaId, Term>,
+    settings: Settings,
+    /// The highest view that each replica has complained for, in each epoch.
+    complaints: BTreeMap<Epoch, BTreeMap<ReplicaId, u64>>,
     /// Replicas whose primaries must be kept, once the network has healed.
     reliable: Option<BTreeSet<ReplicaId>>,
     /// Epoch and view that each replica entered since then.
@@ -32,12 +47,13 @@ impl PrimaryChecks {
     /// Forgets a replica whose process ended.
     pub(super) fn forget(&mut self, id: ReplicaId) {
         self.waits.remove(&id);
+        self.terms.remove(&id);
         self.entered.remove(&id);
     }
 }
 
 impl Checker {
-    /// Checks that a backup leaves a view in which nothing is executed for its timeout (VC-1).
+    /// Checks that a backup complains about a view in which nothing is executed for its timeout (VC-1).
     ///
     /// This applies only if the backup holds a request and no replica has executed more.
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
@@ -60,7 +76,7 @@ impl Checker {
         *steps += 1;
         if *steps > STEPS && now > first.plus(seen.view_change_timeout) {
             let problem =
-                format!("{id:?} has waited since {since:?} and does not leave the view: {seen:?}");
+                format!("{id:?} has waited since {since:?} and does not complain: {seen:?}");
             self.fail(Invariant::Progress, problem);
         }
     }
@@ -76,51 +92,89 @@ impl Checker {
         }
     }
 
-    /// Checks that only proven-faulty primaries are accused or skipped (EV-2).
-    pub(super) fn check_skipped_primaries(
+    /// Sets the settings of the correct replicas.
+    pub fn expect_terms(&mut self, settings: &Settings) {
+        self.primaries.settings = *settings;
+    }
+
+    /// Checks that a replica complains when the term and its grace period are over (VC-20).
+    pub(super) fn check_term(&mut self, id: ReplicaId, seen: &Observation) {
+        if !seen.is_content {
+            self.primaries.terms.remove(&id);
+            return;
+        }
+        let Settings { term: length, view_change_timeout, .. } = self.primaries.settings;
+        let (view, executed) = ((self.epoch_of(id), seen.view), (seen.executed, seen.instant));
+        let new = Term { view, executed, busy: Span::ZERO };
+        let term = self.primaries.terms.entry(id).or_insert(new);
+        if term.view != view {
+            *term = new;
+        }
+        if term.executed.0 == seen.executed {
+            return;
+        }
+        term.busy = term.busy.plus(seen.instant.since(term.executed.1).min(view_change_timeout));
+        term.executed = executed;
+        // The complaint may follow a step later.
+        if term.busy > length.times(2).plus(view_change_timeout) {
+            let problem = format!("{id:?} keeps v{} after {:?} of busy time", seen.view, term.busy);
+            self.fail(Invariant::Progress, problem);
+        }
+    }
+
+    /// Returns the correct replicas that have complained for a view or a later one.
+    fn complainers(&self, epoch: Epoch, view: u64) -> BTreeSet<ReplicaId> {
+        let complaints = self.primaries.complaints.get(&epoch).into_iter().flatten();
+        complaints.filter(|(_, wanted)| **wanted >= view).map(|(id, _)| *id).collect()
+    }
+
+    /// Checks that a complaint has the reason that it claims, and records it.
+    pub(super) fn check_complaint(
         &mut self,
         id: ReplicaId,
         left: u64,
-        to: u64,
+        wanted: u64,
         why: ViewChangeReason,
     ) {
-        let first = if why == ViewChangeReason::ProvenFaulty { left } else { left + 1 };
-        // The replica follows others. It accuses no primary.
-        if why == ViewChangeReason::Joined {
-            return;
-        }
         let epoch = self.epoch_of(id);
-        let primaries = (first..to).map(|view| self.primary(epoch, view));
-        let skipped: Vec<ReplicaId> =
-            primaries.filter(|primary| !self.may_skip(epoch, *primary)).collect();
-        if !skipped.is_empty() {
-            let problem =
-                format!("{id:?} went from v{left} to v{to}, past correct {skipped:?}: {why:?}");
+        let (primary, others) = (self.primary(epoch, left), self.complainers(epoch, wanted));
+        let is_justified = match why {
+            ViewChangeReason::Joined => !others.is_empty(),
+            // Only a correct replica's own reason moves the view, and only by one.
+            _ if wanted != left + 1 => false,
+            ViewChangeReason::ProvenFaulty => {
+                !self.allows_faulty_primaries && !self.is_accountable(primary, epoch)
+            }
+            ViewChangeReason::PrimaryResigned => {
+                others.contains(&primary) || !self.is_accountable(primary, epoch)
+            }
+            _ => true,
+        };
+        if !is_justified {
+            let problem = format!("{id:?} in v{left} wants v{wanted} without cause: {why:?}");
             self.fail(Invariant::FalseAccusation, problem);
         }
+        let highest = self.primaries.complaints.entry(epoch).or_default().entry(id).or_default();
+        *highest = wanted.max(*highest);
+        self.check_working_primary(id, left, why);
     }
 
-    /// Whether there may be evidence against a primary: it was byzantine or lost data in the epoch.
-    pub(super) fn may_skip(&self, epoch: Epoch, primary: ReplicaId) -> bool {
-        !self.allows_faulty_primaries && !self.is_accountable(primary, epoch)
+    /// Checks that a replica leaves its view only if a quorum may have complained (VC-4).
+    pub(super) fn check_complaint_quorum(&mut self, id: ReplicaId, asked: u64) {
+        let epoch = self.epoch_of(id);
+        let complainers = self.complainers(epoch, asked);
+        if !self.may_be_quorum(epoch, &complainers) {
+            let problem = format!("{id:?} asks for v{asked}, but only {complainers:?} complained");
+            self.fail(Invariant::Certificates, problem);
+        }
     }
 
-    /// Checks that no replica leaves a working primary after the network has healed.
-    ///
-    /// The view must be entered by all these replicas. Rotation is allowed, and so is suspicion of
-    /// slowness: byzantine replicas can distort that measurement, and each false alarm makes it
-    /// less strict. They can also pretend to have left the view.
-    pub(super) fn check_left_primary(&mut self, id: ReplicaId, left: u64, why: ViewChangeReason) {
+    /// Checks that no timer expires under a working primary, in a view that all reliable replicas have
+    /// entered after the network has healed.
+    fn check_working_primary(&mut self, id: ReplicaId, left: u64, why: ViewChangeReason) {
         let Some(reliable) = &self.primaries.reliable else { return };
         let epoch = self.epoch_of(id);
         let primary = self.primary(epoch, left);
-        let is_allowed = matches!(
-            why,
-            ViewChangeReason::Rotation | ViewChangeReason::Slow | ViewChangeReason::ReplicaLeft
-        );
-        // Other replicas may reach the checkpoint of a rotation first.
-        let rotates = self.configuration(epoch).parameters.rotation > 0;
-        let is_allowed = is_allowed || rotates && why == ViewChangeReason::Joined;
         let entered = Some(&(epoch, left));
         let members = || reliable.iter().filter(|replica| self.is_member(epoch, **replica));
         let all_entered = members().all(|replica| self.primaries.entered.get(replica) == entered);
@@ -128,9 +182,11 @@ impl Checker {
         let must_stay =
             all_entered && is_enough && reliable.contains(&primary) && reliable.contains(&id);
         self.primaries.entered.remove(&id);
-        if must_stay && !is_allowed {
+        let is_timeout =
+            matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::Starvation);
+        if must_stay && is_timeout {
             let problem =
-                format!("{id:?} left v{left} although its primary {primary:?} works: {why:?}");
+                format!("{id:?} complains in v{left} although {primary:?} works: {why:?}");
             self.fail(Invariant::Progress, problem);
         }
     }

@@ -16,6 +16,7 @@ use quorate_message::{
 };
 use quorate_replica::Record;
 use quorate_replica::To;
+use quorate_replica::ViewChangeReason;
 use quorate_session::{Done, TicketOutcome};
 use quorate_state::Tree;
 
@@ -520,8 +521,21 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_reserved_range(r(1), 0, 8, (0, 4));
         checker.check_abdication(r(1), 0);
     }),
-    ("a backup that follows a primary which stays", Invariant::Certificates, |checker| {
-        checker.check_followed_primary(r(1), 0, 1);
+    ("a backup that follows a primary which stays", Invariant::FalseAccusation, |checker| {
+        checker.check_complaint(r(1), 0, 1, ViewChangeReason::PrimaryResigned);
+    }),
+    ("a replica that joins the faulty ones alone", Invariant::FalseAccusation, |checker| {
+        checker.check_complaint(r(1), 0, 1, ViewChangeReason::Joined);
+    }),
+    ("a replica that leaves its view alone", Invariant::Certificates, |checker| {
+        checker.check_complaint(r(1), 0, 1, ViewChangeReason::NothingExecuted);
+        checker.check_complaint_quorum(r(1), 1);
+    }),
+    ("a term without an end", Invariant::Progress, |checker| {
+        for seconds in 0..200 {
+            let seen = Observation { executed: seconds, is_content: true, ..waiting(seconds) };
+            checker.check_term(r(1), &seen);
+        }
     }),
     ("a replica that ignores a rolled-back disk", Invariant::Honesty, |checker| {
         let votes = votes_in(Epoch::FIRST, &prepare(1, 0, 1, A));
@@ -707,21 +721,21 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a working primary that is suspected", Invariant::Progress, |checker| {
         checker.expect_stable_primaries([r(0), r(1), r(2)].into());
         (0..3).for_each(|id| checker.record_entered_view(r(id), 4));
-        checker.check_left_primary(r(2), 4, ViewChangeReason::NothingExecuted);
+        checker.check_complaint(r(2), 4, 5, ViewChangeReason::NothingExecuted);
     }),
     ("a correct primary accused of a proven fault", Invariant::FalseAccusation, |checker| {
-        checker.check_skipped_primaries(r(2), 4, 5, ViewChangeReason::ProvenFaulty);
+        checker.check_complaint(r(2), 4, 5, ViewChangeReason::ProvenFaulty);
     }),
     (
         "a proven-faulty primary left although it must be kept",
         Invariant::FalseAccusation,
         |checker| {
             checker.allow_faulty_primaries();
-            checker.check_skipped_primaries(r(2), 3, 4, ViewChangeReason::ProvenFaulty);
+            checker.check_complaint(r(2), 3, 4, ViewChangeReason::ProvenFaulty);
         },
     ),
     ("a skipped correct primary", Invariant::FalseAccusation, |checker| {
-        checker.check_skipped_primaries(r(2), 3, 5, ViewChangeReason::NothingExecuted);
+        checker.check_complaint(r(2), 3, 5, ViewChangeReason::NothingExecuted);
     }),
     ("a client without an answer", Invariant::Progress, |checker| {
         checker.fail_progress("c0 waits".to_string());
@@ -858,9 +872,9 @@ fn accepts_suspicion_of_faulty_or_unentered_primary() {
     // Reliable replicas may leave a byzantine primary, or a view that not all have entered.
     checker.expect_stable_primaries([r(0), r(1), r(2)].into());
     (0..3).for_each(|id| checker.record_entered_view(r(id), 3));
-    checker.check_left_primary(r(1), 3, ViewChangeReason::NothingExecuted);
+    checker.check_complaint(r(1), 3, 4, ViewChangeReason::NothingExecuted);
     (0..2).for_each(|id| checker.record_entered_view(r(id), 4));
-    checker.check_left_primary(r(0), 4, ViewChangeReason::NothingExecuted);
+    checker.check_complaint(r(0), 4, 5, ViewChangeReason::NothingExecuted);
     assert_eq!(checker.violation, None);
 }
 

@@ -99,7 +99,7 @@ impl Checker {
     /// Checks each view that the replica gives up as its primary.
     pub(super) fn check_abdications(&mut self, id: ReplicaId, notices: &[Notice]) {
         for notice in notices {
-            if let Notice::AsksForView { left, why: ViewChangeReason::CannotPropose, .. } = notice {
+            if let Notice::Complains { left, why: ViewChangeReason::CannotPropose, .. } = notice {
                 self.check_abdication(id, left.0);
             }
         }
@@ -116,20 +116,6 @@ impl Checker {
                 "{id:?} gave up v{left} at s{executed} without an open reservation: {reserved:?}"
             );
             self.fail(Invariant::Progress, problem);
-        }
-    }
-
-    /// Checks that a backup follows only a primary that asked for a later view. Messages of
-    /// byzantine replicas are not recorded.
-    pub(super) fn check_followed_primary(&mut self, id: ReplicaId, left: u64, to: u64) {
-        let primary = self.primary(self.epoch_of(id), left);
-        let asked =
-            self.ledger.view_change_authors_from(self.epoch_of(id), left + 1).contains(&primary);
-        if !asked && !self.may_sign_anything(primary, self.epoch_of(id)) {
-            self.fail(
-                Invariant::Certificates,
-                format!("{id:?} followed {primary:?} to v{to}, which did not ask to leave"),
-            );
         }
     }
 }

@@ -53,7 +53,6 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     plan.parameters.checkpoint_interval = one_of(random, &[2, 4, 4, 8]);
     plan.parameters.window = plan.parameters.checkpoint_interval * random.between(2, 3);
     plan.parameters.recovery_spacing = Span::milliseconds(one_of(random, &[0, 50, 300]));
-    plan.parameters.rotation = 0;
     plan.parameters.bundle_operations = 2;
     plan.parameters.client_window = one_of(random, &[4, 6, 12, 512]);
     let settings = &mut plan.settings;
@@ -62,6 +61,7 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     settings.status_interval = Span::milliseconds(random.between(25, 60));
     settings.fetch_timeout = Span::milliseconds(random.between(20, 50));
     settings.shared_checks_timeout = Span::milliseconds(random.between(5, 15));
+    settings.term = Span::milliseconds(one_of(random, &[300, 4_000, 4_000, 4_000]));
     settings.batching_delay = Span(0);
     settings.pipeline = random.between(2, 8);
     plan.focus = [any_replica(random, plan), any_replica(random, plan)];

@@ -127,7 +127,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
                 && !options.seed.is_multiple_of(3)
             {
                 // Each replica becomes the primary of a new view in turn.
-                plan.parameters.rotation = 1;
+                plan.settings.term = Span::milliseconds(200);
                 (plan.parameters.checkpoint_interval, plan.parameters.window) = (4, 12);
             }
         }
@@ -159,7 +159,6 @@ fn one_of<T: Copy + Default>(random: &mut Random, from: &[T]) -> T {
 fn parameters(random: &mut Random) -> Parameters {
     let checkpoint_interval = one_of(random, &[2, 4, 4, 8, 16]).max(1);
     let window = checkpoint_interval * random.between(2, 4);
-    let rotation = if random.in_thousand(100) { random.between(1, 3) } else { 0 };
     Parameters {
         checkpoint_interval,
         window,
@@ -167,7 +166,6 @@ fn parameters(random: &mut Random) -> Parameters {
         client_window: one_of(random, &[12, 16, 32, 64]).max(12),
         bundle_operations: 8,
         recovery_spacing: Span::milliseconds(one_of(random, &[100, 300, 1_000, 4_000])),
-        rotation,
         time_tolerance: Span::milliseconds(random.between(500, 10_000)),
         history_bytes: one_of(random, &[2_000, 8_000, 1 << 20]),
         ..Parameters::default()
@@ -186,6 +184,7 @@ fn settings(random: &mut Random) -> Settings {
     Settings {
         view_change_timeout: Span::milliseconds(random.between(150, 1_000)),
         max_view_change_timeout: Span::seconds(8),
+        term: Span::milliseconds(one_of(random, &[100, 1_000, 3_000, 10_000, 20_000])),
         status_interval: Span::milliseconds(random.between(50, 200)),
         fetch_timeout: Span::milliseconds(random.between(50, 300)),
         pipeline: random.between(1, 8),
@@ -194,7 +193,6 @@ fn settings(random: &mut Random) -> Settings {
         shared_checks_min_requests: one_of(random, &[1, 1, 2, 4, usize::MAX]),
         shared_checks_timeout: Span::milliseconds(random.between(10, 200)),
         vote_reservation: one_of(random, &[0, 2, 4, 16, 64]),
-        ..Settings::default()
     }
 }
 
@@ -328,7 +326,7 @@ fn starve_a_client(plan: &mut Plan) {
     plan.twins = None;
     plan.faults.clear();
     plan.hostile.clear();
-    plan.parameters.rotation = 0;
+    plan.settings.term = Span::seconds(600);
     (plan.network, plan.healed_network) = (GOOD_NETWORK, GOOD_NETWORK);
     plan.settings.view_change_timeout = Span::milliseconds(500);
     plan.settings.max_view_change_timeout = Span::seconds(1);

@@ -233,6 +233,7 @@ impl MessageInfo {
             | PeerMessage::Fetch(_)
             | PeerMessage::Part(..)
             | PeerMessage::NoState(_)
+            | PeerMessage::Complaint(_)
             | PeerMessage::StartQuery(_)
             | PeerMessage::StartAnswer(_)
             | PeerMessage::Evidence(_)

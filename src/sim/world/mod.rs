@@ -90,6 +90,7 @@ enum Task {
     DeliverFromClient { client: usize, to: Host, message: Rc<ClientMessage> },
     DeliverToClient { from: ReplicaId, client: usize, message: Box<ToClient> },
     TickReplica { host: Host },
+    CloseConnection { from: ReplicaId, to: Host },
     TickByzantine { host: Host },
     TickClient { client: usize },
     SubmitRequest { client: usize },
@@ -223,6 +224,7 @@ impl World {
             genesis,
             plan,
         };
+        world.checker.expect_terms(&world.plan.settings);
         if world.plan.keeps_faulty_primaries {
             world.checker.allow_faulty_primaries();
         }
@@ -339,6 +341,7 @@ impl World {
                 self.deliver_to_client(from, client, *message);
             }
             Task::TickReplica { host } => self.tick_replica(host),
+            Task::CloseConnection { from, to } => self.close_connection(from, to),
             Task::TickByzantine { host } => self.tick_byzantine(host),
             Task::TickClient { client } => self.tick_client(client),
             Task::SubmitRequest { client } => self.submit_request(client),

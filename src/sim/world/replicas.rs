@@ -284,10 +284,25 @@ impl World {
         let id = node.id;
         self.checker.record_crash(id, &node.disk.durable_data());
         self.log(|| format!("{id:?} stops: {why}"));
+        // Peers notice the end of a process at once, but not that of a machine.
+        if self.healed.is_none() && self.nodes[host].random.in_thousand(400) {
+            for to in (0..self.nodes.len()).filter(|to| *to != host) {
+                let delay = Span(self.nodes[host].random.below(20_000));
+                self.schedule_after(delay, Task::CloseConnection { from: id, to });
+            }
+        }
+    }
+
+    pub(super) fn close_connection(&mut self, from: ReplicaId, to: Host) {
+        if self.healed.is_none() && !self.is_paused(to) {
+            self.input(to, Input::Disconnected(from));
+        }
     }
 
     /// Shuts a replica down: its data is synced first, if the disk works.
     pub(super) fn shut_down(&mut self, host: Host) {
+        self.input(host, Input::HandOver);
+        self.input(host, Input::Tick);
         self.input(host, Input::Stops);
         if let Some(merged) = self.nodes[host].merged.take() {
             self.apply_effects(host, merged);
@@ -497,7 +512,7 @@ impl World {
                 return;
             }
             Notice::StartAnswers(..) | Notice::Decided(..) => return,
-            Notice::AsksForView { why, .. } => format!("suspects {why:?}"),
+            Notice::Complains { why, .. } => format!("complains {why:?}"),
             Notice::Evidence(_) => "evidence".to_string(),
             Notice::Executed(..) => "Executed".to_string(),
             Notice::Stable(..) => "Stable".to_string(),

@@ -163,6 +163,9 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             .into_iter()
             .map(|seq| PeerMessage::Part(Seq(seq), path.clone(), part.clone()))
             .collect(),
+        PeerMessage::Complaint(view) => {
+            around(view.0).into_iter().map(|view| PeerMessage::Complaint(View(view))).collect()
+        }
         PeerMessage::NoState(seq) => {
             around(seq.0).into_iter().map(|seq| PeerMessage::NoState(Seq(seq))).collect()
         }
@@ -390,6 +393,7 @@ fn status_variants(status: &Status) -> Vec<Status> {
         all.push(Status { view: View(view), ..status.clone() });
     }
     all.push(Status { active: !status.active, ..status.clone() });
+    all.push(Status { votes: !status.votes, ..status.clone() });
     for slots in lists(&status.slots) {
         all.push(Status { slots: List(slots), ..status.clone() });
     }

@@ -114,12 +114,14 @@ fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
             PeerMessage::Status(Status {
                 view,
                 active: sender.random.in_thousand(500),
+                votes: true,
                 stable: seq,
                 executed,
                 slots,
                 view_changes,
             })
         }
+        5 => PeerMessage::Complaint(view),
         _ => {
             let by = ReplicaId(u16::try_from(sender.random.below(12)).unwrap_or(0));
             PeerMessage::Prepare(sender.sign(Prepare { view, seq, digest, by }))

@@ -11,7 +11,7 @@ pub(super) fn spam(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessag
     let PeerMessage::Status(status) = &message else { return vec![message] };
     let furthest = if sender.random.in_thousand(500) { 1 } else { 1_000_000 };
     let view = View(status.view.0.saturating_add(1 + sender.random.below(furthest)));
-    let mut messages = Vec::new();
+    let mut messages = vec![PeerMessage::Complaint(view)];
     for by in sender.colluders() {
         let view_change = ViewChange { view, by, stable: None, prepared: List::default() };
         messages.extend(sender.sign_as(by, view_change).map(PeerMessage::ViewChange));

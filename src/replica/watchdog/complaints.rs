@@ -1,0 +1,66 @@
+//! Complaints, and when they end a view (VC-4, VC-6).
+//!
+//! A complaint says "I want this view or a later one". `W` complaints make every replica complain, and `Q`
+//! make it leave. So the faulty replicas cannot end a view, and no correct replica leaves one alone.
+
+use crate::ViewChangeReason;
+use quorate_core::types::{Committee, ReplicaId, View};
+use std::collections::BTreeMap;
+
+/// The highest view that each member wants in this epoch.
+pub(crate) struct Complaints {
+    id: ReplicaId,
+    wanted: BTreeMap<ReplicaId, View>,
+    /// The reason for this replica's latest complaint.
+    reason: ViewChangeReason,
+}
+
+impl Complaints {
+    pub(super) fn new(id: ReplicaId) -> Complaints {
+        Complaints { id, wanted: BTreeMap::new(), reason: ViewChangeReason::Joined }
+    }
+
+    /// Drops the complaints of the epoch that ended.
+    pub(crate) fn begin_epoch(&mut self) {
+        self.wanted.clear();
+    }
+
+    pub(crate) fn add(&mut self, by: ReplicaId, view: View) {
+        self.wanted.insert(by, view.max(self.wanted_by(by)));
+    }
+
+    pub(crate) fn add_own(&mut self, view: View, why: ViewChangeReason) {
+        self.add(self.id, view);
+        self.reason = why;
+    }
+
+    pub(crate) fn own_reason(&self) -> ViewChangeReason {
+        self.reason
+    }
+
+    pub(crate) fn wanted_by(&self, replica: ReplicaId) -> View {
+        self.wanted.get(&replica).copied().unwrap_or(View::FIRST)
+    }
+
+    /// Whether a member wants a later view than this one.
+    pub(crate) fn has_complained(&self, replica: ReplicaId, about: View) -> bool {
+        self.wanted_by(replica) > about
+    }
+
+    /// Returns the highest view that `W` members want, if this replica does not want it yet (VC-6).
+    pub(crate) fn view_to_join(&self, current: View, committee: Committee) -> Option<View> {
+        let own = self.wanted_by(self.id).max(current);
+        self.wanted_by_at_least(committee.weak_quorum()).filter(|view| *view > own)
+    }
+
+    /// Returns the highest view that `Q` members want, if it is above the current one (VC-4).
+    pub(crate) fn view_to_ask_for(&self, current: View, committee: Committee) -> Option<View> {
+        self.wanted_by_at_least(committee.quorum()).filter(|view| *view > current)
+    }
+
+    fn wanted_by_at_least(&self, members: usize) -> Option<View> {
+        let mut views: Vec<View> = self.wanted.values().copied().collect();
+        views.sort_unstable();
+        views.into_iter().nth_back(members - 1)
+    }
+}

@@ -1,0 +1,135 @@
+//! Terms and hand-overs: rules VC-20 and VC-21.
+
+use quorate_core::types::{ReplicaId, Span, View};
+use quorate_message::PeerMessage;
+use quorate_replica::{Input, Notice, Settings, ViewChangeReason};
+use world::solo::Solo;
+use world::{R0, R1, R2, R3, World, parameters};
+
+const TERM: Span = Span::seconds(4);
+
+/// VC-20: no time passes during a hand-over, and no timeout grows.
+#[test]
+fn each_replica_is_primary_in_turn() {
+    let mut world = cluster(4);
+    write_for(&mut world, Span::seconds(20));
+    assert_eq!(entered(&world, R2), [1, 2, 3, 4]);
+    let timeout = Settings::default().view_change_timeout;
+    assert!(world.running().all(|replica| replica.view_change_timeout() == timeout));
+}
+
+/// VC-20: the term ends at a stable checkpoint, where view-changes have no certificates.
+#[test]
+fn term_ends_at_a_checkpoint() {
+    let mut world = cluster(4);
+    write_for(&mut world, Span::seconds(5));
+    let certificates = world.history.iter().filter_map(|flight| match &flight.message {
+        PeerMessage::NewView(new_view) => Some(new_view.body.pre_prepares.len()),
+        _ => None,
+    });
+    assert_eq!(certificates.max(), Some(0));
+}
+
+/// VC-20, P11: the primary executes a batch just before each timeout, and reaches no checkpoint.
+#[test]
+fn term_of_a_slow_primary_ends_without_a_checkpoint() {
+    let mut solo = Solo::with(4, 1, parameters(), settings());
+    for seq in 1..=6 {
+        assert!(solo.pass(Span::milliseconds(900)).complaints().is_empty());
+        let batch = solo.batch(seq);
+        solo.decide(0, seq, &batch);
+    }
+    assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
+}
+
+/// VC-20.
+#[test]
+fn idle_time_does_not_count() {
+    let mut world = cluster(4);
+    for number in 1..=3 {
+        world.order(number..=number);
+        world.pass(TERM.times(5));
+    }
+    assert_eq!(world.views(), [View(0); 4]);
+}
+
+/// VC-21: these replicas cost no timeout, in any round.
+#[test]
+fn hand_over_passes_over_replicas_that_are_down_or_behind() {
+    let mut world = cluster(7);
+    world.crash(R1);
+    world.lose(|flight| {
+        let is_kept = matches!(flight.message, PeerMessage::Status(_) | PeerMessage::Complaint(_));
+        flight.to == R2 && !is_kept
+    });
+    write_for(&mut world, Span::seconds(6));
+    assert_eq!(entered(&world, R0), [3]);
+}
+
+/// VC-21: the faulty primary complains for a far view, and tells each replica something else.
+#[test]
+fn faulty_primary_cannot_choose_its_successor() {
+    let mut world = cluster(4);
+    world.crash(R0);
+    for (to, view) in [(R1, 3), (R2, 3), (R3, 1_000)] {
+        world.inject(R0, to, PeerMessage::Complaint(View(view)));
+    }
+    world.pass(Span::seconds(10));
+    assert_eq!(entered(&world, R3), [1]);
+}
+
+/// VC-21.
+#[test]
+fn stopping_primary_hands_over_immediately() {
+    let mut world = cluster(4);
+    world.input(R0, Input::HandOver);
+    world.pass(Span::milliseconds(1));
+    assert!(world.ids().all(|id| entered(&world, id) == [1]));
+}
+
+/// VC-21: the next primary is gone, too.
+#[test]
+fn closed_connections_end_a_view_immediately() {
+    let mut world = cluster(7);
+    for gone in [R1, R0] {
+        world.crash(gone);
+        (2..7).for_each(|id| world.input(ReplicaId(id), Input::Disconnected(gone)));
+    }
+    world.pass(Span::milliseconds(1));
+    assert_eq!(entered(&world, R3), [2]);
+}
+
+/// VC-21: the replica is back before its turn.
+#[test]
+fn reconnected_replica_gets_its_turn() {
+    let mut world = cluster(4);
+    [R0, R2, R3].into_iter().for_each(|id| world.input(id, Input::Disconnected(R1)));
+    write_for(&mut world, Span::seconds(6));
+    assert_eq!(entered(&world, R3), [1]);
+}
+
+fn settings() -> Settings {
+    Settings { term: TERM, ..Settings::default() }
+}
+
+fn cluster(replicas: u16) -> World {
+    World::with(replicas, parameters(), settings())
+}
+
+/// Writes every 100 ms, and requires each write to succeed within a millisecond.
+fn write_for(world: &mut World, span: Span) {
+    for number in 1..=span.0 / 100_000 {
+        world.submit_to_all(&world.request(0, number, number - 1, &[b""]));
+        world.pass(Span::milliseconds(1));
+        assert!(world.replies(0, number).len() >= 3, "write {number}: {:?}", world.views());
+        world.pass(Span::milliseconds(99));
+    }
+}
+
+fn entered(world: &World, id: ReplicaId) -> Vec<u64> {
+    let view = |notice: &Notice| match notice {
+        Notice::Entered(view) => Some(view.0),
+        _ => None,
+    };
+    world.notices_of(id).filter_map(view).collect()
+}
