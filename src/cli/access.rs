@@ -9,7 +9,7 @@ use quorate_core::hex::{hex, unhex};
 use quorate_core::types::{Span, Timestamp};
 use quorate_kv::{Item, KvOperation, KvOutcome};
 use quorate_session::Freshness;
-use quorate_session::{ReadFailure, ReadSource};
+use quorate_session::ReadSource;
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::future::Future;
@@ -182,9 +182,6 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 /// Whether a requested receipt or proof was saved.
 pub type Saved = Result<(), Failure>;
 
-/// Time to save the session file at exit. A stalled disk must not delay the report of a lost lock.
-const MAX_CLOSE: Duration = Duration::from_secs(1);
-
 impl CommonArgs {
     pub fn of(config: &Path) -> CommonArgs {
         CommonArgs { config: config.to_owned(), timeout: None, output: Output::Table }
@@ -199,8 +196,7 @@ impl CommonArgs {
         on_runtime(async {
             let client = builder.connect().await?;
             let result = work(&client).await;
-            // After a timeout, the next session skips some request numbers, which does no harm.
-            let _ = tokio::time::timeout(MAX_CLOSE, client.close()).await;
+            client.close().await;
             result
         })
     }
@@ -251,7 +247,7 @@ impl CommonArgs {
         config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
         let timeout = self.timeout.unwrap_or(Duration::from_micros(config.settings.timeout.0));
         let builder = ClientBuilder::from_config(&config)?;
-        Ok(builder.timeout(timeout).session_lock_timeout(timeout))
+        Ok(builder.timeout(timeout))
     }
 
     pub fn timeout(&self) -> Option<Duration> {
@@ -275,24 +271,14 @@ pub(super) fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> R
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let exit = match &error {
-            Error::Service(_)
-            | Error::Refused(_)
-            | Error::PartlyExecuted { .. }
-            | Error::InvalidRequest(_) => Exit::Refused,
-            Error::ReadFailure(ReadFailure::Refused(_) | ReadFailure::NumbersEnd) => Exit::Refused,
+            Error::Service(_) | Error::InvalidRequest(_) => Exit::Refused,
             Error::Unknown { .. }
             | Error::NotSent { .. }
             | Error::NoQuorum { .. }
             | Error::Closed
-            | Error::ReadFailure(
-                ReadFailure::TimedOut
-                | ReadFailure::NoProof
-                | ReadFailure::TooOld { .. }
-                | ReadFailure::Declined(_),
-            ) => Exit::NoQuorum,
+            | Error::ReadFailure(_) => Exit::NoQuorum,
             Error::NotAuthorised(_) => Exit::NotAuthorised,
             Error::Unreadable => Exit::NotVerified,
-            Error::SessionFile(_) => Exit::Local,
         };
         let name = match &error {
             Error::Unknown { .. } | Error::Closed => "unknown_outcome",

@@ -1,11 +1,11 @@
 //! `quorate elect`: campaigns in an election, or prints its leader.
 
+use super::Failure;
 use super::access::{
     CommonArgs, Output, Reader, bytes, display_bytes, json_bytes, print_to_reader,
 };
 use super::signals::Stops;
 use super::watch::wait_for_lock;
-use super::{Exit, Failure};
 use clap::Args;
 use quorate_client::{Client, KeyValueClient};
 use quorate_kv::Item;
@@ -77,19 +77,13 @@ impl Elect {
             () = stops.next() => lock.unlock().await.map_err(|error| {
                 format!("cannot resign; leadership ends when the lease expires: {error}")
             }),
-            () = lock.lost() => self.report_loss(),
+            () = lock.lost() => {
+                let _ = self.common.output().print("lost\n", &json!({ "lost": true }));
+                let problem = "leadership was lost because the lease was not renewed";
+                Err(format!("{problem}: another client may be the leader"))
+            }
         };
         ended.map_err(|message| Failure::no_quorum(message).beside_answer())
-    }
-
-    /// Exits without closing the client, which would wait for a stalled disk while another process leads.
-    fn report_loss(&self) -> ! {
-        // The kernel may delay even the exit until the disk answers, so the line comes first.
-        let _ = self.common.output().print("lost\n", &json!({ "lost": true }));
-        note!(
-            "quorate: leadership was lost because the lease was not renewed: another client may be the leader"
-        );
-        std::process::exit(Exit::NoQuorum as i32)
     }
 
     async fn follow(&self, client: &KeyValueClient, name: &[u8]) -> Result<(), Failure> {

@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 /// Run a gateway that serves the etcd v3 API
 ///
 /// Run the gateway next to your application; existing etcd clients work unchanged. The application
-/// trusts only the gateway, which accepts a response only if enough replicas agree on it. Each gateway
-/// needs its own client configuration.
+/// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several gateways
+/// may use the same client configuration.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway --config client-0.toml

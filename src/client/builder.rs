@@ -3,20 +3,19 @@
 use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
-use super::session_file::SessionFile;
 use super::task::{Connections, Driver};
 use quorate_config::ConfigError;
 use quorate_config::keys::Keys;
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Span};
+use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_kv::KeyValue;
 use quorate_message::ToClient;
 use quorate_net::{Directory, Endpoint, Limits, PeerConnections};
 use quorate_service::Service;
 use quorate_service::internal::into_raw;
-use quorate_session::{Session, Settings, Setup, Start};
+use quorate_session::{Session, Settings, Setup};
 use quorate_state::RawService;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -45,9 +44,6 @@ pub struct ClientBuilder {
     client: ClientId,
     pub(super) keys: Keys,
     pub(super) directory: Arc<Directory>,
-    /// Stores the request numbers between runs. Without it, the client asks the replicas at each start.
-    session_file: Option<PathBuf>,
-    lock_timeout: Duration,
     settings: Settings,
     service: Arc<dyn RawService>,
     observer: Option<MessageObserver>,
@@ -63,21 +59,18 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConfigError> {
         Ok(ClientBuilder {
-            session_file: Some(config.session.clone()),
             settings: config.settings,
             ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))
         })
     }
 
-    /// A client with default settings and without a session file.
+    /// A client with default settings.
     #[doc(hidden)]
     pub fn from_keys(client: ClientId, keys: Keys, directory: Arc<Directory>) -> ClientBuilder {
         ClientBuilder {
             client,
             keys,
             directory,
-            session_file: None,
-            lock_timeout: Duration::from_secs(5),
             settings: Settings::default(),
             service: Arc::new(KeyValue),
             observer: None,
@@ -88,12 +81,6 @@ impl ClientBuilder {
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.settings.timeout = Span::from(timeout).max(Span(1));
         self
-    }
-
-    /// Sets how long to wait while another process uses the session file. Default: 5 seconds.
-    #[doc(hidden)]
-    pub fn session_lock_timeout(self, lock_timeout: Duration) -> ClientBuilder {
-        ClientBuilder { lock_timeout, ..self }
     }
 
     /// Sets the cluster's service, which computes the responses to proved reads. Default: the key-value store.
@@ -126,31 +113,11 @@ impl ClientBuilder {
     /// Starts a client on the current Tokio runtime, and connects it to all replicas.
     ///
     /// Does not wait for the connections: requests wait for them, until their timeout. Fails if
-    /// the session file is in use or the TLS key is invalid.
+    /// the TLS key is invalid. Any number of clients may use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
-        let cluster = self.directory.cluster();
         let endpoint =
             Endpoint::new(Arc::clone(&self.directory), self.keys.identity, Limits::default())?;
-        let (file, start) = match self.session_file {
-            None => (None, Start::Lost),
-            Some(path) => {
-                let (client, timeout) = (self.client, self.lock_timeout);
-                let open = move || SessionFile::open(&path, cluster, client, timeout);
-                let opened = tokio::task::spawn_blocking(open).await;
-                let (file, start) = opened.expect("opening a file does not panic")?;
-                (Some(file), start)
-            }
-        };
-        // After a full window of numbers without an execution, the replicas accept no further ones.
-        let start = match start {
-            Start::Continue { used, executed }
-                if used.0.saturating_sub(executed.0) >= genesis.parameters.client_window =>
-            {
-                Start::Lost
-            }
-            other => other,
-        };
         let setup = Setup {
             client: self.client,
             signer: Box::new(self.keys.signer),
@@ -158,9 +125,7 @@ impl ClientBuilder {
             service: self.service,
             scheme: Ed25519,
         };
-        let nonce =
-            Nonce(getrandom::u64().map_err(|error| ConnectError::Randomness(error.to_string()))?);
-        let session = Session::new(Instant(0), setup, self.settings, start, nonce);
+        let session = Session::new(setup, self.settings, endpoint.process());
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
         let connections =
@@ -169,7 +134,7 @@ impl ClientBuilder {
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
-        let driver = Driver::new(session, file, connections, &genesis, began, self.observer);
+        let driver = Driver::new(session, connections, &genesis, began, self.observer);
         tokio::spawn(driver.run(receiver, frames));
         Ok(Client { id: self.client, commands, began, timeout })
     }

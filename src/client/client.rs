@@ -26,8 +26,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
-    /// progress fail with [`Error::Closed`].
+    /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).await.is_ok() {

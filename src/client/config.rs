@@ -24,8 +24,6 @@ pub struct ClientConfig {
     pub id: ClientId,
     /// Paths of its private keys.
     pub key_files: KeyFiles,
-    /// Path of its session file, with the request numbers that it has used.
-    pub session: PathBuf,
     /// Settings of the client.
     pub settings: Settings,
 }
@@ -39,7 +37,6 @@ struct RawClient {
     tls_key: PathBuf,
     #[serde(default)]
     insecure_key_permissions: bool,
-    session: PathBuf,
     #[serde(default)]
     settings: RawSettings,
 }
@@ -77,7 +74,6 @@ impl ClientConfig {
                 tls_key: beside(path, &raw.tls_key),
                 skip_permission_check: raw.insecure_key_permissions,
             },
-            session: beside(path, &raw.session),
             settings,
         })
     }

@@ -1,11 +1,10 @@
 //! Errors of a client. Each says whether the operation may have been executed.
 
-use super::session_file::SessionFileError;
 use quorate_core::types::ReplicaId;
 use quorate_kv::KvRefusal;
 use quorate_net::endpoint::BadEndpoint;
 use quorate_net::{DisconnectCause, Disconnection};
-use quorate_session::{OperationOutcome, ReadFailure, SubmitError};
+use quorate_session::{ReadFailure, SubmitError};
 use quorate_state::Refusal;
 use std::fmt;
 
@@ -60,15 +59,11 @@ pub enum Error {
     /// The service refused the operation. It had no effect.
     #[error("the service refused the operation: {0}")]
     Service(KvRefusal),
-    /// The cluster ordered and refused the request. It had no effect.
-    #[error("the cluster refused the request: {0}")]
-    Refused(Refusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
     ///
     /// See [the crate's documentation](crate) for how to find out.
     #[error(
-        "the outcome is unknown: {}; the operation may have been executed, or may still be; to \
-         find out, send two ordered reads, one after the other (a quorum read can be too early)",
+        "the outcome is unknown: {}; the operation may have been executed, or may still be",
         why_unknown(*declined, missing)
     )]
     Unknown {
@@ -92,17 +87,6 @@ pub enum Error {
     /// The replicas refuse connections or requests of this client.
     #[error("the replicas do not accept this client: {0}")]
     NotAuthorised(String),
-    /// Only some operations of a bundle were executed. The others never will be.
-    #[error(
-        "{} of {} operations were executed; the others never will be, because another session \
-         with this client's key used their numbers, or because the cluster refused them",
-        count_executed(outcomes),
-        outcomes.len()
-    )]
-    PartlyExecuted {
-        /// The outcome of each operation, in order.
-        outcomes: Vec<OperationOutcome>,
-    },
     /// The read failed.
     #[error(transparent)]
     ReadFailure(ReadFailure),
@@ -115,9 +99,6 @@ pub enum Error {
          version"
     )]
     Unreadable,
-    /// The session file cannot be written. Nothing was sent.
-    #[error("nothing was sent, so the operation had no effect: {0}")]
-    SessionFile(String),
     /// The client was closed, or its task failed.
     #[error(
         "the client was closed or failed: operations in progress may have been executed, or may \
@@ -127,11 +108,12 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether too few replicas have served the request in time. Repeat it if that is harmless.
+    /// Whether too few replicas have served the request in time, or its session expired. Repeat it if that is harmless.
     pub fn is_outage(&self) -> bool {
         match self {
             Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),
             Error::NotSent { .. } | Error::NoQuorum { .. } => true,
+            Error::ReadFailure(failure) => *failure == ReadFailure::Declined(Refusal::Expired),
             _ => false,
         }
     }
@@ -139,6 +121,9 @@ impl Error {
     /// Replaces an unknown outcome by a plain failure, because a read has no effect.
     pub(super) fn of_read(self) -> Error {
         match self {
+            Error::Unknown { declined: Some(Refusal::Expired), .. } => {
+                Error::ReadFailure(ReadFailure::Declined(Refusal::Expired))
+            }
             Error::Unknown { missing, .. } | Error::NotSent { missing } => {
                 Error::NoQuorum { missing }
             }
@@ -147,23 +132,9 @@ impl Error {
     }
 }
 
-pub(super) fn count_executed(outcomes: &[OperationOutcome]) -> usize {
-    outcomes.iter().filter(|outcome| matches!(outcome, OperationOutcome::Done(_))).count()
-}
-
 fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> String {
     match declined {
         None => format!("too few replicas answered in time ({missing})"),
-        Some(Refusal::Acknowledged) => "another session with this client's key used later request \
-            numbers; the key is in use on another machine, or an old session file was restored \
-            (the next command asks the replicas for new numbers)"
-            .to_owned(),
-        Some(refusal @ (Refusal::BeyondWindow { .. } | Refusal::AcknowledgesTooFar { .. })) => {
-            format!(
-                "the replicas refused it ({refusal}); if the session file belongs to an earlier \
-                 cluster with the same genesis, only 'quorate client rotate' voids the request"
-            )
-        }
         Some(refusal) => format!("the replicas refused it ({refusal})"),
     }
 }
@@ -171,15 +142,9 @@ fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> Str
 /// Why a client cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The TLS key or certificate is invalid.
+    /// The TLS key is invalid, or the operating system provides no random numbers.
     #[error(transparent)]
     Endpoint(#[from] BadEndpoint),
-    /// The session file is in use or cannot be read.
-    #[error(transparent)]
-    SessionFile(#[from] SessionFileError),
-    /// The operating system provides no random numbers.
-    #[error("the operating system provides no random numbers: {0}")]
-    Randomness(String),
 }
 
 #[cfg(test)]

@@ -190,8 +190,7 @@ impl KeyValueClient {
         &self.client
     }
 
-    /// Closes the client and all its clones, and saves its request numbers to disk. Requests in
-    /// progress fail with [`Error::Closed`].
+    /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
     pub async fn close(self) {
         self.client.close().await;
     }

@@ -40,17 +40,19 @@
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
 //! a future ends the wait, not the request: the operation may still be executed.
 //!
+//! Any number of processes may use one configuration at the same time. A client writes no files.
+//!
 //! # Unknown outcomes
 //!
 //! [`Error::Unknown`] means that an operation may have been executed, or may still be. No later
-//! answer comes. To find out, send two *ordered* reads, one after the other ([`ReadMode::Ordered`],
-//! [`TypedClient::query_ordered`]): if the operation was not executed before the second, it never will be.
-//! No earlier request of this client may be open meanwhile, because a client never acknowledges past an
-//! open request. If the request came from an earlier process, both processes must use the same session file, or
-//! no file. Otherwise, delete the session file before the reads. Also delete a restored file.
+//! answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
+//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never will be.
+//! No earlier request of this client may still be in progress, because a client never acknowledges past one.
+//! A quorum read does not settle it: the operation may be executed afterwards.
 //!
-//! A quorum read does not settle it: the operation may be executed afterwards. No read settles a request from a
-//! session file of an earlier cluster with the same genesis: only new keys of the client void that request.
+//! Nothing that another process sends settles it either. If a process exits with an operation in progress, a
+//! faulty replica can have that operation executed much later. Where that matters, write with a [`Txn`] that
+//! compares the key's revision, or replace the client's keys.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 #![warn(missing_docs, unreachable_pub)]
@@ -65,7 +67,6 @@ mod error;
 mod items;
 mod key_value;
 mod lease;
-mod session_file;
 mod survey;
 mod task;
 mod typed;
@@ -88,11 +89,10 @@ pub use quorate_kv::{
     Relation, Sort, Target,
 };
 pub use quorate_session::{
-    Done, Freshness, OperationOutcome, ReadFailure, ReadSource, Receipt, ReceiptFailure,
-    SavedProof as Proof, SubmitError,
+    Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
+    SubmitError,
 };
 pub use quorate_state::{Denial, KeyRange, Refusal};
-pub use session_file::SessionFileError;
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 

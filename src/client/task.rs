@@ -3,9 +3,8 @@
 
 use super::builder::MessageObserver;
 use super::bundling::Bundler;
-use super::callers::{Call, Pending, ReplyTo, error_of_outcomes, share_outcomes, share_results};
+use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
-use super::session_file::SessionFile;
 use bytes::Bytes;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Epoch, Instant, Span};
@@ -20,7 +19,6 @@ use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinError;
 
 /// Interval at which a client with open requests looks at the state of its connections.
 const CONNECTION_CHECK: Span = Span::milliseconds(50);
@@ -74,7 +72,6 @@ impl Connections {
 /// The state of the driver task.
 pub(super) struct Driver {
     session: Session<Ed25519>,
-    file: Option<SessionFile>,
     connections: Connections,
     /// The epoch whose members this client has followed, and whether any epoch was confirmed.
     followed: (Epoch, bool),
@@ -86,8 +83,6 @@ pub(super) struct Driver {
     in_progress: BTreeMap<Ticket, Pending>,
     /// The tickets in progress that came from the bundler.
     bundles: BTreeSet<Ticket>,
-    /// The tickets in progress of which no message has left yet.
-    unsent: BTreeSet<Ticket>,
     connection_check_due: Instant,
     was_primary_down: bool,
 }
@@ -95,7 +90,6 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         session: Session<Ed25519>,
-        file: Option<SessionFile>,
         connections: Connections,
         genesis: &VerifiedGenesis,
         began: tokio::time::Instant,
@@ -103,7 +97,6 @@ impl Driver {
     ) -> Driver {
         Driver {
             session,
-            file,
             connections,
             followed: (Epoch::FIRST, false),
             began,
@@ -113,7 +106,6 @@ impl Driver {
             bundler: Bundler::new(&genesis.parameters),
             in_progress: BTreeMap::new(),
             bundles: BTreeSet::new(),
-            unsent: BTreeSet::new(),
             connection_check_due: Instant(0),
             was_primary_down: false,
         }
@@ -129,7 +121,7 @@ impl Driver {
         let mut taken = Vec::new();
         let mut alarm = Alarm::default();
         'until_closed: loop {
-            self.advance().await;
+            self.advance();
             let due = self.deadline().and_then(|due| self.moment(due));
             tokio::select! {
                 count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room() => {
@@ -171,7 +163,6 @@ impl Driver {
                 }
             }
         }
-        self.save_numbers().await;
         if let Some(done) = closed {
             // An error means that the caller no longer waits for the end.
             let _ = done.send(());
@@ -229,7 +220,7 @@ impl Driver {
     }
 
     /// Passes requests to the session, answers callers, and sends the session's messages.
-    async fn advance(&mut self) {
+    fn advance(&mut self) {
         self.notice_sleep();
         self.follow_members();
         self.submit_waiting();
@@ -242,11 +233,6 @@ impl Driver {
             outcomes.into_iter().for_each(|(ticket, outcome)| self.on_outcome(ticket, outcome));
             self.submit_waiting();
         }
-        if let Err(error) = self.reserve_numbers().await {
-            self.refuse_unsent(&error);
-            return;
-        }
-        self.unsent.clear();
         let primary = self.connections.peers.to(self.session.primary());
         let is_primary_down = primary.is_some_and(|primary| primary.is_down());
         if is_primary_down && !self.was_primary_down {
@@ -275,7 +261,7 @@ impl Driver {
     fn notice_sleep(&mut self) {
         let offset = clock_offset(self.began);
         if offset.abs_diff(self.clock_offset) > MAX_CLOCK_DRIFT_MS {
-            self.session.forget_confirmation();
+            self.session.on_clock_stopped();
             self.clock_offset = offset;
         }
     }
@@ -359,10 +345,7 @@ impl Driver {
     /// Remembers the callers of an accepted request, or sends them the error.
     fn on_submitted(&mut self, submitted: Result<Ticket, SubmitError>, pending: Pending) {
         match submitted {
-            Ok(ticket) => {
-                self.in_progress.insert(ticket, pending);
-                self.unsent.insert(ticket);
-            }
+            Ok(ticket) => drop(self.in_progress.insert(ticket, pending)),
             Err(error) => pending.fail(Error::InvalidRequest(error)),
         }
     }
@@ -380,10 +363,6 @@ impl Driver {
         let Some(pending) = self.take_pending(ticket) else { return };
         match (outcome, pending) {
             (TicketOutcome::Done(done), Pending::Bundle(callers)) => share_results(callers, done),
-            (
-                TicketOutcome::Refused { outcomes, .. } | TicketOutcome::Superseded { outcomes },
-                Pending::Bundle(callers),
-            ) => self.bundler.put_back(self.now(), share_outcomes(callers, outcomes)),
             (
                 TicketOutcome::Receipted { done, receipts },
                 Pending::Call(Call::SubmitWithReceipts(_, reply)),
@@ -404,12 +383,10 @@ impl Driver {
         match outcome {
             TicketOutcome::Unknown { declined } => self.error_of_unknown(declined),
             TicketOutcome::NotSent => self.error_of_unsent(),
-            TicketOutcome::Refused { outcomes, .. } | TicketOutcome::Superseded { outcomes } => {
-                error_of_outcomes(outcomes)
-            }
             TicketOutcome::ReadFailure(ReadFailure::TimedOut) => self.error_of_unanswered_read(),
-            TicketOutcome::ReadFailure(ReadFailure::Declined(refusal)) => error_of_refusal(refusal),
-            TicketOutcome::ReadFailure(ReadFailure::Refused(refusal)) => Error::Refused(refusal),
+            TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Unlisted)) => {
+                Error::NotAuthorised(Refusal::Unlisted.to_string())
+            }
             TicketOutcome::ReadFailure(failure) => Error::ReadFailure(failure),
             TicketOutcome::Done(_)
             | TicketOutcome::Receipted { .. }
@@ -509,14 +486,8 @@ impl Driver {
 
     /// Fails all requests.
     fn refuse_all(&mut self, error: &Error) {
-        self.unsent = self.in_progress.keys().copied().collect();
-        self.refuse_unsent(error);
-    }
-
-    /// Fails all requests that were not sent yet. Requests that were sent stay in progress.
-    fn refuse_unsent(&mut self, error: &Error) {
         let now = self.now();
-        for ticket in std::mem::take(&mut self.unsent) {
+        for ticket in self.in_progress.keys().copied().collect::<Vec<_>>() {
             self.session.abandon(now, ticket);
             if let Some(pending) = self.take_pending(ticket) {
                 pending.fail(error.clone());
@@ -526,7 +497,6 @@ impl Driver {
         for reply in self.bundler.take_all() {
             let _ = reply.send(Err(error.clone()));
         }
-        // The session repeats messages of the requests that stay in progress.
         drop(self.session.take_outgoing());
     }
 
@@ -546,35 +516,6 @@ impl Driver {
         });
         DisconnectedReplicas(missing.collect())
     }
-
-    /// Saves the numbers of new requests to disk, before they are sent.
-    async fn reserve_numbers(&mut self) -> Result<(), Error> {
-        let start = self.session.resume_point();
-        let Some(mut file) = self.file.take_if(|file| !file.covers(start)) else { return Ok(()) };
-        let (reserved, file) = on_blocking_thread(move || (file.reserve(start), file)).await;
-        self.file = Some(file);
-        reserved.map_err(|error| Error::SessionFile(error.to_string()))
-    }
-
-    /// Saves the numbers for the next session, at the end of this one.
-    async fn save_numbers(&mut self) {
-        let Some(mut file) = self.file.take() else { return };
-        let start = self.session.resume_point();
-        if let Err(error) = on_blocking_thread(move || file.save(start)).await {
-            tracing::warn!(%error, "cannot save the request numbers; the next session skips some");
-        }
-    }
-}
-
-/// Runs disk I/O outside the runtime's workers. One blocked worker can stop all timers of the
-/// runtime, including the one that reports a lost lease (TM-5).
-async fn on_blocking_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and drops this task next.
-        Err(Err(_)) => std::future::pending().await,
-    }
 }
 
 /// Whether the session may accept the same request later.
@@ -583,21 +524,12 @@ fn is_temporary(error: SubmitError) -> bool {
         SubmitError::QueueFull { .. }
         | SubmitError::QueueTooLarge { .. }
         | SubmitError::TooManyReads(_)
-        | SubmitError::OutcomesNotTaken(_)
-        | SubmitError::Resuming => true,
+        | SubmitError::OutcomesNotTaken(_) => true,
         SubmitError::Empty
         | SubmitError::TooManyWatches(_)
         | SubmitError::TooManyOperations { .. }
         | SubmitError::TooManyBytes { .. }
-        | SubmitError::NoSuchProof
-        | SubmitError::NumbersEnd => false,
-    }
-}
-
-fn error_of_refusal(refusal: Refusal) -> Error {
-    match refusal {
-        Refusal::Unlisted => Error::NotAuthorised(refusal.to_string()),
-        other => Error::Refused(other),
+        | SubmitError::NoSuchProof => false,
     }
 }
 
@@ -605,14 +537,18 @@ fn error_of_refusal(refusal: Refusal) -> Error {
 mod tests {
     use super::*;
     use crate::callers::Receipts;
-    use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
-    use quorate_core::types::{ClientId, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View};
+    use quorate_core::crypto::{PublicKey, SecretKey};
+    use quorate_core::types::{
+        ClientId, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View,
+    };
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
     use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
-    use quorate_session::{Settings, Setup, Start};
+    use quorate_session::{Settings, Setup};
     use std::sync::Arc;
+
+    const PROCESS: ProcessId = ProcessId(7);
 
     fn key(seed: u8) -> SecretKey {
         SecretKey::from_seed(&[seed; 32])
@@ -640,7 +576,7 @@ mod tests {
             service: Arc::new(KeyValue),
             scheme: Ed25519,
         };
-        Session::new(Instant(0), setup, Settings::default(), Start::New, Nonce(7))
+        Session::new(setup, Settings::default(), PROCESS)
     }
 
     /// Four replicas, none of them connected.
@@ -661,29 +597,44 @@ mod tests {
         }
     }
 
-    fn driver(file: Option<SessionFile>, connections: Connections) -> Driver {
+    fn driver(connections: Connections) -> Driver {
         let genesis = genesis();
         let began = tokio::time::Instant::now();
-        Driver::new(session(&genesis), file, connections, &genesis, began, None)
+        Driver::new(session(&genesis), connections, &genesis, began, None)
     }
 
-    fn connected_driver(file: Option<SessionFile>) -> Driver {
+    fn connected_driver() -> Driver {
         let connections = connections();
         connections.peers.for_each(PeerConnection::set_connected);
-        driver(file, connections)
+        driver_with_session(connections)
+    }
+
+    fn driver_with_session(connections: Connections) -> Driver {
+        let mut driver = driver(connections);
+        // The session starts so late that it is never idle in a test.
+        let ticket =
+            driver.session.submit(LATER, vec![Blob::from("x")]).expect("within the limits");
+        for replica in (0..3).map(ReplicaId) {
+            let (nonce, epoch, view) = (Nonce(8), Epoch::FIRST, View(0));
+            let answer = ToClient::Session { nonce, epoch, executed: Seq(0), bound: Seq(0), view };
+            driver.session.on_message(LATER, replica, answer).expect("the query is open");
+        }
+        driver.session.abandon(LATER, ticket);
+        driver.session.take_outgoing();
+        driver
     }
 
     /// K9: the retry and the deadline are due in one step, as after a suspended machine wakes up.
     #[tokio::test]
     async fn request_reported_as_not_sent_is_never_sent() {
-        let mut driver = driver(None, connections());
-        let mut answer = submit(&mut driver).await;
-        driver.session.on_tick(Instant(60_000_000));
-        driver.advance().await;
+        let mut driver = driver_with_session(connections());
+        let mut answer = submit(&mut driver);
+        driver.session.on_tick(LATER.plus(Span::seconds(60)));
+        driver.advance();
         let received = answer.try_recv();
         assert!(matches!(received, Ok(Err(Error::NotSent { .. }))), "{received:?}");
-        driver.session.on_tick(Instant(120_000_000));
-        driver.advance().await;
+        driver.session.on_tick(LATER.plus(Span::seconds(120)));
+        driver.advance();
         for peer in driver.connections.peers.all() {
             assert_eq!(peer.outbox().depth().0, 0, "a message waits for a connection");
         }
@@ -691,21 +642,18 @@ mod tests {
 
     #[tokio::test]
     async fn refusals_fail_a_request_only_if_no_quorum_is_left() {
-        assert!(is_failed_by_refusals(3, 1, 0).await);
-        assert!(!is_failed_by_refusals(2, 2, 0).await, "one may be faulty, and one behind");
-        assert!(!is_failed_by_refusals(3, 0, 1).await, "three may have been replaced");
-        assert!(
-            !is_failed_by_refusals(3, 3, 0).await,
-            "a quorum of later members may be restarting"
-        );
-        assert!(is_failed_by_refusals(4, 2, 0).await);
+        assert!(is_failed_by_refusals(3, 1, 0));
+        assert!(!is_failed_by_refusals(2, 2, 0), "one may be faulty, and one behind");
+        assert!(!is_failed_by_refusals(3, 0, 1), "three may have been replaced");
+        assert!(!is_failed_by_refusals(3, 3, 0), "a quorum of later members may be restarting");
+        assert!(is_failed_by_refusals(4, 2, 0));
     }
 
     #[tokio::test]
     async fn refusals_of_replaced_replicas_do_not_turn_an_outage_into_a_revocation() {
         let error_at_deadline = |unreachable| {
             let peers = peers_in_states(3, unreachable, 0);
-            driver(None, Connections { peers, ..connections() }).error_of_unknown(None)
+            driver(Connections { peers, ..connections() }).error_of_unknown(None)
         };
         assert!(matches!(error_at_deadline(3), Error::NotSent { .. }));
         assert!(matches!(error_at_deadline(1), Error::NotAuthorised(_)));
@@ -726,9 +674,9 @@ mod tests {
     }
 
     /// Whether a request fails at once, with so many connections in each state.
-    async fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
-        let mut driver = driver(None, connections());
-        let mut answer = submit(&mut driver).await;
+    fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
+        let mut driver = driver(connections());
+        let mut answer = submit(&mut driver);
         driver.connections.peers = peers_in_states(refused, unreachable, dialing);
         driver.check_refusals();
         matches!(answer.try_recv(), Ok(Err(Error::NotAuthorised(_))))
@@ -737,38 +685,38 @@ mod tests {
     type Receiver<T> = oneshot::Receiver<Result<T, Error>>;
 
     /// A time so late that the maximum delay of a bundle never ends in a test.
-    const LATER: Instant = Instant(u64::MAX / 2);
+    const LATER: Instant = Instant(1 << 40);
 
-    async fn submit(driver: &mut Driver) -> Receiver<Vec<Done>> {
+    fn submit(driver: &mut Driver) -> Receiver<Vec<Done>> {
         let (reply, receiver) = oneshot::channel();
         driver.bundler.push(LATER, vec![Blob::from("x")], Instant(u64::MAX), reply);
-        driver.advance().await;
+        driver.advance();
         receiver
     }
 
-    async fn submit_with_receipts(driver: &mut Driver) -> Receiver<(Vec<Done>, Receipts)> {
+    fn submit_with_receipts(driver: &mut Driver) -> Receiver<(Vec<Done>, Receipts)> {
         let (reply, receiver) = oneshot::channel();
         let call = Call::SubmitWithReceipts(vec![Blob::from("x")], reply);
         driver.waiting.push_back(Waiting { call, deadline: Instant(u64::MAX) });
-        driver.advance().await;
+        driver.advance();
         receiver
     }
 
     /// Delivers the replies of `W` replicas about a number.
-    async fn deliver_replies(driver: &mut Driver, number: u64) {
+    fn deliver_replies(driver: &mut Driver, number: u64) {
         for replica in (0..2).map(ReplicaId) {
             let reply = Reply {
                 client: ClientId(0),
                 number: RequestNumber(number),
                 view: View(0),
                 seq: Seq(number),
-                operation: SessionId(7).digest_of(b"x"),
+                operation: SessionId::first(PROCESS).digest_of(&key(9).public(), b"x"),
                 outcome: ReplyOutcome::Executed(Blob::from("fine")),
             };
-            let taken = driver.session.on_message(driver.now(), replica, ToClient::Reply(reply));
+            let taken = driver.session.on_message(LATER, replica, ToClient::Reply(reply));
             taken.expect("the operation is open");
         }
-        driver.advance().await;
+        driver.advance();
     }
 
     fn sent_to_primary(driver: &Driver) -> usize {
@@ -777,15 +725,15 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_operations_are_sent_when_the_bundle_in_progress_ends() {
-        let mut driver = connected_driver(None);
-        let mut first = submit(&mut driver).await;
-        let mut others = [submit(&mut driver).await, submit(&mut driver).await];
+        let mut driver = connected_driver();
+        let mut first = submit(&mut driver);
+        let mut others = [submit(&mut driver), submit(&mut driver)];
         assert_eq!(sent_to_primary(&driver), 1, "the others wait");
-        deliver_replies(&mut driver, 1).await;
+        deliver_replies(&mut driver, 2);
         assert!(matches!(first.try_recv(), Ok(Ok(_))));
         assert_eq!(sent_to_primary(&driver), 2, "the others form one bundle");
-        deliver_replies(&mut driver, 2).await;
-        deliver_replies(&mut driver, 3).await;
+        deliver_replies(&mut driver, 3);
+        deliver_replies(&mut driver, 4);
         others.iter_mut().for_each(|other| {
             assert!(matches!(other.try_recv(), Ok(Ok(_))));
         });
@@ -794,58 +742,12 @@ mod tests {
 
     #[tokio::test]
     async fn requests_with_receipts_are_not_bundled_and_delay_no_others() {
-        let mut driver = connected_driver(None);
+        let mut driver = connected_driver();
         for _ in 0..8 {
-            drop(submit_with_receipts(&mut driver).await);
+            drop(submit_with_receipts(&mut driver));
         }
         assert_eq!(sent_to_primary(&driver), 8);
-        drop(submit(&mut driver).await);
+        drop(submit(&mut driver));
         assert_eq!(sent_to_primary(&driver), 9);
-    }
-
-    fn driver_with_file(directory: &std::path::Path) -> Driver {
-        let (path, cluster) =
-            (directory.join("session"), ClusterId(quorate_core::types::Digest([7; 32])));
-        let opened = SessionFile::open(&path, cluster, ClientId(0), Duration::ZERO);
-        connected_driver(Some(opened.expect("the file is unlocked").0))
-    }
-
-    /// TM-5: the write stalls because the runtime's only blocking thread is busy.
-    #[test]
-    fn stalled_write_of_session_file_delays_the_request_but_no_timer() {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.max_blocking_threads(1).enable_all().build().expect("a runtime");
-        runtime.block_on(async {
-            let directory = tempfile::tempdir().expect("a directory");
-            let mut driver = driver_with_file(directory.path());
-            // The first step replaces the connections.
-            driver.advance().await;
-            let peer = driver.connections.peers.to(ReplicaId(0)).expect("a member");
-            let (resume, stalled) = std::sync::mpsc::channel::<()>();
-            tokio::task::spawn_blocking(move || stalled.recv());
-
-            let mut sending = std::pin::pin!(submit(&mut driver));
-            let waited = tokio::time::timeout(Duration::from_millis(1), &mut sending).await;
-            assert!(waited.is_err(), "the file was written on the thread of the timers");
-            assert_eq!(peer.outbox().depth().0, 0, "the number is not on disk yet");
-            drop(resume);
-            drop(sending.await);
-            assert_eq!(peer.outbox().depth().0, 1);
-        });
-    }
-
-    /// K9
-    #[tokio::test]
-    async fn failed_write_of_session_file_fails_only_unsent_requests() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut driver = driver_with_file(folder.path());
-
-        let mut sent = submit(&mut driver).await;
-        assert_eq!(sent_to_primary(&driver), 1);
-        driver.file.as_mut().expect("the driver has a file").make_read_only();
-        let mut unsent = submit_with_receipts(&mut driver).await;
-        assert!(matches!(unsent.try_recv(), Ok(Err(Error::SessionFile(_)))));
-        assert!(sent.try_recv().is_err(), "the first request is still in progress");
-        assert_eq!(sent_to_primary(&driver), 1, "the second request was not sent");
     }
 }

@@ -106,6 +106,7 @@ table!(RawParameters of Parameters {
     bundle_bytes: u64,
     client_window: u64,
     client_kept_bytes: u64,
+    client_sessions: u64,
     result_bytes: u64,
     data_bytes: u64,
     history_bytes: u64,

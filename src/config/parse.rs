@@ -16,16 +16,14 @@ impl Kind {
     pub fn of(path: &Path, text: &str) -> Result<Kind, ConfigError> {
         let table: toml::Table =
             toml::from_str(text).map_err(|error| syntax_error(path, text, &error))?;
-        // Only replicas' and clients' files name the cluster's file.
-        let guess = if table.contains_key("cluster") { Kind::Replica } else { Kind::Cluster };
-        Ok(Kind::in_table(&table).unwrap_or(guess))
+        Ok(Kind::in_table(&table).unwrap_or(Kind::Cluster))
     }
 
     fn in_table(table: &toml::Table) -> Option<Kind> {
         let has = |key: &str| table.contains_key(key);
         if has("data") || has("admin") {
             Some(Kind::Replica)
-        } else if has("session") {
+        } else if has("cluster") {
             Some(Kind::Client)
         } else if has("replica") || has("client") {
             Some(Kind::Cluster)

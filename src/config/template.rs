@@ -52,10 +52,12 @@ batch_bytes = {batch_bytes}
 # Maximum operations and bytes in a request. A client signs them together.
 bundle_operations = {bundle_operations}
 bundle_bytes = {bundle_bytes}
-# Maximum unanswered operations of a client, and maximum bytes of the results that are stored
-# until the client acknowledges them.
+# Maximum unanswered operations of one process of a client, and maximum bytes of the results that
+# are stored until the process acknowledges them.
 client_window = {client_window}
 client_kept_bytes = {client_kept_bytes}
+# Maximum sessions of a client, one for each process. The least recently used one is evicted.
+client_sessions = {client_sessions}
 # Maximum bytes of a result.
 result_bytes = {result_bytes}
 # Maximum bytes of all keys and values.
@@ -84,6 +86,7 @@ recovery_spacing = \"{recovery_spacing}\"
         bundle_bytes = parameters.bundle_bytes,
         client_window = parameters.client_window,
         client_kept_bytes = parameters.client_kept_bytes,
+        client_sessions = parameters.client_sessions,
         result_bytes = parameters.result_bytes,
         data_bytes = parameters.data_bytes,
         history_bytes = parameters.history_bytes,

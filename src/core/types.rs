@@ -3,6 +3,7 @@
 //! Constructors are explicit (`Seq(3)`). Arithmetic saturates or is checked, because peers choose
 //! some of the numbers.
 
+use crate::crypto::PublicKey;
 use crate::hex::hex;
 use bincode::{Decode, Encode};
 use std::fmt;
@@ -49,7 +50,7 @@ number!(
     ClientId(u32), "c"
 );
 number!(
-    /// A client's number for one of its operations. The first is 1.
+    /// A process's number for one of its operations. The first is 1.
     RequestNumber(u64), "#"
 );
 number!(
@@ -70,12 +71,24 @@ number!(
     Nonce(u64), "n"
 );
 number!(
-    /// A random number for each session of a client (CL-2).
-    ///
-    /// 64 bits suffice: only sessions of the same client can collide, and only that client draws
-    /// them.
-    SessionId(u64), "~"
+    /// The random id of one process of a client (CL-2).
+    ProcessId(u128), "~"
 );
+
+/// One process of a client. Replicas address their responses to it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ClientProcess {
+    pub client: ClientId,
+    pub process: ProcessId,
+}
+
+/// A session of a client (CL-2). A process has one session at a time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct SessionId {
+    pub process: ProcessId,
+    /// The first batch that may create the session (CL-14).
+    pub born: Seq,
+}
 
 impl View {
     /// The first view of a new cluster.
@@ -212,10 +225,30 @@ impl From<Span> for Duration {
     }
 }
 
+impl ProcessId {
+    /// The first nonce of the process's queries: the lower half of its id.
+    pub fn first_nonce(self) -> Nonce {
+        let bytes = self.0.to_le_bytes();
+        Nonce(u64::from_le_bytes(std::array::from_fn(|at| bytes[at])))
+    }
+}
+
 impl SessionId {
-    /// The digest of an operation and this session. Replies and receipts name it (CL-2).
-    pub fn digest_of(self, operation: &[u8]) -> Digest {
-        Digest::of_parts(&[&self.0.to_le_bytes(), operation])
+    /// The session of a process that started before the first batch.
+    pub const fn first(process: ProcessId) -> SessionId {
+        SessionId { process, born: Seq(1) }
+    }
+
+    /// The digest of an operation that this key signed in this session. Replies and receipts name it (CL-2).
+    pub fn digest_of(self, key: &PublicKey, operation: &[u8]) -> Digest {
+        let (process, born) = (self.process.0.to_le_bytes(), self.born.0.to_le_bytes());
+        Digest::of_parts(&[&process, &born, &key.0, operation])
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:032x}-{}", self.process.0, self.born)
     }
 }
 

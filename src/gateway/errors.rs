@@ -41,7 +41,7 @@ errors! {
 pub(super) fn of(error: &Error) -> Status {
     match error {
         Error::Service(refusal) => of_refusal(refusal),
-        Error::Refused(_) | Error::NotAuthorised(_) => {
+        Error::NotAuthorised(_) => {
             tracing::warn!(%error, "the cluster refuses this gateway");
             permission_denied()
         }
@@ -56,10 +56,8 @@ pub(super) fn of(error: &Error) -> Status {
         Error::Unknown { .. }
         | Error::NotSent { .. }
         | Error::NoQuorum { .. }
-        | Error::PartlyExecuted { .. }
         | Error::ReadFailure(_)
         | Error::Unreadable
-        | Error::SessionFile(_)
         | Error::Closed => {
             tracing::warn!(%error, "a request failed");
             timeout()

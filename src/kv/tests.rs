@@ -4,8 +4,9 @@ use super::*;
 use crate::model::Store as Model;
 use crate::random_operations as operations;
 use proptest::prelude::*;
+use quorate_core::crypto::PublicKey;
 use quorate_core::random::Random;
-use quorate_core::types::{RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::types::{ProcessId, RequestNumber, Seq, SessionId, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_state::{
     ExecutionOutcome, Kept, Limits, Moment, RequestRef, Space, State, Tree, answer_from_proof,
@@ -526,9 +527,10 @@ fn state() -> State {
 fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
     let request = RequestRef {
         client: CLIENT,
-        session: SessionId(0),
+        key: PublicKey([0; 32]),
+        session: SessionId::first(ProcessId(0)),
         first: RequestNumber(seq),
-        acknowledged: state.highest(CLIENT),
+        acknowledged: RequestNumber(seq - 1),
         operations: &[operation.into()],
     };
     let at = Moment { seq: Seq(seq), time: Timestamp(seq) };

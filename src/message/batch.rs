@@ -9,7 +9,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Timestamp};
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,16 +29,25 @@ pub enum Item {
     TimerReport(Signed<TimerReport>),
 }
 
-/// Identifies an item. Requests with different operations or acknowledgements can have the same key.
+/// Identifies an item. Only a faulty client signs different requests with the same key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ItemKey {
-    /// A client's request, by its first number and the key that signed it. Any key can sign a request
-    /// in the name of a client.
-    Request(ClientId, RequestNumber, PublicKey),
+    Request(RequestKey),
     /// A replica's announcement of a key, by the digest of its body.
     NextKey(ReplicaId, Digest),
     /// A replica's report of ended timers, by the digest of its body.
     TimerReport(ReplicaId, Digest),
+}
+
+/// A request without its operations. The requests of a session sort by their first number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct RequestKey {
+    pub client: ClientId,
+    pub session: SessionId,
+    pub first: RequestNumber,
+    pub acknowledged: RequestNumber,
+    /// The key that signed it. Any key can sign a request in the name of a client.
+    pub key: PublicKey,
 }
 
 impl Item {
@@ -46,7 +55,8 @@ impl Item {
     pub fn key(&self) -> ItemKey {
         match self {
             Item::Request(Signed { body, .. }) => {
-                ItemKey::Request(body.client, body.first, body.key)
+                let Request { client, session, first, acknowledged, key, .. } = *body;
+                ItemKey::Request(RequestKey { client, session, first, acknowledged, key })
             }
             Item::NextKey(Signed { body, .. }) => {
                 ItemKey::NextKey(body.replica, Digest::of(&wire::encode(body)))
@@ -55,13 +65,6 @@ impl Item {
                 ItemKey::TimerReport(body.replica, Digest::of(&wire::encode(body)))
             }
         }
-    }
-
-    /// Whether this request acknowledges more than another one. If so, ordering the other one does not
-    /// serve this one, which may be executed where the other one is refused.
-    pub fn acknowledges_more_than(&self, other: &Item) -> bool {
-        matches!((self, other), (Item::Request(this), Item::Request(other))
-            if this.body.acknowledged > other.body.acknowledged)
     }
 
     /// The number of a request's last operation; 0 for other items.

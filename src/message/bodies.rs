@@ -7,9 +7,10 @@ use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{self, PublicKey, Signature, Signer, SigningDomain, Tag};
 use quorate_core::types::{
-    ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
+    ClientId, ClientProcess, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
 };
 use quorate_core::wire::{Blob, List, Wire};
+use std::ops::RangeInclusive;
 
 /// The author of a signed body.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
@@ -63,12 +64,11 @@ pub struct Request {
     /// The key that signs the request. Whether the client has this key follows from the replicated
     /// state.
     pub key: PublicKey,
-    /// The client's session. Replies name it, so a client never mistakes the result of an earlier
-    /// session for its own (CL-2).
+    /// Replies name the session, so a process never mistakes another's result for its own (CL-2).
     pub session: SessionId,
     /// The number of the first operation. The others have the numbers that follow.
     pub first: RequestNumber,
-    /// The client has received all replies up to this number.
+    /// The process needs no replies up to this number.
     pub acknowledged: RequestNumber,
     /// The operations, encoded as the service defines.
     pub operations: List<Blob>,
@@ -81,13 +81,19 @@ impl Request {
         self.first.checked_plus(count.checked_sub(1)?)
     }
 
-    /// Whether this is the same request as an earlier one, except that it acknowledges more results.
-    pub fn renews(&self, earlier: &Request) -> bool {
-        let Request { client, key, session, first, acknowledged, operations } = earlier;
-        self.acknowledged > *acknowledged
-            && (self.client, self.key, self.session, self.first)
-                == (*client, *key, *session, *first)
-            && self.operations == *operations
+    /// The numbers of its operations. Requests that are not verified may have none.
+    pub fn numbers(&self) -> RangeInclusive<u64> {
+        self.last().map_or(RangeInclusive::new(1, 0), |last| self.first.0..=last.0)
+    }
+
+    /// The digest of one of its operations, as replies and receipts name it (CL-2).
+    pub fn digest_of(&self, operation: &[u8]) -> Digest {
+        self.session.digest_of(&self.key, operation)
+    }
+
+    /// The process that gets the replies.
+    pub fn process(&self) -> ClientProcess {
+        ClientProcess { client: self.client, process: self.session.process }
     }
 }
 
@@ -211,7 +217,7 @@ pub struct Receipt {
     pub number: RequestNumber,
     /// The sequence number of the batch that contained it.
     pub seq: Seq,
-    /// The digest of the operation and its session.
+    /// The digest of the operation, its session and the key of its request (CL-2).
     pub operation: Digest,
     /// The digest of the result.
     pub result: Digest,

@@ -11,7 +11,9 @@ use super::verified::Verified;
 use super::verified_batch::Proposed;
 use super::vote::{Evidence, SignedVote};
 use bincode::{Decode, Encode};
-use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
+};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::Refusal;
 use quorate_state::tree::{Part, Path, Proof};
@@ -198,7 +200,7 @@ pub struct VerifiedStartAnswer {
     pub held: Vec<Verified<SignedVote>>,
 }
 
-/// A message from a client to a replica. The connection identifies the client.
+/// A message from a client to a replica. The connection identifies the client and its process.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ClientMessage {
     /// Operations to be ordered and executed.
@@ -207,10 +209,10 @@ pub enum ClientMessage {
     Read(RequestNumber, Blob),
     /// A proved read (RD-6), with a number that the client chooses.
     Prove(RequestNumber, Blob),
-    /// Asks for the request numbers that this client has used (CL-9).
+    /// Asks for the numbers from which a process chooses `born` (CL-16).
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
-    Receipt(RequestNumber),
+    Receipt(SessionId, RequestNumber),
     /// Asks for the epoch proofs that follow this epoch (EP-9).
     EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
@@ -224,7 +226,7 @@ pub enum VerifiedClientMessage {
     Read(RequestNumber, Blob),
     Prove(RequestNumber, Blob),
     Session(Nonce),
-    Receipt(RequestNumber),
+    Receipt(SessionId, RequestNumber),
     EpochProofs(Epoch),
     Confirm(Nonce),
 }
@@ -261,18 +263,19 @@ pub enum ToClient {
     },
     /// The replica cannot answer a read or sign a receipt now.
     NotReady(RequestNumber),
-    /// The replica does not accept the request, in this epoch (CL-12).
+    /// The replica does not accept the request, in this epoch (CL-12). An expiry also covers all lower
+    /// numbers of the session.
     Refused(Epoch, RequestNumber, Refusal),
-    /// The client's numbers, as this replica knows them (CL-9).
+    /// The numbers from which a process chooses `born` (CL-16).
     Session {
         /// The nonce of the question.
         nonce: Nonce,
         /// The replica's epoch. Answers of different epochs do not count together.
         epoch: Epoch,
-        /// The highest acknowledged number.
-        acknowledged: RequestNumber,
-        /// The highest number executed.
-        highest: RequestNumber,
+        /// The last executed sequence number.
+        executed: Seq,
+        /// A new session should be born above this number.
+        bound: Seq,
         /// The replica's view, from which the client derives the primary.
         view: View,
     },
@@ -314,7 +317,7 @@ pub struct Reply {
     pub view: View,
     /// The sequence number of the batch that contained the operation.
     pub seq: Seq,
-    /// The digest of the executed operation and its session.
+    /// The digest of the executed operation (CL-2).
     pub operation: Digest,
     /// The result or refusal.
     pub outcome: ReplyOutcome,

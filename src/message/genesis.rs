@@ -7,6 +7,7 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
 use quorate_core::wire::{self, List};
+use quorate_state::REPLY_OVERHEAD;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -51,10 +52,12 @@ pub struct Parameters {
     pub bundle_operations: u64,
     /// Maximum bytes of all operations in a request.
     pub bundle_bytes: u64,
-    /// Request numbers above the acknowledged one that a client may use (CL-4).
+    /// Request numbers above the acknowledged one that a session may use (CL-4).
     pub client_window: u64,
-    /// Maximum bytes of results stored for a client until it acknowledges them (CL-8).
+    /// Maximum bytes of results stored for a session until it acknowledges them (CL-8).
     pub client_kept_bytes: u64,
+    /// Maximum sessions of a client (CL-15).
+    pub client_sessions: u64,
     /// Maximum bytes of one result.
     pub result_bytes: u64,
     /// Maximum bytes of the service's data.
@@ -79,6 +82,7 @@ impl Default for Parameters {
             bundle_bytes: 2 << 20,
             client_window: 512,
             client_kept_bytes: 4 << 20,
+            client_sessions: 1_024,
             result_bytes: (1 << 20) + (64 << 10),
             data_bytes: 2 << 30,
             history_bytes: 256 << 20,
@@ -284,6 +288,7 @@ impl Parameters {
             && self.bundle_bytes >= before.bundle_bytes
             && self.client_window >= before.client_window
             && self.client_kept_bytes >= before.client_kept_bytes
+            && self.client_sessions >= before.client_sessions
             && self.result_bytes >= before.result_bytes
     }
 
@@ -297,8 +302,12 @@ impl Parameters {
             ),
             // A view change verifies a certificate for each number of the window.
             (self.window <= 4_096, "the window must be at most 4096"),
-            // It can never be lowered, and a client without its session file skips two windows (CL-9).
+            // These two can never be lowered.
             (self.client_window <= 1 << 20, "the client window must be at most 1048576"),
+            (
+                (1..=1 << 16).contains(&self.client_sessions),
+                "a client must have 1 to 65536 sessions",
+            ),
             (self.batch_items >= 1, "the maximum number of items in a batch must be at least 1"),
             (
                 self.bundle_operations >= 1,
@@ -317,8 +326,8 @@ impl Parameters {
             (self.result_bytes >= 1, "the maximum size of a result must be at least 1 byte"),
             (self.result_bytes <= 32 << 20, "the maximum size of a result must be at most 32 MiB"),
             (
-                self.result_bytes <= self.client_kept_bytes,
-                "the stored results of a client must have room for the largest result",
+                self.result_bytes.saturating_add(REPLY_OVERHEAD) <= self.client_kept_bytes,
+                "the stored results of a session must have room for the largest result and 64 bytes",
             ),
             // Otherwise, backups would accept no batch, and no command could undo it.
             (
@@ -340,7 +349,8 @@ mod tests {
     /// Fault D3.
     #[test]
     fn absurd_parameters_are_refused_without_overflow() {
-        let absurd: [fn(&mut Parameters); 9] = [
+        let absurd: [fn(&mut Parameters); 10] = [
+            |parameters| parameters.client_sessions = 0,
             |parameters| parameters.client_window = (1 << 20) + 1,
             |parameters| parameters.checkpoint_interval = u64::MAX,
             |parameters| parameters.window = 4_097,

@@ -77,9 +77,7 @@ pub enum Reject {
     NotReady,
     /// The client is not listed.
     UnknownClient,
-    /// The request number is above the client's window.
-    BeyondWindow,
-    /// The client has already acknowledged this request.
+    /// The request is already executed, acknowledged or expired.
     Acknowledged,
     /// The nonce is not that of a pending question.
     WrongNonce,

@@ -156,7 +156,9 @@ impl<S: Scheme> Verifier<S> {
                 VerifiedClientMessage::Prove(number, operation)
             }
             ClientMessage::Session(nonce) => VerifiedClientMessage::Session(nonce),
-            ClientMessage::Receipt(number) => VerifiedClientMessage::Receipt(number),
+            ClientMessage::Receipt(session, number) => {
+                VerifiedClientMessage::Receipt(session, number)
+            }
             ClientMessage::EpochProofs(epoch) => VerifiedClientMessage::EpochProofs(epoch),
             ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
         })
@@ -503,7 +505,10 @@ impl Rules for Request {
         {
             return Err(Reject::TooLarge);
         }
-        ensure(self.acknowledged < self.first && self.last().is_some(), Reject::OutOfRange)?;
+        // CL-4
+        let end = self.acknowledged.0.saturating_add(parameters.client_window);
+        let is_in_window = self.last().is_some_and(|last| last.0 <= end);
+        ensure(self.acknowledged < self.first && is_in_window, Reject::OutOfRange)?;
         let (mut signatures, mut changes) = (0, 0);
         SignedCommand::all_in(self).try_for_each(|command| {
             let command = command.map_err(|_| Reject::Malformed)?;

@@ -11,7 +11,7 @@ use crate::hello::{Hello, HelloResponse};
 use crate::refusal::Refusal;
 use crate::verifier::refusal_of;
 use bytes::Bytes;
-use quorate_core::types::{RateLimit, Span};
+use quorate_core::types::{ProcessId, RateLimit, Span};
 use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -335,12 +335,12 @@ async fn admit(
     let (party, tls_key) = shared.party_of(session.peer_certificates())?;
     let protocol = require_protocol(session.alpn_protocol());
     let (mut reader, mut writer) = shared.halves(stream.into());
-    let permit = match protocol {
+    let admitted = match protocol {
         Ok(()) => check_hello(shared, &mut reader, party).await,
         Err(refusal) => Err(refusal),
     };
-    let permit = match permit {
-        Ok(permit) => Some(Arc::new(permit)),
+    let (permit, process) = match admitted {
+        Ok((permit, process)) => (Some(Arc::new(permit)), process),
         Err(refusal) => {
             return Err(RefusedConnection {
                 refusal,
@@ -353,7 +353,7 @@ async fn admit(
     writer.admit(permit);
     let welcome = wire::encode(&HelloResponse::Welcome(shared.hello.clone()));
     writer.write(&[Bytes::from(welcome)]).await.map_err(failed)?;
-    Ok(Connection { party, tls_key, address, reader, writer })
+    Ok(Connection { party, process, tls_key, address, reader, writer })
 }
 
 /// Checks the peer's hello and the connection limits.
@@ -361,10 +361,10 @@ async fn check_hello(
     shared: &Shared,
     reader: &mut FrameReader,
     party: Party,
-) -> Result<Permit, Refusal> {
+) -> Result<(Permit, ProcessId), Refusal> {
     let hello: Hello = first_message(reader).await?;
     shared.hello.check(&hello, party, shared.directory.protocol_version())?;
-    shared.admission.admit(party, Instant::now())
+    Ok((shared.admission.admit(party, Instant::now())?, hello.process))
 }
 
 impl Notification {

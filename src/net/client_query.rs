@@ -4,7 +4,7 @@
 //! control characters from its texts, because a byzantine replica may have written them.
 //!
 //! A connection whose first frame is a query carries nothing but queries. It does not replace the
-//! client's connection for requests.
+//! process's connection for requests.
 
 use super::status::EvidenceRecord;
 use crate::hello;

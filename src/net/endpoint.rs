@@ -11,7 +11,7 @@ use crate::tls::{Materials, PROTOCOL};
 use crate::verifier::{decode_key, refusal_of};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::types::{ClientId, ProcessId, ReplicaId};
 use quorate_core::wire;
 use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
@@ -35,6 +35,9 @@ pub enum BadEndpoint {
     /// The TLS library rejects the configuration.
     #[error("the TLS library rejects the configuration: {0}")]
     Tls(#[from] rustls::Error),
+    /// The operating system provides no random numbers.
+    #[error("the operating system provides no random numbers: {0}")]
+    Randomness(String),
 }
 
 /// Why a connection to a replica failed.
@@ -84,6 +87,8 @@ pub(crate) struct Shared {
 pub struct Connection {
     /// The peer.
     pub party: Party,
+    /// The process that the peer names.
+    pub process: ProcessId,
     /// The peer's TLS key. Later, another replica may have the same number.
     pub tls_key: PublicKey,
     /// The peer's address.
@@ -120,8 +125,10 @@ impl Endpoint {
         }
         let key = Arc::new(identity.raw_key()?);
         let materials = Materials { directory: Arc::clone(&directory), local, key };
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(|error| BadEndpoint::Randomness(error.to_string()))?;
         let shared = Shared {
-            hello: Hello::of(&directory, local),
+            hello: Hello::of(&directory, local, ProcessId(u128::from_le_bytes(random))),
             limits,
             counters: Counters::default(),
             admission: Arc::new(Admission::new(limits)),
@@ -135,6 +142,11 @@ impl Endpoint {
     /// The local member.
     pub fn party(&self) -> Party {
         self.shared.hello.party
+    }
+
+    /// The random id that all connections of this endpoint name (CL-2).
+    pub fn process(&self) -> ProcessId {
+        self.shared.hello.process
     }
 
     /// The members of the cluster.
@@ -238,19 +250,20 @@ impl Endpoint {
         let written = writer.write(&[hello]).await;
         let answer: HelloResponse = first_message(&mut reader).await?;
         written.map_err(failed)?;
-        match answer {
+        let process = match answer {
             HelloResponse::Welcome(hello) => {
                 let version = self.shared.directory.protocol_version();
                 self.shared.hello.check(&hello, party, version)?;
+                hello.process
             }
             HelloResponse::Refused(_, reason) => {
                 return Err(Refusal::RefusedByPeer(sanitize(&reason)));
             }
-        }
+        };
         // No idle timeout: a replica may have nothing to send to peers that dialed it. TCP detects
         // a dead peer. No frame limit: the answer to a status query is not a protocol message.
         reader.admit(wire::MAX_BYTES, None, None);
-        Ok(Connection { party, tls_key, address, reader, writer })
+        Ok(Connection { party, process, tls_key, address, reader, writer })
     }
 }
 

@@ -5,7 +5,7 @@ use crate::directory::{Directory, Party};
 use crate::refusal::Refusal;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey};
-use quorate_core::types::Digest;
+use quorate_core::types::{Digest, ProcessId};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::genesis::PROTOCOL_VERSIONS;
 
@@ -71,6 +71,8 @@ pub(crate) struct Hello {
     pub versions: List<u16>,
     pub cluster: ClusterId,
     pub party: Party,
+    /// Distinguishes the processes of a client (CL-2).
+    pub process: ProcessId,
     pub fingerprints: Fingerprints,
 }
 
@@ -105,11 +107,12 @@ pub(crate) fn sanitize(text: &[u8]) -> String {
 }
 
 impl Hello {
-    pub fn of(directory: &Directory, party: Party) -> Hello {
+    pub fn of(directory: &Directory, party: Party, process: ProcessId) -> Hello {
         Hello {
             versions: PROTOCOL_VERSIONS.to_vec().into(),
             cluster: directory.cluster(),
             party,
+            process,
             fingerprints: Fingerprints::of(directory),
         }
     }

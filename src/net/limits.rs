@@ -16,7 +16,7 @@ pub struct Limits {
     pub max_handshakes_per_address: usize,
     /// Maximum connections of all clients. Replicas are not counted.
     pub max_client_connections: usize,
-    /// Maximum connections per client.
+    /// Maximum connections per client. Each process needs one.
     pub max_connections_per_client: usize,
     /// Maximum new connections per second of one replica; bursts of four seconds' worth are
     /// allowed.
@@ -43,9 +43,9 @@ impl Default for Limits {
             max_handshakes: 256,
             max_handshakes_per_address: 64,
             max_client_connections: 1024,
-            max_connections_per_client: 32,
+            max_connections_per_client: 128,
             max_replica_connections_per_second: 10,
-            max_client_connections_per_second: 100,
+            max_client_connections_per_second: 128,
             replica_idle_timeout: Duration::from_secs(10),
             client_keepalive: Duration::from_secs(30),
             message_timeout: Duration::from_secs(10),

@@ -1,17 +1,16 @@
 //! The worker thread for expensive answers, which would block the event loop.
 //!
-//! Each recipient has a bounded queue. Every second answer goes to a replica, so that many clients
+//! Each recipient, a replica or one process of a client, has a bounded queue. Every second answer goes to a replica, so that many clients
 //! cannot delay a replica that catches up. Within both groups, recipients take turns. The thread
 //! makes one answer at a time and charges its cost to the recipient's budget. A recipient that is
 //! over its budget, or reads too slowly, waits while the others are served.
 
 use super::budget::{Budgets, cost_of_message};
+use super::event::party_of;
 use super::interceptor::Interceptor;
 use super::outboxes::Outboxes;
 use quorate_core::sync::{Mutex, ignore_poison};
-use quorate_message::Author;
-use quorate_net::Party;
-use quorate_replica::DeferredAnswer;
+use quorate_replica::{DeferredAnswer, Remote};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Condvar};
@@ -40,9 +39,9 @@ struct Worker {
 }
 
 struct Queues<T> {
-    waiting: BTreeMap<Party, VecDeque<(Instant, T)>>,
+    waiting: BTreeMap<Remote, VecDeque<(Instant, T)>>,
     /// Recipients with waiting answers, in the order of their turns.
-    turns: VecDeque<Party>,
+    turns: VecDeque<Remote>,
     /// Whether the last answer went to a client.
     was_client: bool,
     is_closed: bool,
@@ -64,11 +63,7 @@ impl AnswerWorker {
 
     /// Queues an answer, unless too many wait for the same recipient.
     pub(super) fn submit(&self, answer: DeferredAnswer) {
-        let party = match answer.to() {
-            Author::Replica(id) => Party::Replica(id),
-            Author::Client(id) => Party::Client(id),
-        };
-        self.0.queues.lock().put(party, answer, Instant::now());
+        self.0.queues.lock().put(answer.to(), answer, Instant::now());
         self.0.changed.notify_one();
     }
 }
@@ -82,27 +77,27 @@ impl Drop for AnswerWorker {
 
 impl Worker {
     fn run(&self) {
-        while let Some((party, answer)) = self.next() {
-            if matches!(party, Party::Client(id) if !self.outboxes.has_client(id)) {
+        while let Some((to, answer)) = self.next() {
+            if matches!(to, Remote::Client(id) if !self.outboxes.is_connected(id)) {
                 continue;
             }
             let mut sent = 0;
             let mut send = |message| sent += self.outboxes.send(message);
-            self.budgets.measure(party.into(), || {
+            self.budgets.measure(party_of(to).into(), || {
                 for message in answer.make() {
                     self.interceptor.on_send(message, &mut send);
                 }
             });
-            self.budgets.charge(party.into(), cost_of_message(sent));
+            self.budgets.charge(party_of(to).into(), cost_of_message(sent));
         }
     }
 
     /// Waits for an answer whose recipient is ready. None when the node stops.
-    fn next(&self) -> Option<(Party, DeferredAnswer)> {
+    fn next(&self) -> Option<(Remote, DeferredAnswer)> {
         let mut queues = self.queues.lock();
         while !queues.is_closed {
             let old = queues.take_old(Instant::now());
-            let next = queues.take(|party| self.is_ready(party));
+            let next = queues.take(|to| self.is_ready(to));
             if next.is_some() || !old.is_empty() {
                 // Old answers are freed without the lock, which the event loop needs.
                 drop(queues);
@@ -124,8 +119,8 @@ impl Worker {
     }
 
     /// Whether a recipient is within its budget and reads fast enough.
-    fn is_ready(&self, party: Party) -> bool {
-        !self.outboxes.is_busy(party) && self.budgets.excess(party.into()).is_zero()
+    fn is_ready(&self, to: Remote) -> bool {
+        !self.outboxes.is_busy(to) && self.budgets.excess(party_of(to).into()).is_zero()
     }
 }
 
@@ -136,32 +131,32 @@ impl<T> Queues<T> {
     }
 
     /// Adds an answer, unless too many wait for the same recipient.
-    fn put(&mut self, party: Party, answer: T, now: Instant) {
-        let queue = self.waiting.entry(party).or_default();
+    fn put(&mut self, to: Remote, answer: T, now: Instant) {
+        let queue = self.waiting.entry(to).or_default();
         if queue.len() >= MAX_WAITING {
             return;
         }
         queue.push_back((now, answer));
         if queue.len() == 1 {
-            self.turns.push_back(party);
+            self.turns.push_back(to);
         }
     }
 
     /// Takes the next answer for a recipient that is ready. Prefers replicas after a client's
     /// answer, and clients after a replica's.
-    fn take(&mut self, is_ready: impl Fn(Party) -> bool) -> Option<(Party, T)> {
-        let ready = self.turns.iter().enumerate().filter(|(_, party)| is_ready(**party));
-        let (place, _) = ready.min_by_key(|(_, party)| is_client(**party) == self.was_client)?;
-        let party = self.turns.remove(place)?;
-        self.was_client = is_client(party);
-        let queue = self.waiting.get_mut(&party).expect("a recipient with a turn has a queue");
+    fn take(&mut self, is_ready: impl Fn(Remote) -> bool) -> Option<(Remote, T)> {
+        let ready = self.turns.iter().enumerate().filter(|(_, to)| is_ready(**to));
+        let (place, _) = ready.min_by_key(|(_, to)| is_client(**to) == self.was_client)?;
+        let to = self.turns.remove(place)?;
+        self.was_client = is_client(to);
+        let queue = self.waiting.get_mut(&to).expect("a recipient with a turn has a queue");
         let (_, answer) = queue.pop_front().expect("no queue is empty");
         if queue.is_empty() {
-            self.waiting.remove(&party);
+            self.waiting.remove(&to);
         } else {
-            self.turns.push_back(party);
+            self.turns.push_back(to);
         }
-        Some((party, answer))
+        Some((to, answer))
     }
 
     /// Takes the answers that have waited too long.
@@ -173,34 +168,34 @@ impl<T> Queues<T> {
             }
             !queue.is_empty()
         });
-        self.turns.retain(|party| self.waiting.contains_key(party));
+        self.turns.retain(|to| self.waiting.contains_key(to));
         old
     }
 }
 
-fn is_client(party: Party) -> bool {
-    matches!(party, Party::Client(_))
+fn is_client(to: Remote) -> bool {
+    matches!(to, Remote::Client(_))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::types::{ClientId, ReplicaId};
+    use quorate_core::types::{ClientId, ClientProcess, ProcessId, ReplicaId};
 
-    const PEER: Party = Party::Replica(ReplicaId(1));
+    const PEER: Remote = Remote::Replica(ReplicaId(1));
 
-    fn client(id: u32) -> Party {
-        Party::Client(ClientId(id))
+    fn client(id: u32) -> Remote {
+        Remote::Client(ClientProcess { client: ClientId(id), process: ProcessId(0) })
     }
 
     /// X6
     #[test]
     fn replicas_get_every_second_answer_among_many_clients() {
         let (mut queues, now) = (Queues::new(), Instant::now());
-        (0..3).flat_map(|id| [client(id); 2]).for_each(|party| queues.put(party, (), now));
+        (0..3).flat_map(|id| [client(id); 2]).for_each(|to| queues.put(to, (), now));
         (0..3).for_each(|_| queues.put(PEER, (), now));
-        let mut next = || queues.take(|party| party != client(1)).map(|(party, ())| party);
-        let taken: Vec<Party> = std::iter::from_fn(&mut next).collect();
+        let mut next = || queues.take(|to| to != client(1)).map(|(to, ())| to);
+        let taken: Vec<Remote> = std::iter::from_fn(&mut next).collect();
         let [first, last] = [client(0), client(2)];
         assert_eq!(taken, [first, PEER, last, PEER, first, PEER, last]);
     }

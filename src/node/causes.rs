@@ -65,8 +65,6 @@ pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
         Reject::NotHere => (Normal, "not_available"),
         Reject::NotReady => (Normal, "not_ready"),
         Reject::UnknownClient => (Normal, "unknown_client"),
-        // A replica that is behind sees a correct client ahead of its window.
-        Reject::BeyondWindow => (Normal, "beyond_client_window"),
         Reject::Acknowledged => (Normal, "acknowledged"),
         Reject::WrongNonce => (Normal, "wrong_nonce"),
         Reject::OldCertificate => (Normal, "old_certificate"),

@@ -7,7 +7,7 @@
 //!
 //! The connection decides how a message is decoded: as a replica's, or as a client's. A message
 //! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
-//! only counted. A new connection of a party replaces the earlier one.
+//! only counted. A new connection of a replica, or of a process of a client, replaces the earlier one.
 
 use super::Published;
 use super::budget::{Budgets, cost_of_message, cost_of_reading, cost_of_signatures};
@@ -19,7 +19,7 @@ use super::outboxes::Outboxes;
 use super::report;
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_core::types::{ClientId, ClientProcess, ReplicaId, Span};
 use quorate_message::{PeerMessage, Reject, UnverifiedMessage};
 use quorate_net::client_query::ClientQuery;
 use quorate_net::refusal::Counters;
@@ -27,6 +27,7 @@ use quorate_net::status::ClientsStatus;
 use quorate_net::{
     Acceptor, Connection, Directory, FrameError, FrameReader, FrameWriter, Outbox, Party,
 };
+use quorate_replica::Remote;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -68,7 +69,7 @@ enum CloseReason {
     BadSignature,
     #[error("writing failed: {0}")]
     Write(#[from] std::io::Error),
-    #[error("a newer connection replaced it")]
+    #[error("a newer connection replaced it, or its client reads too slowly")]
     Replaced,
     #[error("the replica or client was removed, or has another key")]
     Removed,
@@ -120,13 +121,16 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
 }
 
 async fn serve(connection: Connection, context: ConnectionContext) {
-    let Connection { party, tls_key, address, mut reader, writer } = connection;
+    let Connection { party, process, tls_key, address, mut reader, writer } = connection;
     tracing::debug!(%party, %address, "accepted a connection");
     let mut bad_signatures = context.budgets.bad_signatures(party);
     let serving = async {
         match party {
             Party::Replica(id) => context.serve_peer(id, tls_key, &mut reader).await,
-            Party::Client(id) => context.serve_client(id, tls_key, &mut reader, writer).await,
+            Party::Client(client) => {
+                let from = ClientProcess { client, process };
+                context.serve_client(from, tls_key, &mut reader, writer).await
+            }
         }
     };
     let Err(reason) = tokio::select! {
@@ -170,7 +174,7 @@ impl ConnectionContext {
                 self.on_relayed_request(id, frame).await?;
                 continue;
             }
-            match self.check(source, frame).await {
+            match self.check(source, Remote::Replica(id), frame).await {
                 Ok((event, weight)) => self.inbox.put(source, event, weight).await?,
                 Err(reject) => self.on_rejected(source, reject)?,
             }
@@ -183,7 +187,7 @@ impl ConnectionContext {
         self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
         let source = Source::Relayed(from);
         let is_accepted = self.budgets.excess(source).is_zero()
-            && match self.check(source, frame).await {
+            && match self.check(source, Remote::Replica(from), frame).await {
                 Ok((event, weight)) => self.inbox.try_put(source, event, weight)?,
                 Err(reject) => return self.on_rejected(source, reject),
             };
@@ -195,19 +199,20 @@ impl ConnectionContext {
 
     async fn serve_client(
         &self,
-        id: ClientId,
+        from: ClientProcess,
         tls_key: PublicKey,
         reader: &mut FrameReader,
         writer: FrameWriter,
     ) -> Result<Never, CloseReason> {
+        let id = from.client;
         let first = self.next_client_frame(id, tls_key, reader).await?;
         if let Some(query) = ClientQuery::decode(&first) {
             return self.answer_queries(id, tls_key, query, reader, writer).await;
         }
-        let (outbox, replaced) = self.outboxes.open(id);
-        let open = OpenOutbox { id, outbox, outboxes: &self.outboxes };
+        let (outbox, replaced) = self.outboxes.open(from);
+        let open = OpenOutbox { id: from, outbox, outboxes: &self.outboxes };
         tokio::select! {
-            result = self.read_client(id, tls_key, first, reader) => result,
+            result = self.read_client(from, tls_key, first, reader) => result,
             result = write(&open.outbox, writer) => result,
             _ = replaced => Err(CloseReason::Replaced),
         }
@@ -239,18 +244,18 @@ impl ConnectionContext {
 
     async fn read_client(
         &self,
-        id: ClientId,
+        from: ClientProcess,
         tls_key: PublicKey,
         first: Bytes,
         reader: &mut FrameReader,
     ) -> Result<Never, CloseReason> {
-        let (source, mut frame) = (Source::Client(id), first);
+        let (source, mut frame) = (Source::Client(from.client), first);
         loop {
-            match self.check(source, frame).await {
+            match self.check(source, Remote::Client(from), frame).await {
                 Ok((event, weight)) => self.inbox.put(source, event, weight).await?,
                 Err(reject) => self.on_rejected(source, reject)?,
             }
-            frame = self.next_client_frame(id, tls_key, reader).await?;
+            frame = self.next_client_frame(from.client, tls_key, reader).await?;
         }
     }
 
@@ -290,7 +295,12 @@ impl ConnectionContext {
 
     /// Decodes a message, checks it and charges its sender. The signatures of a small message are
     /// left to the event loop, which checks them together with others.
-    async fn check(&self, from: Source, frame: Bytes) -> Result<(Event, Weight), Reject> {
+    async fn check(
+        &self,
+        from: Source,
+        sender: Remote,
+        frame: Bytes,
+    ) -> Result<(Event, Weight), Reject> {
         let (bytes, party) = (frame.len(), from.party());
         self.budgets.charge(from, cost_of_message(bytes));
         let verifier = self.verifier.get();
@@ -309,7 +319,7 @@ impl ConnectionContext {
             let work = cost_of_signatures(message.signatures()).plus(question);
             self.budgets.charge(from, work);
             let work = cost_of_message(0).plus(work);
-            return Ok((Event::Unverified(party, message), Weight { bytes, work }));
+            return Ok((Event::Unverified(sender, message), Weight { bytes, work }));
         }
         let (verifier, budgets) = (self.verifier.get(), Arc::clone(&self.budgets));
         let verify = move || {
@@ -321,7 +331,7 @@ impl ConnectionContext {
             verdict
         };
         let verified = self.run_long_work(from, verify).await?;
-        Ok((Event::Verified(party, verified), Weight { bytes, work: cost_of_message(0) }))
+        Ok((Event::Verified(sender, verified), Weight { bytes, work: cost_of_message(0) }))
     }
 
     /// Runs work on another thread and charges the sender for it. At most one piece of work runs
@@ -357,7 +367,7 @@ async fn write(outbox: &Outbox, mut writer: FrameWriter) -> Result<Never, CloseR
 
 /// Closes a client's outbox when the connection ends.
 struct OpenOutbox<'a> {
-    id: ClientId,
+    id: ClientProcess,
     outbox: Arc<Outbox>,
     outboxes: &'a Outboxes,
 }

@@ -3,14 +3,15 @@
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{BatchVerdict, Received, UnverifiedMessage};
 use quorate_net::Party;
+use quorate_replica::Remote;
 use quorate_storage::StorageError;
 
 /// An event for the event loop.
 pub(super) enum Event {
     /// A message whose signatures are not checked yet.
-    Unverified(Party, UnverifiedMessage),
+    Unverified(Remote, UnverifiedMessage),
     /// A message with valid signatures.
-    Verified(Party, Received),
+    Verified(Remote, Received),
     /// The connection from a peer has closed, after all of its messages.
     Disconnected(ReplicaId),
     /// The node will stop soon.
@@ -21,4 +22,12 @@ pub(super) enum Event {
     StateSaved(Result<(Seq, Digest), StorageError>),
     /// The vote reservation up to this number is on disk.
     VotesReserved(View, Seq),
+}
+
+/// The replica or client that pays for the work of a connection.
+pub(super) fn party_of(remote: Remote) -> Party {
+    match remote {
+        Remote::Replica(id) => Party::Replica(id),
+        Remote::Client(process) => Party::Client(process.client),
+    }
 }

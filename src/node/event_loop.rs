@@ -10,7 +10,7 @@ use super::budget::{Budgets, cost_of_bytes, cost_of_message, cost_of_signatures}
 use super::check_worker::CheckWorker;
 use super::clock::Clock;
 use super::current_verifier::CurrentVerifier;
-use super::event::Event;
+use super::event::{Event, party_of};
 use super::first_key::FirstKey;
 use super::inbox::{Inbox, Source};
 use super::interceptor::Interceptor;
@@ -24,7 +24,9 @@ use quorate_core::wire;
 use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
 use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
 use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
-use quorate_replica::{Durable, Effects, Input, Notice, Outgoing, Participation, Record, Replica};
+use quorate_replica::{
+    Durable, Effects, Input, Notice, Outgoing, Participation, Record, Remote, Replica,
+};
 use quorate_storage::{Storage, StorageError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,13 +58,13 @@ enum VerifiedEvent {
     StateSaved(Result<(Seq, Digest), StorageError>),
 }
 
-fn input(from: Party, message: Received) -> VerifiedEvent {
+fn input(from: Remote, message: Received) -> VerifiedEvent {
     VerifiedEvent::Input(match (from, message) {
-        (Party::Replica(from), Received::Peer(epoch, message)) => {
+        (Remote::Replica(from), Received::Peer(epoch, message)) => {
             Input::Peer { from, epoch, message }
         }
-        (Party::Client(from), Received::Client(message)) => Input::Client { from, message },
-        (Party::Replica(_), Received::Client(_)) | (Party::Client(_), Received::Peer(..)) => {
+        (Remote::Client(from), Received::Client(message)) => Input::Client { from, message },
+        (Remote::Replica(_), Received::Client(_)) | (Remote::Client(_), Received::Peer(..)) => {
             unreachable!("connections decode messages by the kind of their sender")
         }
     })
@@ -245,8 +247,8 @@ impl EventLoop {
             match verdict {
                 Ok(message) => verified.push(input(from, message)),
                 Err(reject) => {
-                    self.metrics.count_rejected(from.into(), reject);
-                    forgers.insert(from);
+                    self.metrics.count_rejected(party_of(from).into(), reject);
+                    forgers.insert(party_of(from));
                 }
             }
         }
@@ -410,11 +412,11 @@ impl EventLoop {
                     self.budgets.charge_forwarding(request.body.client, cost);
                 }
             }
-            Outgoing::Client(client, _) if !self.outboxes.has_client(*client) => return,
-            Outgoing::Client(client, message) => {
+            Outgoing::Client(to, _) if !self.outboxes.is_connected(*to) => return,
+            Outgoing::Client(to, message) => {
                 let cost = cost_of_bytes(message.result_bytes());
                 if cost > Span::ZERO {
-                    self.budgets.charge(Source::Client(*client), cost);
+                    self.budgets.charge(Source::Client(to.client), cost);
                 }
             }
             Outgoing::Reserved(view, up_to) => {

@@ -11,7 +11,9 @@ pub use super::outgoing::{Outgoing, To};
 use crate::serve::deferred::DeferredAnswer;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::VotingSecret;
-use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View,
+};
 use quorate_message::{
     Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, NewView,
     PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
@@ -42,8 +44,8 @@ pub enum Input {
     },
     /// A verified message from a client.
     Client {
-        /// The client at the other end of the connection.
-        from: ClientId,
+        /// The process at the other end of the connection.
+        from: ClientProcess,
         message: VerifiedClientMessage,
     },
     /// The state with this sequence number and digest is on disk. The digest tells it from a
@@ -435,9 +437,9 @@ impl Effects {
     }
 
     /// Sends a message to a client after the sync.
-    pub(super) fn reply(&mut self, client: ClientId, message: ToClient) {
+    pub(super) fn reply(&mut self, to: ClientProcess, message: ToClient) {
         self.answer_bytes += message.result_bytes();
-        self.parts.after_sync.0.push(Outgoing::Client(client, message));
+        self.parts.after_sync.0.push(Outgoing::Client(to, message));
     }
 
     /// Adds an answer that the caller computes later.

@@ -53,6 +53,7 @@ pub use effects::{
 pub use epoch::epochs::RandomBytes;
 pub use epoch::next_epoch::NextEpoch;
 pub use epoch::start::{DiskContents, StartError, StartOptions};
+pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::executor::Agreed;
 pub use settings::Settings;
@@ -427,6 +428,6 @@ pub struct MemoryUsage {
     pub checkpoints: usize,
     /// Evidence against faulty replicas.
     pub evidence: usize,
-    /// Waiting reads and session queries; limited for each client and in total.
+    /// Waiting reads; limited for each client and in total.
     pub questions: usize,
 }

@@ -1,6 +1,6 @@
 //! Messages that the replica sends, and their recipients.
 
-use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, View};
+use quorate_core::types::{ClientProcess, Epoch, ReplicaId, Seq, View};
 use quorate_message::{PeerMessage, ToClient};
 
 /// The recipient of a message between replicas.
@@ -11,13 +11,20 @@ pub enum To {
     Peer(ReplicaId),
 }
 
+/// The other end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Remote {
+    Replica(ReplicaId),
+    Client(ClientProcess),
+}
+
 /// A message to send. The network may lose or reorder it (M-6).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outgoing {
     /// To one or all other replicas in this epoch.
     Peer(To, Epoch, Box<PeerMessage>),
-    /// To a client, if it is connected.
-    Client(ClientId, ToClient),
+    /// To a process of a client, if it is connected.
+    Client(ClientProcess, ToClient),
     /// To this replica itself, as [`super::Input::Reserved`], once the reservation is on disk.
     Reserved(View, Seq),
 }

@@ -2,8 +2,9 @@
 
 use crate::adapter::{decode_result, encode_operation, encode_query, into_raw};
 use crate::{Service, ServiceError};
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
-    ClientId, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
+    ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
 };
 use quorate_state::{ClientRecord, ExecutionOutcome, Limits, Moment, RequestRef, State};
 use serde::de::DeserializeOwned;
@@ -39,10 +40,11 @@ impl<S: Service> Harness<S> {
         operation: &S::Operation,
     ) -> Result<Result<S::Output, S::Error>, ServiceError> {
         let (client, at) = (self.admit(client), self.next_batch());
-        let acknowledged = self.state.highest(client);
+        let acknowledged = RequestNumber(at.seq.0);
         let request = RequestRef {
             client,
-            session: SessionId(0),
+            key: PublicKey([0; 32]),
+            session: SessionId::first(ProcessId(0)),
             first: RequestNumber(acknowledged.0 + 1),
             acknowledged,
             operations: &[encode_operation::<S>(operation)?],

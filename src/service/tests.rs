@@ -2,10 +2,11 @@
 
 use crate::internal::{decode_result, encode_operation, encode_query, into_raw};
 use crate::*;
-use quorate_core::types::{ClientId, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_state::{
-    ClientRecord, ExecutionOutcome, Limits, Moment, RequestRef, Right, Rights, State,
+    ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, RequestRef, Right, Rights, State,
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -77,11 +78,14 @@ fn new_state() -> State {
 
 /// Orders any bytes, as a malicious client can.
 fn order(state: &mut State, request: Blob) -> Blob {
-    let acknowledged = state.highest(CLIENT);
+    let (key, session) = (PublicKey([0; 32]), SessionId::first(ProcessId(0)));
+    let is_open = |number: &u64| {
+        state.status(CLIENT, session, RequestNumber(number + 1)) == NumberStatus::Open
+    };
+    let acknowledged = RequestNumber((0..u64::MAX).find(is_open).expect("a free number"));
     let first = RequestNumber(acknowledged.0 + 1);
     let operations = &[request];
-    let request =
-        RequestRef { client: CLIENT, session: SessionId(0), first, acknowledged, operations };
+    let request = RequestRef { client: CLIENT, key, session, first, acknowledged, operations };
     match state
         .execute(&Moment { seq: Seq(first.0), time: Timestamp(0) }, request)
         .remove(0)

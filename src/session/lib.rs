@@ -32,13 +32,12 @@
 //!
 //! # Refused operations
 //!
-//! - *No room* (the window or the stored results are full): the session signs the operation
+//! - *No room* (the stored results are full): the session signs the operation
 //!   again under the same number, with a newer acknowledgement. A new number could execute it
 //!   twice, because the old signed request still exists. A bundle refused half-way is executed
 //!   in several pieces, in order, perhaps with other operations in between.
-//! - *Number used by another session* (CL-2, CL-3): if other sessions used all numbers of a
-//!   bundle, the session submits it again under new numbers. If they used only some, the caller
-//!   gets [`TicketOutcome::Superseded`] with the outcome of each operation.
+//! - *Session expired* (CL-13): all sent operations have an unknown outcome, and are never signed again.
+//!   The others continue in a new session.
 //! - *Client not listed*: the outcome is unknown, because the operation may have been executed
 //!   before the client was removed. The wait ends at once. So it does when `Q` replicas send
 //!   the same [refusal](quorate_message::ToClient::Refused); fewer may be behind or faulty.
@@ -58,13 +57,13 @@
 //! of epoch 0 from the genesis, and follows the proofs of later epochs (EP-9). Saved receipts and
 //! proofs contain these epoch proofs.
 //!
-//! # Numbers
+//! # Sessions
 //!
-//! A session uses consecutive numbers, up to `client_window` above the acknowledged one. It
-//! acknowledges all numbers below the lowest open one, but at most a window above the highest
-//! executed one (CL-4). A session that lost its numbers asks the replicas (CL-9, see
-//! [`resume`]).
+//! A [`Session`] stands for one process, and stores nothing on disk. Before its first request, after an
+//! expiry and after an idle time, it asks the replicas for the `born` of a new session (CL-16). Its numbers
+//! continue across sessions. It sends up to `client_window` numbers above the lowest open one (CL-4).
 
+mod birth;
 mod confirmation;
 pub mod epoch_proofs;
 mod epochs;
@@ -76,7 +75,6 @@ mod reads;
 pub mod receipt;
 mod receipt_collection;
 pub mod requests;
-pub mod resume;
 mod retry;
 mod session;
 mod settings;
@@ -88,13 +86,13 @@ mod views;
 mod tests;
 
 pub use outcome::{
-    Done, Freshness, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReceiptFailure,
-    Recipient, ReplicaResponses, SubmitError, Ticket, TicketOutcome,
+    Done, Freshness, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient,
+    ReplicaResponses, SubmitError, Ticket, TicketOutcome,
 };
 pub use output::MAX_OUTGOING;
 pub use proved::{InvalidProof, ProvedAnswer, SavedProof};
 pub use reads::{MAX_READS, Query};
 pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
-pub use session::{MAX_OUTCOMES, Session, Setup, Start};
+pub use session::{MAX_OUTCOMES, Session, Setup};
 pub use settings::Settings;

@@ -2,14 +2,14 @@
 
 use super::proved::ProvedAnswer;
 use super::receipt::Receipt;
-use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq, Timestamp};
+use quorate_core::types::{ReplicaId, RequestNumber, Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_state::Refusal;
 
 /// Identifies a bundle or a read. Its outcomes are reported with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ticket {
-    /// A bundle, with the first and last number that its operations got first.
+    /// A bundle, with the first and last number of its operations.
     Submitted(RequestNumber, RequestNumber),
     /// A quorum read, with its own number.
     Read(RequestNumber),
@@ -42,32 +42,13 @@ pub enum TicketOutcome {
         /// executed either way.
         receipts: Result<Vec<Receipt>, ReceiptFailure>,
     },
-    /// At least one operation was ordered and refused, and had no effect.
-    ///
-    /// Either a limit differs from the genesis, or the session counts wrongly. The session gives
-    /// up the number: after its next request is executed, the operation can never be executed.
-    Refused {
-        /// Why the first refused operation was refused.
-        reason: Refusal,
-        /// The outcome of each operation, in order.
-        outcomes: Vec<OperationOutcome>,
-    },
-    /// Another session used at least one of the numbers (CL-2).
-    ///
-    /// The operations submitted under those numbers will never be executed. If this concerns
-    /// the whole bundle, the session submits it again under new numbers, and reports this
-    /// outcome only after the caller's deadline.
-    Superseded {
-        /// The outcome of each operation, in order.
-        outcomes: Vec<OperationOutcome>,
-    },
     /// The operations may have been executed, or may still be. Do not treat this as a failure.
     Unknown {
         /// Why the replicas last refused the request; `None` if only the deadline passed.
         declined: Option<Refusal>,
     },
-    /// The window was full until the deadline. Nothing was signed, so the operations will never
-    /// be executed.
+    /// The window was full until the deadline, or too few replicas responded to start a session. Nothing
+    /// was signed, so the operations will never be executed.
     NotSent,
     /// The answer to a read.
     Read(ReadResponse),
@@ -109,27 +90,12 @@ pub enum ReceiptFailure {
     /// The replicas had to delete results of the bundle to make room for the rest of it.
     #[error(
         "the operations were executed, but there are no receipts: the results need more room than \
-         the cluster stores for a client; submit smaller bundles"
+         the cluster stores for a session; submit smaller bundles"
     )]
     NoRoom,
-}
-
-/// The outcome of one operation of a bundle.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OperationOutcome {
-    /// It was executed.
-    Done(Done),
-    /// It was ordered and refused.
-    Refused(Refusal),
-    /// Another session's operation was executed under its number. It will never be executed.
-    Superseded {
-        /// The number.
-        number: RequestNumber,
-        /// The digest of the other operation and its session.
-        executed: Digest,
-        /// The result of the other operation.
-        done: Done,
-    },
+    /// The replicas deleted the results before they had signed them.
+    #[error("the operations were executed, but there are no receipts: {}", Refusal::Expired)]
+    Expired,
 }
 
 /// The answer to a read.
@@ -195,15 +161,9 @@ pub enum ReadFailure {
     /// Too few replicas answered before the deadline.
     #[error("too few replicas answered in time; check that the replicas are running and reachable")]
     TimedOut,
-    /// The read was ordered and refused.
-    #[error("the cluster refused the read: {0}")]
-    Refused(Refusal),
-    /// The replicas do not accept requests of this client.
-    #[error("the replicas do not accept requests of this client: {0}")]
+    /// The read had to be ordered, and the replicas refused the request.
+    #[error("the replicas refused the read: {0}")]
     Declined(Refusal),
-    /// The client has used all request numbers, so the read could not be ordered.
-    #[error("the client has used all request numbers; use another client identity")]
-    NumbersEnd,
     /// No replica has a proof.
     #[error(
         "no replica has a proof: a new cluster has none before its first stable checkpoint, after \
@@ -297,13 +257,4 @@ pub enum SubmitError {
     /// The service has no proofs for this operation.
     #[error("the service cannot prove this operation; use a quorum read")]
     NoSuchProof,
-    /// The session is still asking the replicas for its numbers (CL-9).
-    #[error(
-        "the session does not know its request numbers yet; check that a quorum of replicas is \
-         running"
-    )]
-    Resuming,
-    /// The client has used all request numbers.
-    #[error("the client has used all request numbers; use another client identity")]
-    NumbersEnd,
 }

@@ -4,14 +4,14 @@
 //! genesis is enough to verify it, offline and years later: at most `f` of the `Q` are faulty.
 //! The replicas signed in one epoch. The epoch proofs from epoch 0 prove their keys (EP-9).
 //!
-//! It proves that the operation was executed as this client, under its number, at this place in the
+//! It proves that the operation was executed as this client, under its session and number, at this place in the
 //! order, with this result. It does not prove the time, nor that nothing changed later. The result
 //! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
 
 use super::epoch_proofs::verifier_after;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
 
@@ -101,9 +101,8 @@ pub enum ReceiptFormatError {
 
 /// The key that signed the request in a receipt, and how it relates to the genesis.
 ///
-/// The replicas' signatures do not cover the key. Managers and administrators can replace a client's
-/// keys (CM-3), and anybody can sign a copy of a request. So the key only shows that its holder signed
-/// the operation, and only a [`SigningKey::Listed`] one identifies the client.
+/// The key was one of the client's when the operation was executed. Managers and administrators can replace
+/// a client's keys (CM-3), so only a [`SigningKey::Listed`] one identifies the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SigningKey {
     /// The genesis lists this key for the client.
@@ -125,7 +124,9 @@ pub struct ProvedOperation {
     pub client: ClientId,
     /// The key that signed the request.
     pub key: SigningKey,
-    /// The client's number for the operation.
+    /// The session of the process that sent the operation.
+    pub session: SessionId,
+    /// The process's number for the operation.
     pub number: RequestNumber,
     /// The sequence number of the batch that executed it.
     pub seq: Seq,
@@ -171,7 +172,7 @@ pub enum InvalidReceipt {
     /// The replicas certified a number that the request does not have.
     #[error("the replicas signed for number {0}, but the request has no operation with it")]
     OtherNumber(RequestNumber),
-    /// The replicas certified another operation.
+    /// The replicas certified another operation, session or key.
     #[error("another operation than the one in the request was executed under number {0}")]
     OtherOperation(RequestNumber),
     /// The replicas certified another result.
@@ -198,7 +199,7 @@ pub fn verify<S: Scheme>(
     }
     let number = certificate.number();
     let operation = operation(&request.body, number).ok_or(InvalidReceipt::OtherNumber(number))?;
-    if request.body.session.digest_of(operation) != certificate.operation() {
+    if request.body.digest_of(operation) != certificate.operation() {
         return Err(InvalidReceipt::OtherOperation(number));
     }
     if Digest::of(result) != certificate.result() {
@@ -218,6 +219,7 @@ pub fn verify<S: Scheme>(
         epoch: epoch.number(),
         client: certified_for,
         key,
+        session: request.body.session,
         number,
         seq: certificate.seq(),
         operation: operation.clone(),

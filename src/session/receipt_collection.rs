@@ -118,13 +118,13 @@ impl ReceiptCollector {
             .zip(&bundle.done)
             .map(|(operation, done)| Expected {
                 seq: done.seq,
-                operation: session.digest_of(operation),
+                operation: bundle.request.body.digest_of(operation),
                 result: Digest::of(&done.result),
                 signed: BTreeMap::new(),
             })
             .collect();
         for (number, _) in numbered(first, &expected) {
-            out.send(Recipient::All, ClientMessage::Receipt(number));
+            out.send(Recipient::All, ClientMessage::Receipt(session, number));
         }
         let pause = self.settings.retry_interval;
         let (retry_at, early_retry) = (now.plus(pause), EarlyRetry::NotDue);
@@ -209,6 +209,16 @@ impl ReceiptCollector {
         first.map(|(first, _)| *first).is_some_and(|first| self.close(first).is_some())
     }
 
+    /// Gives up all receipts, because the session has expired.
+    pub(super) fn expire(&mut self, out: &mut Output) {
+        for (first, pending) in std::mem::take(&mut self.pending) {
+            self.closed.push(first);
+            let ExecutedBundle { ticket, done, .. } = pending.bundle;
+            let receipts = Err(ReceiptFailure::Expired);
+            out.report(ticket, TicketOutcome::Receipted { done, receipts });
+        }
+    }
+
     fn close(&mut self, first: RequestNumber) -> Option<Pending> {
         let pending = self.pending.remove(&first)?;
         self.closed.push(first);
@@ -216,7 +226,10 @@ impl ReceiptCollector {
     }
 
     /// Gives up receipts at the caller's deadline, and repeats due questions.
-    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
+    ///
+    /// If the session may have expired, asks the replicas that have signed, too: the others may be too few to
+    /// confirm the expiry.
+    pub(super) fn on_tick(&mut self, now: Instant, may_be_expired: bool, out: &mut Output) {
         let late: Vec<RequestNumber> = self
             .pending
             .iter()
@@ -243,9 +256,11 @@ impl ReceiptCollector {
                 if expected.signed.len() >= needed {
                     continue;
                 }
-                let is_missing = |replica: &ReplicaId| !expected.signed.contains_key(replica);
+                let is_missing =
+                    |replica: &ReplicaId| may_be_expired || !expected.signed.contains_key(replica);
+                let question = ClientMessage::Receipt(pending.bundle.request.body.session, number);
                 for replica in self.committee.replicas().filter(is_missing) {
-                    out.send(Recipient::One(replica), ClientMessage::Receipt(number));
+                    out.send(Recipient::One(replica), question.clone());
                 }
             }
         }

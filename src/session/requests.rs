@@ -1,8 +1,8 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 
 use super::outcome::{
-    Done, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient,
-    SubmitError, Ticket, TicketOutcome,
+    Done, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient, SubmitError, Ticket,
+    TicketOutcome,
 };
 use super::output::Output;
 use super::receipt_collection::ExecutedBundle;
@@ -24,6 +24,9 @@ pub const MAX_WAITING_OPERATIONS: u64 = 4_096;
 /// Maximum bytes of operations that wait for room in the window.
 pub const MAX_WAITING_BYTES: u64 = 16 << 20;
 
+/// Time without a result after which a session may have been evicted (CL-16).
+const MAX_IDLE: Span = Span::seconds(2);
+
 /// The identity that signs the requests.
 pub(super) struct Author {
     pub(super) client: ClientId,
@@ -40,19 +43,9 @@ pub(super) struct Config {
     pub(super) settings: Settings,
 }
 
-/// The highest numbers of this client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Numbers {
-    /// The highest number assigned to an operation.
-    pub(super) used: RequestNumber,
-    /// The highest number known to be executed.
-    pub(super) executed: RequestNumber,
-}
-
 /// A replica's reply about one number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Report {
-    operation: Digest,
     outcome: ReportedOutcome,
     seq: Seq,
 }
@@ -81,7 +74,8 @@ impl Report {
 struct Operation {
     /// The first number of its bundle.
     bundle: RequestNumber,
-    digest: Digest,
+    /// None until the operation is signed for a session.
+    digest: Option<Digest>,
     reports: Tally<Report>,
 }
 
@@ -104,11 +98,11 @@ enum Receipts {
 struct Bundle {
     ticket: Ticket,
     operations: Vec<Blob>,
-    outcomes: Vec<Option<OperationOutcome>>,
+    outcomes: Vec<Option<Done>>,
     deadline: Instant,
     caller: Caller,
     receipts: Receipts,
-    /// `None` while the bundle waits for room in the window.
+    /// `None` while the bundle waits for a session, or for room in the window.
     sent: Option<Sent>,
     /// Replicas that refuse to queue the request, and why.
     refusals: Tally<Refusal>,
@@ -138,11 +132,12 @@ fn bytes(operations: &[Blob]) -> u64 {
 pub(super) struct Requests {
     author: Author,
     config: Config,
-    numbers: Numbers,
+    /// The highest number assigned to an operation.
+    used: RequestNumber,
     bundles: BTreeMap<RequestNumber, Bundle>,
     open: BTreeMap<RequestNumber, Operation>,
-    /// Bundles from this number on have not been sent.
-    unsent_from: RequestNumber,
+    /// The highest number that was sent. Bundles are sent in order.
+    sent_through: RequestNumber,
     /// Bundles refused for lack of room. They are signed again with a newer acknowledgement.
     without_room: BTreeSet<RequestNumber>,
     /// Bundles that must not be acknowledged before they have receipts.
@@ -152,10 +147,12 @@ pub(super) struct Requests {
     waiting_operations: u64,
     waiting_bytes: u64,
     retry_policy: RetryPolicy,
-    /// Why the replicas accept none of this session's numbers any more.
-    unusable: Option<Refusal>,
-    /// Requests of an earlier session may have numbers up to here, and be executed.
-    former_through: Option<RequestNumber>,
+    /// When the session began or last had a result. None if it must not be used again once it is idle.
+    active_at: Option<Instant>,
+    /// The lowest `born` that the next session may have.
+    min_born: Seq,
+    /// The replicas that reported an expiry in this session.
+    expiries: BTreeSet<ReplicaId>,
 }
 
 impl Requests {
@@ -163,87 +160,69 @@ impl Requests {
         Requests {
             author,
             config,
-            numbers: Numbers::default(),
+            used: RequestNumber(0),
             bundles: BTreeMap::new(),
             open: BTreeMap::new(),
-            unsent_from: RequestNumber(0),
+            sent_through: RequestNumber(0),
             without_room: BTreeSet::new(),
             awaiting_receipts: BTreeSet::new(),
             executed: Vec::new(),
             waiting_operations: 0,
             waiting_bytes: 0,
             retry_policy: RetryPolicy::default(),
-            unusable: None,
-            former_through: None,
+            active_at: None,
+            min_born: Seq::GENESIS,
+            expiries: BTreeSet::new(),
         }
     }
 
-    /// Sets the numbers to continue from. Must be called before the first request.
-    pub(super) fn continue_from(&mut self, numbers: Numbers) {
-        assert!(self.bundles.is_empty(), "numbers cannot change while requests are open");
-        self.numbers = numbers;
-        self.unsent_from = numbers.used;
+    /// Whether operations wait for a new session, because there is none or it is idle (CL-16).
+    pub(super) fn needs_session(&self, now: Instant) -> bool {
+        self.active_at.is_none_or(|active_at| now.since(active_at) >= MAX_IDLE)
+            && self.lowest_needed().is_some_and(|lowest| lowest > self.sent_through)
     }
 
-    /// Notes that requests of an earlier session may have numbers up to this one.
-    pub(super) fn expect_former_numbers(&mut self, through: RequestNumber) {
-        self.former_through = Some(through);
+    /// Signs further requests for this `born`, unless it is too low.
+    pub(super) fn begin_session(&mut self, now: Instant, born: Seq) {
+        if born >= self.min_born {
+            (self.author.session.born, self.min_born) = (born, born);
+            self.active_at = Some(now);
+            self.expiries.clear();
+        }
     }
 
-    /// Whether requests of an earlier session may have higher numbers than this session has used.
-    pub(super) fn must_skip_former_numbers(&self) -> bool {
-        self.former_through.is_some()
+    pub(super) fn mark_idle(&mut self) {
+        self.active_at = None;
     }
 
-    /// Whether a sent request has no outcome or no receipts yet, and so cannot be acknowledged.
-    fn has_sent(&self) -> bool {
-        let is_done = |first: &RequestNumber| !self.bundles.contains_key(first);
-        self.bundles.values().any(|bundle| bundle.sent.is_some())
-            || self.awaiting_receipts.iter().any(is_done)
+    /// Counts a report that the numbers up to this one have expired. Returns the number of reports.
+    pub(super) fn count_expiry(
+        &mut self,
+        from: ReplicaId,
+        number: RequestNumber,
+    ) -> Result<usize, Reject> {
+        // Replicas report the same about numbers that this process has acknowledged itself.
+        if number.min(self.sent_through) <= self.acknowledged() {
+            return Err(Reject::Acknowledged);
+        }
+        self.expiries.insert(from);
+        Ok(self.expiries.len())
     }
 
-    /// Skips all numbers that an earlier session may have used, as soon as the state accepts their
-    /// acknowledgement.
+    pub(super) fn may_be_expired(&self) -> bool {
+        !self.expiries.is_empty()
+    }
+
+    /// Gives up all sent bundles after an expiry (CL-13).
     ///
-    /// Until then, only one request is sent. The others get new numbers now, and acknowledge the former ones. So
-    /// an operation with an unknown outcome is settled once two later ones are executed.
-    fn skip_former_numbers(&mut self) {
-        if self.has_sent() {
-            return;
-        }
-        let end = self.window_above(self.acknowledged());
-        let Some(through) = self.former_through.take_if(|through| *through < end) else { return };
-        self.numbers.used = self.numbers.used.max(through);
-        let unsent = self.bundles.iter().filter(|(_, bundle)| bundle.sent.is_none());
-        let unsent: Vec<RequestNumber> = unsent.map(|(first, _)| *first).collect();
-        for bundle in unsent.into_iter().filter_map(|first| self.remove(first)).collect::<Vec<_>>()
-        {
-            self.renumber(&bundle);
-        }
-    }
-
-    /// Whether the session needs new numbers, because the replicas accept none of its own.
-    pub(super) fn are_numbers_unusable(&self) -> bool {
-        self.unusable.is_some()
-    }
-
-    /// Gives up all open requests, and continues as a new session.
-    ///
-    /// The new session may get the same numbers again while old requests are still in flight.
-    pub(super) fn restart(&mut self, session: SessionId, out: &mut Output) {
-        let Some(refusal) = self.unusable else { return };
-        let all: Vec<RequestNumber> = self.bundles.keys().copied().collect();
-        for first in all {
-            if self.bundles.get(&first).is_some_and(|bundle| bundle.sent.is_some()) {
-                self.decline(first, refusal, out);
-            } else {
-                self.stop_waiting(first, out);
-            }
+    /// They may have been executed, and another session would execute them again.
+    pub(super) fn end_session(&mut self, out: &mut Output) {
+        let sent = self.bundles.range(..=self.sent_through);
+        for first in sent.map(|(first, _)| *first).collect::<Vec<_>>() {
+            self.decline(first, Refusal::Expired, out);
             self.remove(first);
         }
-        self.awaiting_receipts.clear();
-        self.unusable = None;
-        self.author.session = session;
+        (self.active_at, self.min_born) = (None, self.author.session.born.next());
     }
 
     /// The number of reads that are being ordered.
@@ -251,16 +230,9 @@ impl Requests {
         self.bundles.values().filter(|bundle| matches!(bundle.ticket, Ticket::Read(_))).count()
     }
 
-    pub(super) fn numbers(&self) -> Numbers {
-        self.numbers
-    }
-
-    /// The number to acknowledge: all below the lowest open one, but no more than the state
-    /// accepts (CL-4).
+    /// The number to acknowledge: all below the lowest one that is still needed.
     pub(super) fn acknowledged(&self) -> RequestNumber {
-        let settled =
-            self.lowest_needed().map_or(self.numbers.used, |number| RequestNumber(number.0 - 1));
-        settled.min(self.window_above(self.numbers.executed))
+        self.lowest_needed().map_or(self.used, |number| RequestNumber(number.0 - 1))
     }
 
     /// The lowest number that still needs an outcome or a receipt.
@@ -293,17 +265,11 @@ impl Requests {
     /// Checks that a bundle fits into the window or into the queue behind it.
     pub(super) fn check_room(&self, operations: &[Blob]) -> Result<(), SubmitError> {
         let count = operations.len() as u64;
-        let fits = self.numbers.used.checked_plus(count).is_some_and(|last| {
-            self.waiting_operations == 0 && last <= self.window_above(self.acknowledged())
-        });
-        let waiting = self.waiting_operations + count;
-        // The waiting ones get new numbers, which must fit into one window.
-        let is_first = self.former_through.is_some();
-        let window = self.config.parameters.client_window;
-        let limit =
-            if is_first { window.min(MAX_WAITING_OPERATIONS) } else { MAX_WAITING_OPERATIONS };
+        let fits = self.waiting_operations == 0
+            && self.used.0 + count <= self.window_above(self.acknowledged()).0;
+        let (waiting, limit) = (self.waiting_operations + count, MAX_WAITING_OPERATIONS);
         if !fits && waiting > limit {
-            let oldest = self.lowest_needed().unwrap_or(self.numbers.used);
+            let oldest = self.lowest_needed().unwrap_or(self.used);
             return Err(SubmitError::QueueFull { waiting: self.waiting_operations, limit, oldest });
         }
         let (bytes, limit) = (self.waiting_bytes + bytes(operations), MAX_WAITING_BYTES);
@@ -320,17 +286,14 @@ impl Requests {
         operations: Vec<Blob>,
         ticket: Option<Ticket>,
         deadline: Instant,
-    ) -> Result<Ticket, SubmitError> {
+    ) -> Ticket {
         let count = operations.len() as u64;
-        let error = || SubmitError::NumbersEnd;
-        let first = self.numbers.used.next().ok_or_else(error)?;
-        let last = self.numbers.used.checked_plus(count).ok_or_else(error)?;
-        self.numbers.used = last;
+        let (first, last) = (RequestNumber(self.used.0 + 1), RequestNumber(self.used.0 + count));
+        self.used = last;
         self.waiting_operations += count;
         self.waiting_bytes += bytes(&operations);
-        for (number, operation) in (first.0..=last.0).map(RequestNumber).zip(&operations) {
-            let digest = self.author.session.digest_of(operation);
-            let operation = Operation { bundle: first, digest, reports: Tally::default() };
+        for number in (first.0..=last.0).map(RequestNumber) {
+            let operation = Operation { bundle: first, digest: None, reports: Tally::default() };
             self.open.insert(number, operation);
         }
         let ticket = ticket.unwrap_or(Ticket::Submitted(first, last));
@@ -346,7 +309,7 @@ impl Requests {
             declined: None,
         };
         self.bundles.insert(first, bundle);
-        Ok(ticket)
+        ticket
     }
 
     /// Requests receipts for the bundle queued last.
@@ -370,6 +333,7 @@ impl Requests {
         parameters: Parameters,
     ) {
         (self.config.committee, self.config.parameters) = (committee, parameters);
+        self.expiries.clear();
         self.open.values_mut().for_each(|operation| operation.reports = Tally::default());
         for bundle in self.bundles.values_mut() {
             bundle.refusals = Tally::default();
@@ -424,31 +388,24 @@ impl Requests {
     /// Signs and sends the queued bundles that fit into the window, to the primary alone.
     pub(super) fn send_queued(&mut self, now: Instant, primary: ReplicaId, out: &mut Output) {
         self.make_room();
-        self.skip_former_numbers();
         let acknowledged = self.acknowledged();
         let end = self.window_above(acknowledged);
         let settings = self.config.settings;
-        let (lowest, mut sent_through) = (self.lowest_needed(), None);
-        let is_first = self.former_through.is_some();
-        let mut must_wait = is_first && self.has_sent();
-        for (first, bundle) in self.bundles.range_mut(self.unsent_from..) {
+
+        for (first, bundle) in self.bundles.range_mut(self.sent_through..) {
             if bundle.sent.is_some() {
                 continue;
             }
-            if must_wait {
-                break;
-            }
-            must_wait = is_first;
             let count = bundle.operations.len() as u64;
             let last = first.0 + (count - 1);
             if last > end.0 {
-                // All numbers in between were abandoned, so no result will ever make room.
-                if lowest == Some(*first) && acknowledged.next() < lowest {
-                    self.unusable = Some(Refusal::BeyondWindow { last: end });
-                }
                 break;
             }
             let request = sign(&self.author, *first, acknowledged, &bundle.operations);
+            let open = self.open.range_mut(*first..).map(|(_, open)| open);
+            for (open, operation) in open.zip(&bundle.operations) {
+                open.digest = Some(request.body.digest_of(operation));
+            }
             let bytes = bundle.bytes();
             out.send(Recipient::One(primary), ClientMessage::Request(request.clone()));
             let pause = self.retry_policy.retry_delay(bytes, &settings);
@@ -456,9 +413,8 @@ impl Requests {
             bundle.sent = Some(Sent { request, asked: now, retry_at, pause });
             self.waiting_operations -= count;
             self.waiting_bytes -= bytes;
-            sent_through = Some(RequestNumber(last));
+            self.sent_through = RequestNumber(last);
         }
-        self.unsent_from = sent_through.unwrap_or(self.unsent_from);
         self.resend_without_room(now, acknowledged, out);
     }
 
@@ -515,6 +471,9 @@ impl Requests {
         let Some(operation) = self.open.get_mut(&reply.number) else {
             return Err(Reject::Unrequested);
         };
+        if operation.digest != Some(reply.operation) {
+            return Err(Reject::WrongDigest);
+        }
         let outcome = match &reply.outcome {
             ReplyOutcome::Refused(refusal) => ReportedOutcome::Refused(*refusal),
             ReplyOutcome::Executed(result) => {
@@ -524,7 +483,7 @@ impl Requests {
                 ReportedOutcome::Executed(Digest::of(result))
             }
         };
-        let report = Report { operation: reply.operation, outcome, seq: reply.seq };
+        let report = Report { outcome, seq: reply.seq };
         if operation
             .reports
             .of(from)
@@ -533,10 +492,6 @@ impl Requests {
             return Err(Reject::Duplicate);
         }
         let bundle = operation.bundle;
-        let is_ours = operation.digest == report.operation;
-        if is_ours && self.bundles.get(&bundle).is_none_or(|bundle| bundle.sent.is_none()) {
-            return Err(Reject::Unrequested);
-        }
         let matching = operation.reports.record(from, report);
         if let Some(bundle) = self.bundles.get_mut(&bundle) {
             bundle.refusals.remove(from);
@@ -545,52 +500,18 @@ impl Requests {
             return Ok(());
         }
         self.record_latency(now, bundle);
-        let Reply { number, seq, operation, outcome, .. } = reply;
-        match outcome {
+        match reply.outcome {
             ReplyOutcome::Executed(result) => {
-                self.numbers.executed = self.numbers.executed.max(number);
-                let done = Done { seq, result };
-                let outcome = if is_ours {
-                    OperationOutcome::Done(done)
-                } else {
-                    OperationOutcome::Superseded { number, executed: operation, done }
-                };
-                self.settle(number, outcome, out);
+                self.active_at = Some(now);
+                self.settle(reply.number, Done { seq: reply.seq, result }, out);
             }
-            ReplyOutcome::Refused(refusal) if is_ours => self.on_refused(number, refusal, out),
-            // Another session's operation was refused. Ours may still be executed.
-            ReplyOutcome::Refused(_) => {}
-        }
-        Ok(())
-    }
-
-    /// Handles an operation that was ordered and refused, according to `W` replicas.
-    fn on_refused(&mut self, number: RequestNumber, refusal: Refusal, out: &mut Output) {
-        let bundle = self.open.get(&number).expect("the number is open").bundle;
-        match refusal {
-            Refusal::TooMuchKept { .. } | Refusal::BeyondWindow { .. } => {
+            ReplyOutcome::Refused(refusal) => {
                 self.without_room.insert(bundle);
-                // So many numbers were abandoned without an execution that the session cannot
-                // acknowledge more. There will never be room.
-                if self.lowest_needed() == Some(number) && self.acknowledged().next() < Some(number)
-                {
-                    self.unusable = Some(refusal);
-                }
                 let bundle = self.bundles.get_mut(&bundle).expect("open operations have a bundle");
                 bundle.declined = Some(refusal);
             }
-            // The same signed request may be ordered again later, and executed.
-            Refusal::Unlisted | Refusal::Acknowledged | Refusal::AcknowledgesTooFar { .. } => {
-                self.decline(bundle, refusal, out);
-            }
-            Refusal::BundleTooLong { .. }
-            | Refusal::BundleTooLarge { .. }
-            | Refusal::OperationTooLarge { .. }
-            | Refusal::NumbersEnd
-            | Refusal::AcknowledgesItself => {
-                self.settle(number, OperationOutcome::Refused(refusal), out);
-            }
         }
+        Ok(())
     }
 
     /// Handles the message that a replica does not queue a request.
@@ -610,12 +531,6 @@ impl Requests {
         if !is_within || bundle.sent.is_none() {
             return Err(Reject::Unrequested);
         }
-        // This session acknowledges no open numbers, so another session did. It does acknowledge
-        // numbers whose outcome it knows, and then the refusal means nothing.
-        let is_open = self.open.range(*first..=number).next().is_some();
-        if refusal == Refusal::Acknowledged && !is_open {
-            return Err(Reject::Acknowledged);
-        }
         if bundle.refusals.of(from) == Some(&refusal) {
             return Err(Reject::Duplicate);
         }
@@ -630,52 +545,33 @@ impl Requests {
     fn decline(&mut self, first: RequestNumber, refusal: Refusal, out: &mut Output) {
         let bundle = self.bundles.get_mut(&first).expect("only open bundles are declined");
         bundle.declined = Some(refusal);
-        if means_stale_numbers(refusal) {
-            self.unusable = Some(refusal);
-        }
         self.stop_waiting(first, out);
     }
 
-    /// Records the final outcome of an operation, and ends its bundle if it was the last one.
-    fn settle(&mut self, number: RequestNumber, outcome: OperationOutcome, out: &mut Output) {
+    /// Records the result of an operation, and ends its bundle if it was the last one.
+    fn settle(&mut self, number: RequestNumber, done: Done, out: &mut Output) {
         let operation = self.open.remove(&number).expect("only open operations are settled");
         let first = operation.bundle;
         let bundle = self.bundles.get_mut(&first).expect("open operations have a bundle");
         let index = usize::try_from(number.0 - first.0).expect("an index in the bundle");
-        bundle.outcomes[index] = Some(outcome);
+        bundle.outcomes[index] = Some(done);
         if bundle.outcomes.iter().all(Option::is_some) {
             let mut bundle = self.remove(first).expect("the bundle was found above");
-            let outcomes: Vec<OperationOutcome> =
-                std::mem::take(&mut bundle.outcomes).into_iter().flatten().collect();
-            let is_superseded = outcomes.iter().all(OperationOutcome::is_superseded);
-            if is_superseded && bundle.caller == Caller::Waits && self.renumber(&bundle) {
-                return;
-            }
-            match outcome_of(bundle.ticket, outcomes) {
-                TicketOutcome::Done(done) => self.on_done(first, bundle, done, out),
-                other => out.report(bundle.ticket, other),
-            }
+            let done = std::mem::take(&mut bundle.outcomes).into_iter().flatten().collect();
+            self.on_done(first, bundle, done, out);
         }
     }
 
-    /// Submits a bundle again under new numbers, because other sessions used all of its own
-    /// (CL-3). False if there are no numbers left.
-    ///
-    /// A number is executed once, so no request signed so far can execute these operations. A
-    /// bundle that was executed in part is not completed, because that would change its order.
-    fn renumber(&mut self, bundle: &Bundle) -> bool {
-        let operations = bundle.operations.clone();
-        let is_queued = self.enqueue(operations, Some(bundle.ticket), bundle.deadline).is_ok();
-        if is_queued && bundle.receipts != Receipts::NotRequested {
-            self.request_receipts();
-        }
-        is_queued
-    }
-
-    /// Reports an executed bundle, or requests its receipts first.
+    /// Reports an executed bundle or read, or requests its receipts first.
     fn on_done(&mut self, first: RequestNumber, bundle: Bundle, done: Vec<Done>, out: &mut Output) {
         let Bundle { ticket, deadline, sent, receipts, .. } = bundle;
         match receipts {
+            Receipts::NotRequested if matches!(ticket, Ticket::Read(_)) => {
+                for Done { seq, result } in done {
+                    let how = ReadSource::Ordered { seq };
+                    out.report(ticket, TicketOutcome::Read(ReadResponse { result, how }));
+                }
+            }
             Receipts::NotRequested => out.report(ticket, TicketOutcome::Done(done)),
             Receipts::Failed(failure) => {
                 out.report(ticket, TicketOutcome::Receipted { done, receipts: Err(failure) });
@@ -765,22 +661,6 @@ impl Requests {
     }
 }
 
-impl OperationOutcome {
-    /// Whether another session used the number of the operation.
-    #[doc(hidden)]
-    pub fn is_superseded(&self) -> bool {
-        matches!(self, OperationOutcome::Superseded { .. })
-    }
-}
-
-/// Whether a refusal shows that the session's numbers do not fit the replicas' state.
-fn means_stale_numbers(refusal: Refusal) -> bool {
-    matches!(
-        refusal,
-        Refusal::Acknowledged | Refusal::AcknowledgesTooFar { .. } | Refusal::BeyondWindow { .. }
-    )
-}
-
 fn sign(
     author: &Author,
     first: RequestNumber,
@@ -790,46 +670,6 @@ fn sign(
     let operations = operations.to_vec().into();
     let Author { client, session, .. } = *author;
     let key = author.signer.key();
-    // Another session may have used the first numbers, which settles them before they are sent.
-    let acknowledged = acknowledged.min(RequestNumber(first.0.saturating_sub(1)));
     let body = Request { client, key, session, first, acknowledged, operations };
     Signed::sign(body, &author.cluster, &*author.signer)
-}
-
-/// Combines the outcomes of operations into that of their bundle or read.
-fn outcome_of(ticket: Ticket, outcomes: Vec<OperationOutcome>) -> TicketOutcome {
-    match ticket {
-        Ticket::Submitted(..) => outcome_of_bundle(outcomes),
-        Ticket::Read(_) | Ticket::Proof(_) => match outcomes.into_iter().next() {
-            Some(OperationOutcome::Done(Done { seq, result })) => {
-                TicketOutcome::Read(ReadResponse { result, how: ReadSource::Ordered { seq } })
-            }
-            Some(OperationOutcome::Refused(refusal)) => {
-                TicketOutcome::ReadFailure(ReadFailure::Refused(refusal))
-            }
-            // With a free number, the read would have been submitted again.
-            Some(OperationOutcome::Superseded { .. }) | None => {
-                TicketOutcome::ReadFailure(ReadFailure::NumbersEnd)
-            }
-        },
-    }
-}
-
-/// Combines the outcomes of operations into that of their bundle.
-fn outcome_of_bundle(outcomes: Vec<OperationOutcome>) -> TicketOutcome {
-    if outcomes.iter().any(OperationOutcome::is_superseded) {
-        return TicketOutcome::Superseded { outcomes };
-    }
-    let refused = outcomes.iter().find_map(|outcome| match outcome {
-        OperationOutcome::Refused(refusal) => Some(*refusal),
-        OperationOutcome::Done(_) | OperationOutcome::Superseded { .. } => None,
-    });
-    if let Some(reason) = refused {
-        return TicketOutcome::Refused { reason, outcomes };
-    }
-    let done = outcomes.into_iter().filter_map(|outcome| match outcome {
-        OperationOutcome::Done(done) => Some(done),
-        OperationOutcome::Refused(_) | OperationOutcome::Superseded { .. } => None,
-    });
-    TicketOutcome::Done(done.collect())
 }

@@ -1,19 +1,19 @@
-//! The session: the protocol of one client, without input and output (see [`super`]).
+//! The session: the protocol of one process of a client, without input and output (see [`super`]).
 
+use super::birth::BirthQuery;
 use super::confirmation::Confirmation;
 use super::epochs::Epochs;
-use super::outcome::{Freshness, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
+use super::outcome::{Freshness, Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
 use super::proved::SavedProof;
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
-use super::requests::{Author, Config, Numbers, Requests};
-use super::resume::{Learned, Resume};
+use super::requests::{Author, Config, Requests};
 use super::settings::Settings;
 use super::views::Views;
 use quorate_core::crypto::{Scheme, Signer};
 use quorate_core::types::{
-    ClientId, Committee, Epoch, Instant, Nonce, ReplicaId, RequestNumber, SessionId, Span, View,
+    ClientId, Committee, Epoch, Instant, ProcessId, ReplicaId, RequestNumber, SessionId, View,
 };
 use quorate_core::wire::Blob;
 use quorate_message as message;
@@ -21,8 +21,8 @@ use quorate_message::{
     ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
     Signed, ToClient, VerifiedGenesis,
 };
-use quorate_state::RawService;
 use quorate_state::tree::Proof;
+use quorate_state::{RawService, Refusal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -47,23 +47,6 @@ fn counts_members(message: &ToClient) -> bool {
     }
 }
 
-/// The request numbers with which a session starts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Start {
-    /// The client's first session ever.
-    New,
-    /// The client saved its numbers. Requests that were open then count as abandoned.
-    Continue {
-        /// The highest number assigned to an operation, with or without an outcome.
-        used: RequestNumber,
-        /// The highest number known to be executed.
-        executed: RequestNumber,
-    },
-    /// The client lost its numbers. The session first asks the replicas for them (CL-9, see
-    /// [`super::resume`]).
-    Lost,
-}
-
 /// The identity of a client and the cluster that it uses.
 pub struct Setup<S> {
     pub client: ClientId,
@@ -77,14 +60,7 @@ pub struct Setup<S> {
     pub scheme: S,
 }
 
-/// The question for lost numbers, until enough replicas have answered.
-struct Resuming {
-    answers: Resume,
-    retry_at: Instant,
-    pause: Span,
-}
-
-/// The protocol state of one client.
+/// The protocol state of one process of a client.
 ///
 /// The caller provides the time, delivers messages, and sends what the session returns:
 ///
@@ -118,36 +94,25 @@ pub struct Session<S> {
     settings: Settings,
     service: Arc<dyn RawService>,
     epochs: Epochs<S>,
-    nonce: Nonce,
+    birth: BirthQuery,
     views: Views,
-    requests: Requests,
+    pub(super) requests: Requests,
     reads: Reads,
     receipts: ReceiptCollector,
-    resuming: Option<Resuming>,
     out: Output,
 }
 
 impl<S: Scheme> Session<S> {
-    /// Creates a session.
-    ///
-    /// Draw the nonce at random for each session, also for one that continues earlier numbers.
-    /// It becomes the session id in all requests (CL-2), and distinguishes replies to this
-    /// session from those to other sessions of the client.
-    pub fn new(
-        now: Instant,
-        setup: Setup<S>,
-        settings: Settings,
-        start: Start,
-        nonce: Nonce,
-    ) -> Session<S> {
+    /// Creates the state of a process. Its id must be random, and its connections must name it (CL-2).
+    pub fn new(setup: Setup<S>, settings: Settings, process: ProcessId) -> Session<S> {
         let Setup { client, signer, genesis, service, scheme } = setup;
         let committee = genesis.committee();
-        let session = SessionId(nonce.0);
+        let (session, nonce) = (SessionId::first(process), process.first_nonce());
         let author = Author { client, session, cluster: genesis.cluster(), signer };
         let parameters = genesis.parameters;
         let config = Config { committee, parameters, settings };
         let can_change = !genesis.admins.keys.is_empty();
-        let mut session = Session {
+        Session {
             client,
             committee,
             confirmation: Confirmation::new(can_change, nonce, settings.retry_interval),
@@ -155,39 +120,13 @@ impl<S: Scheme> Session<S> {
             settings,
             service,
             epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
-            nonce,
+            birth: BirthQuery::new(nonce, settings),
             views: Views::default(),
             requests: Requests::new(author, config),
             reads: Reads::new(committee, settings, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
-            resuming: None,
             out: Output::default(),
-        };
-        match start {
-            Start::New => {}
-            Start::Continue { used, executed } => {
-                session.requests.continue_from(Numbers { used: used.max(executed), executed });
-            }
-            Start::Lost => session.ask_for_numbers(now),
         }
-        session
-    }
-
-    /// Whether the session accepts operations. False while it asks for lost numbers.
-    pub fn is_ready(&self) -> bool {
-        self.resuming.is_none()
-    }
-
-    /// The numbers with which a later session of this client can start.
-    ///
-    /// To use [`Start::Continue`], save this to disk before sending each request, also if it is
-    /// [`Start::Lost`]. A session that lost its numbers returns `Lost` until it has skipped all former ones (CL-9).
-    pub fn resume_point(&self) -> Start {
-        if !self.is_ready() || self.requests.must_skip_former_numbers() {
-            return Start::Lost;
-        }
-        let Numbers { used, executed } = self.requests.numbers();
-        Start::Continue { used, executed }
     }
 
     /// The acknowledged number: all operations up to it are answered or abandoned.
@@ -239,12 +178,9 @@ impl<S: Scheme> Session<S> {
     fn enqueue(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
         self.requests.check_limits(&operations)?;
         self.check_outcomes_taken()?;
-        if !self.is_ready() {
-            return Err(SubmitError::Resuming);
-        }
         self.requests.check_room(&operations)?;
         let deadline = now.plus(self.settings.timeout);
-        self.requests.enqueue(operations, None, deadline)
+        Ok(self.requests.enqueue(operations, None, deadline))
     }
 
     /// Starts a quorum read (RD-2). If the replicas do not agree in time, the read is ordered.
@@ -292,10 +228,6 @@ impl<S: Scheme> Session<S> {
     ///
     /// Once [`Session::acknowledged`] has passed its numbers and a later request was executed,
     /// the bundle was executed before that request or never will be.
-    ///
-    /// The state accepts no numbers more than two windows above the last execution (CL-4). If
-    /// that many are abandoned in between, the session asks for new numbers, and all other open
-    /// requests get an unknown outcome.
     pub fn abandon(&mut self, now: Instant, ticket: Ticket) -> bool {
         let was_open = match ticket {
             Ticket::Submitted(..) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
@@ -343,6 +275,7 @@ impl<S: Scheme> Session<S> {
                 }
                 self.requests.on_reply(now, from, reply, &mut self.out)
             }
+            ToClient::Refused(_, number, Refusal::Expired) => self.on_expired(from, number),
             ToClient::Refused(_, number, refusal) => {
                 self.requests.on_not_queued(from, number, refusal, &mut self.out)
             }
@@ -362,14 +295,14 @@ impl<S: Scheme> Session<S> {
             }
             ToClient::EpochProofs(epoch_proofs) => self.on_epoch_proofs(now, from, epoch_proofs.0),
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
-            ToClient::Session { nonce, acknowledged, highest, view, .. } => {
+            ToClient::Session { nonce, executed, bound, view, .. } => {
                 self.views.record(from, view);
-                self.on_session(from, nonce, highest, acknowledged)
+                let born = self.birth.add(from, nonce, (executed, bound), self.committee);
+                born.map(|born| {
+                    born.into_iter().for_each(|born| self.requests.begin_session(now, born))
+                })
             }
         };
-        if self.requests.are_numbers_unusable() {
-            self.restart(now);
-        }
         self.advance(now);
         verdict
     }
@@ -415,12 +348,13 @@ impl<S: Scheme> Session<S> {
         Ok(())
     }
 
-    /// Asks for new numbers, because the replicas accept none of the present ones. Open requests
-    /// get an unknown outcome.
-    fn restart(&mut self, now: Instant) {
-        self.nonce = Nonce(self.nonce.0.wrapping_add(1));
-        self.requests.restart(SessionId(self.nonce.0), &mut self.out);
-        self.ask_for_numbers(now);
+    /// Counts a report of an expiry, and ends the session after `W` of them (CL-13).
+    fn on_expired(&mut self, from: ReplicaId, number: RequestNumber) -> Result<(), Reject> {
+        if self.requests.count_expiry(from, number)? >= self.committee.weak_quorum() {
+            self.requests.end_session(&mut self.out);
+            self.receipts.expire(&mut self.out);
+        }
+        Ok(())
     }
 
     /// Sends the open requests to all replicas at the next tick, because the primary's connection has
@@ -429,9 +363,10 @@ impl<S: Scheme> Session<S> {
         self.requests.retry_now(now);
     }
 
-    /// Asks the members for another confirmation, e.g. because the clock stood still.
-    pub fn forget_confirmation(&mut self) {
+    /// Notes that the clock stood still. The members may have changed, and the session may have been evicted.
+    pub fn on_clock_stopped(&mut self) {
         self.confirmation.begin_epoch();
+        self.requests.mark_idle();
     }
 
     /// Runs expired timers. Call it when [`Session::next_deadline`] has passed.
@@ -439,24 +374,18 @@ impl<S: Scheme> Session<S> {
         self.requests.on_tick(now, &mut self.out);
         self.reads.on_tick(now, &mut self.out);
         self.confirm_if_busy(now);
-        self.receipts.on_tick(now, &mut self.out);
-        if let Some(resuming) = self.resuming.as_mut().filter(|resuming| resuming.retry_at <= now) {
-            resuming.pause = resuming.pause.times(2).min(self.settings.max_retry_interval);
-            resuming.retry_at = now.plus(resuming.pause);
-            self.out.send(Recipient::All, ClientMessage::Session(self.nonce));
-        }
+        self.receipts.on_tick(now, self.requests.may_be_expired(), &mut self.out);
         self.advance(now);
     }
 
     /// When the next timer expires; `None` if no timer runs.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let resuming = self.resuming.as_ref().map(|resuming| resuming.retry_at);
         let confirmation = self.confirmation.due().filter(|_| self.is_busy());
         let deadlines = [
             self.requests.next_deadline(),
             self.reads.next_deadline(),
             self.receipts.next_deadline(),
-            resuming,
+            self.birth.due(),
             confirmation,
         ];
         deadlines.into_iter().flatten().min()
@@ -486,36 +415,6 @@ impl<S: Scheme> Session<S> {
         let open = self.reads.open() + self.requests.reads();
         if open >= MAX_READS {
             return Err(SubmitError::TooManyReads(open));
-        }
-        Ok(())
-    }
-
-    fn ask_for_numbers(&mut self, now: Instant) {
-        let pause = self.settings.retry_interval;
-        let answers = Resume::default();
-        self.resuming = Some(Resuming { answers, retry_at: now.plus(pause), pause });
-        self.out.send(Recipient::All, ClientMessage::Session(self.nonce));
-    }
-
-    fn on_session(
-        &mut self,
-        from: ReplicaId,
-        nonce: Nonce,
-        executed: RequestNumber,
-        acknowledged: RequestNumber,
-    ) -> Result<(), Reject> {
-        if nonce != self.nonce {
-            return Err(Reject::WrongNonce);
-        }
-        let window = self.parameters().client_window;
-        let resuming = self.resuming.as_mut().ok_or(Reject::Unrequested)?;
-        resuming.answers.record(from, executed, acknowledged);
-        if let Learned::Reached(executed) = resuming.answers.learned(self.committee, window) {
-            let used = RequestNumber(executed.0.saturating_add(window));
-            self.requests.continue_from(Numbers { used, executed });
-            let former = RequestNumber(used.0.saturating_add(window));
-            self.requests.expect_former_numbers(former);
-            self.resuming = None;
         }
         Ok(())
     }
@@ -557,9 +456,7 @@ impl<S: Scheme> Session<S> {
         self.requests.begin_epoch(now, self.committee, latest.parameters);
         self.reads.begin_epoch(self.committee, &mut self.out);
         self.receipts.begin_epoch(now, self.committee, latest.number());
-        if let Some(resuming) = &mut self.resuming {
-            (resuming.answers, resuming.retry_at) = (Resume::default(), now);
-        }
+        self.birth.cancel();
         self.reads.retry_now(&mut self.out);
         Ok(())
     }
@@ -595,7 +492,7 @@ impl<S: Scheme> Session<S> {
 
     /// Whether the session waits for answers that need a confirmation.
     fn is_busy(&self) -> bool {
-        self.resuming.is_some() || self.requests.has_open() || self.reads.open() > 0
+        self.requests.has_open() || self.reads.open() > 0
     }
 
     fn confirm_if_busy(&mut self, now: Instant) {
@@ -608,9 +505,6 @@ impl<S: Scheme> Session<S> {
     /// sends queued bundles.
     fn advance(&mut self, now: Instant) {
         self.confirm_if_busy(now);
-        if !self.is_ready() {
-            return;
-        }
         for bundle in self.requests.take_executed() {
             self.receipts.request(now, bundle, &mut self.out);
         }
@@ -618,15 +512,13 @@ impl<S: Scheme> Session<S> {
             self.requests.release(first);
         }
         for read in self.reads.take_to_order() {
-            let ticket = read.ticket;
-            let queued = self.requests.enqueue(vec![read.operation], Some(ticket), read.deadline);
-            if queued.is_err() {
-                self.out.report(ticket, TicketOutcome::ReadFailure(ReadFailure::NumbersEnd));
-            }
+            self.requests.enqueue(vec![read.operation], Some(read.ticket), read.deadline);
         }
-        self.requests.send_queued(now, self.views.primary(self.committee), &mut self.out);
-        if self.requests.are_numbers_unusable() {
-            self.restart(now);
+        if self.requests.needs_session(now) {
+            self.birth.ask_if_due(now, &mut self.out);
+        } else {
+            self.birth.cancel();
+            self.requests.send_queued(now, self.views.primary(self.committee), &mut self.out);
         }
     }
 }

@@ -11,7 +11,8 @@ mod receipts;
 use super::*;
 use quorate_core::crypto::{Ed25519, PublicKey, SecretKey};
 use quorate_core::types::{
-    ClientId, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
+    ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
+    Span, View,
 };
 use quorate_core::wire::{Blob, List};
 use quorate_kv::KeyValue;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 const ME: ClientId = ClientId(0);
 const NONCE: Nonce = Nonce(u64::MAX);
-const SESSION: SessionId = SessionId(NONCE.0);
+const SESSION: SessionId = SessionId::first(ProcessId(NONCE.0 as u128));
 
 /// The number of the first read. Reads are numbered from the nonce.
 const READ: RequestNumber = RequestNumber(NONCE.0);
@@ -81,15 +82,15 @@ struct TestClient {
 }
 
 impl TestClient {
-    fn with_replicas(replicas: u16, start: Start) -> TestClient {
-        TestClient::with_settings(replicas, start, SETTINGS)
+    fn with_replicas(replicas: u16) -> TestClient {
+        TestClient::with_settings(replicas, SETTINGS)
     }
 
-    fn with_settings(replicas: u16, start: Start, settings: Settings) -> TestClient {
-        TestClient::with_genesis(genesis(replicas), start, settings)
+    fn with_settings(replicas: u16, settings: Settings) -> TestClient {
+        TestClient::with_genesis(genesis(replicas), settings)
     }
 
-    fn with_genesis(genesis: Genesis, start: Start, settings: Settings) -> TestClient {
+    fn with_genesis(genesis: Genesis, settings: Settings) -> TestClient {
         let setup = Setup {
             client: ME,
             signer: Box::new(client_key()),
@@ -98,7 +99,8 @@ impl TestClient {
             scheme: Ed25519,
         };
         let now = Instant(1_000);
-        let session = Session::new(now, setup, settings, start, NONCE);
+        let mut session = Session::new(setup, settings, SESSION.process);
+        session.requests.begin_session(now, SESSION.born);
         TestClient { session, now }
     }
 
@@ -106,12 +108,12 @@ impl TestClient {
     fn with_bundles(bytes: u64, settings: Settings) -> TestClient {
         let mut genesis = genesis(4);
         genesis.parameters.bundle_bytes = bytes;
-        TestClient::with_genesis(genesis, Start::New, settings)
+        TestClient::with_genesis(genesis, settings)
     }
 
     /// A client of four replicas, one of which may be faulty.
     fn new() -> TestClient {
-        TestClient::with_replicas(4, Start::New)
+        TestClient::with_replicas(4)
     }
 
     fn submit(&mut self, operations: &[&str]) -> Ticket {
@@ -169,7 +171,7 @@ impl TestClient {
             ClientMessage::Read(..)
             | ClientMessage::Prove(..)
             | ClientMessage::Session(_)
-            | ClientMessage::Receipt(_)
+            | ClientMessage::Receipt(..)
             | ClientMessage::EpochProofs(_)
             | ClientMessage::Confirm(_) => None,
         });
@@ -183,13 +185,17 @@ fn executed(number: u64, seq: u64, operation: &str, result: &str) -> Reply {
         number: RequestNumber(number),
         view: View(0),
         seq: Seq(seq),
-        operation: SESSION.digest_of(operation.as_bytes()),
+        operation: SESSION.digest_of(&client_key().public(), operation.as_bytes()),
         outcome: ReplyOutcome::Executed(result.into()),
     }
 }
 
 fn refused(number: u64, seq: u64, operation: &str, refusal: Refusal) -> Reply {
     Reply { outcome: ReplyOutcome::Refused(refusal), ..executed(number, seq, operation, "") }
+}
+
+fn expired(number: u64) -> ToClient {
+    ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Expired)
 }
 
 fn done(seq: u64, result: &str) -> Done {

@@ -4,7 +4,7 @@
 use super::denial::Denial;
 use super::namespace::{SYSTEM, key_in};
 use super::rights::{MAX_RANGES, Rights, Touched};
-use super::session::Session;
+use super::sessions::Sessions;
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
@@ -91,11 +91,11 @@ impl ClientRecord {
 
 /// Requires that a client does not exceed its maximum rate (CM-8).
 pub(super) fn require_rate(
-    session: &Session,
+    sessions: &Sessions,
     time: Timestamp,
     is_renewal: impl FnOnce() -> bool,
 ) -> Result<(), Denial> {
-    match session.require_paid(time) {
+    match sessions.require_paid(time) {
         Err(retry_after) if retry_after > MAX_AHEAD_FOR_RENEWALS || !is_renewal() => {
             Err(Denial::RateLimited { retry_after })
         }
@@ -112,7 +112,7 @@ pub enum ClientChange {
     ReplaceKeys(ClientId, PublicKey, PublicKey, Span),
     /// Replaces the rights of a client.
     SetRights(ClientId, Rights),
-    /// Revokes a client for ever. Its session is deleted.
+    /// Revokes a client for ever. Its sessions are deleted.
     Revoke(ClientId),
 }
 

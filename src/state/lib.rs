@@ -15,6 +15,7 @@ pub mod namespace;
 pub mod reader;
 pub mod rights;
 pub mod session;
+mod sessions;
 pub mod state;
 pub mod timers;
 pub mod tree;
@@ -24,7 +25,8 @@ pub use data::{Data, Snapshot};
 pub use denial::Denial;
 pub use reader::{Reader, Replies};
 pub use rights::{Right, Rights, Touched};
-pub use session::Kept;
+pub use session::{Kept, REPLY_OVERHEAD};
+pub use sessions::SessionSummary;
 pub use state::{
     Executed, ExecutionOutcome, Limits, Moment, NotAState, NumberStatus, Refusal, RequestRef, State,
 };

@@ -84,17 +84,16 @@ impl Reader {
     }
 }
 
-/// A snapshot of the replies stored for one client.
+/// A snapshot of the replies stored for one session.
 #[derive(Clone)]
 pub struct Replies {
-    pub(super) client: ClientId,
-    pub(super) session: Session,
+    pub(super) session: Option<Session>,
     pub(super) tree: Tree,
 }
 
 impl Replies {
     /// The stored reply for a request number.
     pub fn get(&self, number: RequestNumber) -> Option<Kept> {
-        self.session.kept(&self.tree, self.client, number)
+        self.session.as_ref()?.kept(&self.tree, number)
     }
 }

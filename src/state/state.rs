@@ -14,14 +14,16 @@
 //!
 //! # Execution of a request
 //!
-//! 1. A malformed request has no effect: each of its operations is refused. That is a request of
-//!    an unlisted client, a request that is empty or above a limit, or one with impossible numbers
-//!    (CL-4).
-//! 2. The client's acknowledged number rises to that of the request, and replies up to it are
+//! The caller has verified the request's signature, size and numbers (CL-4).
+//!
+//! 1. A request has no effect if its client is not listed, or if its session is expired or born in the
+//!    future (CL-14).
+//! 2. The session's acknowledged number rises to that of the request, and replies up to it are
 //!    deleted (CL-5).
-//! 3. The operations are executed in order. An operation whose number was executed before returns
-//!    the stored reply. One above the window, or without room for its result, is refused, and so
-//!    are all later ones in the request (CL-7, CL-8). A refusal is not stored.
+//! 3. The operations are executed in order. An operation whose number was executed before is skipped.
+//!    One without room for its result is refused, and so are all later ones in the request (CL-7,
+//!    CL-8). A refusal is not stored.
+//! 4. If an operation was executed, the session is created or refreshed. That may evict another one (CL-15).
 
 #[cfg(test)]
 mod tests;
@@ -32,16 +34,18 @@ use super::clients::{self, ClientRecord, Clients, client_in, put_client};
 use super::data::{Data, data_range};
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
-use super::session::{self, Kept, Session};
+use super::session::{Kept, REPLY_OVERHEAD, Session};
+use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
 use super::{Context, QueryOutput, RawService, Space};
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
 };
 use quorate_core::wire::{self, Blob, MAX_BYTES};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -63,11 +67,12 @@ pub struct Moment {
 #[derive(Clone, Copy, Debug)]
 pub struct RequestRef<'a> {
     pub client: ClientId,
-    /// The client's session.
+    /// The key that signed the request.
+    pub key: PublicKey,
     pub session: SessionId,
     /// The number of the first operation. The others have the numbers that follow.
     pub first: RequestNumber,
-    /// The client has received all replies up to this number.
+    /// The process needs no replies up to this number.
     pub acknowledged: RequestNumber,
     /// The operations in order.
     pub operations: &'a [Blob],
@@ -78,7 +83,7 @@ pub struct RequestRef<'a> {
 pub struct Executed {
     /// The number of the operation.
     pub number: RequestNumber,
-    /// The digest of the requested operation and its session.
+    /// The digest of the requested operation (CL-2).
     pub operation: Digest,
     pub outcome: ExecutionOutcome,
 }
@@ -90,23 +95,21 @@ pub enum ExecutionOutcome {
     Executed(Kept),
     /// An operation with this number was executed earlier. Its reply is still stored.
     Repeated,
-    /// The client had acknowledged the number, so there is no reply.
+    /// The number was acknowledged or has expired, so there is no reply.
     Acknowledged,
     /// The operation was not executed.
     Refused(Refusal),
 }
 
-/// The status of a client's request number.
+/// The status of a session's request number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NumberStatus {
-    /// The client acknowledged the number. It will not be executed any more.
+    /// The number was acknowledged or has expired. It will not be executed any more.
     Acknowledged,
     /// An operation with this number was executed, and its reply is stored.
     Executed,
     /// The number can still be executed.
     Open,
-    /// The number is above the window and would be refused.
-    BeyondWindow,
 }
 
 /// The tree does not contain a state of this version.
@@ -120,16 +123,18 @@ pub struct State {
     service: Arc<dyn RawService>,
     limits: Limits,
     tree: Tree,
-    cached: BTreeMap<ClientId, CachedSession>,
+    cached: BTreeMap<ClientId, CachedClient>,
+    /// The clients with newly expired numbers. Not part of the replicated state.
+    expired: BTreeSet<ClientId>,
 }
 
 /// Executes an operation that is not for the service. None if it is for the service.
 type Protocol<'a> = dyn FnMut(&[u8], &mut Clients<'_>) -> Option<Vec<u8>> + 'a;
 
-/// The cached session of a client.
+/// A client whose sessions were loaded from the tree.
 #[derive(Clone)]
-struct CachedSession {
-    session: Session,
+struct CachedClient {
+    sessions: Sessions,
     client: Arc<ClientRecord>,
 }
 
@@ -156,7 +161,7 @@ impl State {
     }
 
     fn with_tree(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> State {
-        State { service, limits, tree, cached: BTreeMap::new() }
+        State { service, limits, tree, cached: BTreeMap::new(), expired: BTreeSet::new() }
     }
 
     /// The tree as of the last seal, with later changes of the service's data. Session changes may
@@ -169,7 +174,7 @@ impl State {
     /// state.
     pub fn seal(&mut self, seq: Seq) -> &Tree {
         for (client, cached) in &mut self.cached {
-            cached.session.seal(&mut self.tree, *client, seq);
+            cached.sessions.seal(&mut self.tree, *client, seq);
         }
         &self.tree
     }
@@ -192,13 +197,13 @@ impl State {
         self.tree.put(&system_key(LIMITS), wire::encode(&limits).into(), seq);
     }
 
-    /// Adds or changes a client. Its next request is judged by this record. The session of a revoked
-    /// client is deleted.
+    /// Adds or changes a client. Its next request is judged by this record. The sessions of a revoked
+    /// client are deleted.
     pub fn set_client(&mut self, client: ClientId, record: ClientRecord, seq: Seq) {
         put_client(&mut self.tree, client, &record, seq);
         if record.is_revoked {
             self.cached.remove(&client);
-            session::remove(&mut self.tree, client, seq);
+            sessions::remove_all(&mut self.tree, client, seq);
         } else if let Some(cached) = self.cached.get_mut(&client) {
             cached.client = Arc::new(record);
         }
@@ -265,12 +270,15 @@ impl State {
         data.work()
     }
 
-    /// The session of a client, cached or loaded.
-    fn session(&self, client: ClientId) -> Cow<'_, Session> {
-        match self.cached.get(&client) {
-            Some(cached) => Cow::Borrowed(&cached.session),
-            None => Cow::Owned(Session::load(&self.tree, client)),
-        }
+    /// A session that exists, cached or loaded. Otherwise returns whether it is expired.
+    fn session(&self, client: ClientId, id: SessionId) -> Result<Cow<'_, Session>, bool> {
+        let current = match self.cached.get(&client) {
+            Some(cached) => cached.sessions.get(id.process).map(Cow::Borrowed),
+            None => Session::load(&self.tree, client, id.process).map(Cow::Owned),
+        };
+        let born = current.as_ref().map(|session| session.id().born);
+        let is_expired = || sessions::is_expired(id, born, self.floor(client));
+        current.filter(|_| born == Some(id.born)).ok_or_else(is_expired)
     }
 
     /// The system entry with this name.
@@ -289,46 +297,55 @@ impl State {
 
     /// Executes a request, and returns the outcome of each operation in order.
     ///
-    /// Operations whose numbers would overflow are left out. `protocol` executes operations that are
-    /// not for the service. The caller has checked that the client signed the request.
+    /// Returns none if the request has no effect. `protocol` executes operations that are not for the
+    /// service.
     pub fn execute_with(
         &mut self,
         at: &Moment,
         request: RequestRef<'_>,
         mut protocol: impl FnMut(&[u8], &mut Clients<'_>) -> Option<Vec<u8>>,
     ) -> Vec<Executed> {
-        if request.operations.is_empty() {
-            return Vec::new();
+        let client = request.client;
+        let Some(mut sessions) = self.take_sessions(client) else { return Vec::new() };
+        let mut outcomes = Vec::new();
+        if let Some(mut session) = sessions.take(client, request.session, at.seq) {
+            session.acknowledge(&mut self.tree, request.acknowledged, at.seq);
+            for (number, operation) in numbered(&request) {
+                let context = self.context(at, client);
+                let requested = request.session.digest_of(&request.key, operation);
+                let outcome = match self.outcome_without_execution(&session, number) {
+                    Some(outcome) => outcome,
+                    None => {
+                        let result = self.apply(&context, &mut sessions, operation, &mut protocol);
+                        let Some(result) = result else { break };
+                        let kept = Kept { operation: requested, seq: at.seq, result };
+                        session.keep(number, kept.clone());
+                        ExecutionOutcome::Executed(kept)
+                    }
+                };
+                outcomes.push(Executed { number, operation: requested, outcome });
+            }
+            let is_used =
+                outcomes.iter().any(|it| matches!(it.outcome, ExecutionOutcome::Executed(_)));
+            if sessions.put_back(&mut self.tree, session, is_used, &self.limits, at.seq) {
+                self.expired.insert(client);
+            }
         }
-        let session = self.session(request.client);
-        if let Err(refusal) = self.require_well_formed(&session, &request) {
-            return refuse_all(&request, refusal);
+        // An operation may have revoked the client.
+        if let Some(cached) = self.cached.get_mut(&client) {
+            cached.sessions = sessions;
         }
-        let mut session = match self.cached.get_mut(&request.client) {
-            Some(cached) => std::mem::take(&mut cached.session),
-            None => Session::load(&self.tree, request.client),
-        };
-        session.acknowledge(&mut self.tree, request.client, request.acknowledged, at.seq);
-        let executed = numbered(&request)
-            .map(|(number, operation)| {
-                let context = self.context(at, request.client);
-                let requested = || request.session.digest_of(operation);
-                let protocol = &mut protocol;
-                self.execute_operation(
-                    &context,
-                    &mut session,
-                    number,
-                    operation,
-                    requested,
-                    protocol,
-                )
-            })
-            .collect();
-        // A revoked client has no session.
-        if let Some(client) = self.client(request.client) {
-            self.cached.insert(request.client, CachedSession { session, client });
+        outcomes
+    }
+
+    /// Takes the sessions of a listed client out of the cache.
+    fn take_sessions(&mut self, client: ClientId) -> Option<Sessions> {
+        if let Some(cached) = self.cached.get_mut(&client) {
+            return Some(std::mem::take(&mut cached.sessions));
         }
-        executed
+        let cached = CachedClient { sessions: Sessions::default(), client: self.client(client)? };
+        self.cached.insert(client, cached);
+        Some(Sessions::load(&self.tree, client))
     }
 
     /// Executes a request whose operations are all for the service.
@@ -336,40 +353,59 @@ impl State {
         self.execute_with(at, request, |_, _| None)
     }
 
-    /// The client's acknowledged number.
-    pub fn floor(&self, client: ClientId) -> RequestNumber {
-        self.session(client).record().acknowledged
+    /// The clients of which sessions or numbers have expired since the last call.
+    pub fn take_expired_clients(&mut self) -> BTreeSet<ClientId> {
+        std::mem::take(&mut self.expired)
     }
 
-    /// The client's highest executed number. A client that lost its numbers continues above it.
-    pub fn highest(&self, client: ClientId) -> RequestNumber {
-        self.session(client).record().highest
-    }
-
-    /// The status of a client's request number.
-    pub fn status(&self, client: ClientId, number: RequestNumber) -> NumberStatus {
-        let session = self.session(client);
-        if number <= session.record().acknowledged {
-            return NumberStatus::Acknowledged;
+    /// The highest `born` of a client's evicted sessions (CL-15).
+    pub fn floor(&self, client: ClientId) -> Seq {
+        match self.cached.get(&client) {
+            Some(cached) => cached.sessions.floor(),
+            None => sessions::saved_floor(&self.tree, client),
         }
-        if session.has_kept(&self.tree, client, number) {
-            return NumberStatus::Executed;
-        }
-        if number > session.window_end(self.limits.window) {
-            return NumberStatus::BeyondWindow;
-        }
-        NumberStatus::Open
     }
 
-    /// The stored reply for a client's request number.
-    pub fn kept(&self, client: ClientId, number: RequestNumber) -> Option<Kept> {
-        self.session(client).kept(&self.tree, client, number)
+    /// All sessions of a client, the least recently used first.
+    pub fn sessions(&self, client: ClientId) -> Vec<SessionSummary> {
+        let summarize = |session: &Session| SessionSummary {
+            id: session.id(),
+            acknowledged: session.acknowledged(),
+            kept_bytes: session.kept_bytes(),
+        };
+        match self.cached.get(&client) {
+            Some(cached) => cached.sessions.iter().map(summarize).collect(),
+            None => Sessions::load(&self.tree, client).iter().map(summarize).collect(),
+        }
     }
 
-    /// A snapshot of the replies stored for a client.
-    pub fn replies(&self, client: ClientId) -> Replies {
-        let session = self.session(client).into_owned();
-        Replies { client, session, tree: self.tree.clone() }
+    /// The number up to which a session's numbers are acknowledged or expired. In an expired session, all are.
+    pub fn acknowledged(&self, client: ClientId, session: SessionId) -> RequestNumber {
+        match self.session(client, session) {
+            Ok(session) => session.acknowledged(),
+            Err(is_expired) => RequestNumber(if is_expired { u64::MAX } else { 0 }),
+        }
+    }
+
+    /// The status of a session's request number.
+    pub fn status(
+        &self,
+        client: ClientId,
+        session: SessionId,
+        number: RequestNumber,
+    ) -> NumberStatus {
+        match self.session(client, session) {
+            Ok(session) if number <= session.acknowledged() => NumberStatus::Acknowledged,
+            Ok(session) if session.has_kept(&self.tree, number) => NumberStatus::Executed,
+            Err(true) => NumberStatus::Acknowledged,
+            Ok(_) | Err(false) => NumberStatus::Open,
+        }
+    }
+
+    /// A snapshot of the replies stored for a session.
+    pub fn replies(&self, client: ClientId, session: SessionId) -> Replies {
+        let session = self.session(client, session).ok().map(Cow::into_owned);
+        Replies { session, tree: self.tree.clone() }
     }
 
     /// A snapshot of the service's data.
@@ -402,83 +438,15 @@ impl State {
         Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write }
     }
 
-    /// Refuses malformed requests.
-    fn require_well_formed(
-        &self,
-        session: &Session,
-        request: &RequestRef<'_>,
-    ) -> Result<(), Refusal> {
-        if self.client(request.client).is_none() {
-            return Err(Refusal::Unlisted);
-        }
-        self.require_within_limits(request.operations)?;
-        let count = request.operations.len() as u64;
-        if request.first.checked_plus(count.saturating_sub(1)).is_none() {
-            return Err(Refusal::NumbersEnd);
-        }
-        if request.acknowledged >= request.first {
-            return Err(Refusal::AcknowledgesItself);
-        }
-        let limit = session.max_acknowledged(self.limits.window);
-        if request.acknowledged > limit {
-            return Err(Refusal::AcknowledgesTooFar { limit });
-        }
-        Ok(())
-    }
-
-    fn require_within_limits(&self, operations: &[Blob]) -> Result<(), Refusal> {
-        let count = operations.len() as u64;
-        let limit = self.limits.bundle_operations;
-        if count > limit {
-            return Err(Refusal::BundleTooLong { operations: count, limit });
-        }
-        let limit = self.limits.operation_bytes;
-        let largest = operations.iter().map(|operation| operation.len() as u64).max();
-        if let Some(bytes) = largest.filter(|bytes| *bytes > limit) {
-            return Err(Refusal::OperationTooLarge { bytes, limit });
-        }
-        let limit = self.limits.bundle_bytes;
-        let bytes = operations.iter().map(|operation| operation.len() as u64).sum();
-        if bytes > limit {
-            return Err(Refusal::BundleTooLarge { bytes, limit });
-        }
-        Ok(())
-    }
-
-    fn execute_operation(
+    /// Applies an operation, and returns its result. None if the client was revoked.
+    fn apply(
         &mut self,
         context: &Context,
-        session: &mut Session,
-        number: RequestNumber,
+        sessions: &mut Sessions,
         operation: &Blob,
-        requested: impl Fn() -> Digest,
         protocol: &mut Protocol<'_>,
-    ) -> Executed {
-        let Some(client) = self.client(context.client) else {
-            let outcome = ExecutionOutcome::Refused(Refusal::Unlisted);
-            return Executed { number, operation: requested(), outcome };
-        };
-        if number <= session.record().acknowledged {
-            return Executed {
-                number,
-                operation: requested(),
-                outcome: ExecutionOutcome::Acknowledged,
-            };
-        }
-        if session.has_kept(&self.tree, context.client, number) {
-            return Executed {
-                number,
-                operation: requested(),
-                outcome: ExecutionOutcome::Repeated,
-            };
-        }
-        if let Err(refusal) = self.require_room(context.client, session, number) {
-            return Executed {
-                number,
-                operation: requested(),
-                outcome: ExecutionOutcome::Refused(refusal),
-            };
-        }
+    ) -> Option<Blob> {
+        let client = self.client(context.client)?;
         let mut clients = Clients::new(&self.tree, context.time);
         let result = protocol(operation, &mut clients);
         for (client, record) in clients.into_changed() {
@@ -488,44 +456,43 @@ impl State {
         let result = result.unwrap_or_else(|| {
             let is_allowed = client.require(|| self.service.touches(context.client, operation));
             let is_renewal = || self.service.is_renewal(operation);
-            match is_allowed.and_then(|()| clients::require_rate(session, context.time, is_renewal))
+            match is_allowed
+                .and_then(|()| clients::require_rate(sessions, context.time, is_renewal))
             {
                 Ok(()) => {
                     let mut data = Data::new(&mut self.tree, context.seq);
                     let result = self.service.apply(context, operation, &mut data);
-                    session.pay(client.rights.max_rate, data.work(), context.time);
+                    sessions.pay(client.rights.max_rate, data.work(), context.time);
                     result
                 }
                 Err(denial) => self.service.refusal(denial),
             }
         });
-        let result = self.limits.bounded(result, &*self.service).into();
-        let kept = Kept { operation: requested(), seq: context.seq, result };
-        session.keep(number, kept.clone());
-        Executed { number, operation: kept.operation, outcome: ExecutionOutcome::Executed(kept) }
+        Some(self.limits.bounded(result, &*self.service).into())
     }
 
-    /// Requires room for another reply in the window and in bytes.
+    /// The outcome of an operation that must not be executed now.
     ///
-    /// The last place in bytes is reserved for the lowest open number (CL-8). The client
-    /// acknowledges nothing above that number, so otherwise it might never be executed. A rule
-    /// that fails for an operation also fails for the rest of the request, which keeps the order.
-    fn require_room(
+    /// The last place in bytes is reserved for the lowest open number (CL-8). The process
+    /// acknowledges nothing above that number, so otherwise it might never be executed. An operation
+    /// without room leaves none for the rest of its request, which keeps the order.
+    fn outcome_without_execution(
         &self,
-        client: ClientId,
         session: &Session,
         number: RequestNumber,
-    ) -> Result<(), Refusal> {
-        let last = session.window_end(self.limits.window);
-        if number > last {
-            return Err(Refusal::BeyondWindow { last });
+    ) -> Option<ExecutionOutcome> {
+        if number <= session.acknowledged() {
+            return Some(ExecutionOutcome::Acknowledged);
         }
-        let (bytes, limit) = (session.record().kept_bytes, self.limits.kept_bytes);
-        let with_result = bytes.saturating_add(self.limits.result_bytes);
-        let with_reserve = with_result.saturating_add(self.limits.result_bytes);
-        let has_room = with_reserve <= limit
-            || with_result <= limit && session.is_lowest_open(&self.tree, client, number);
-        if has_room { Ok(()) } else { Err(Refusal::TooMuchKept { bytes, limit }) }
+        if session.has_kept(&self.tree, number) {
+            return Some(ExecutionOutcome::Repeated);
+        }
+        let (bytes, limit) = (session.kept_bytes(), self.limits.kept_bytes);
+        let place = self.limits.result_bytes.saturating_add(REPLY_OVERHEAD);
+        let with_result = bytes.saturating_add(place);
+        let has_room = with_result.saturating_add(place) <= limit
+            || with_result <= limit && session.is_lowest_open(&self.tree, number);
+        (!has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
     }
 }
 
@@ -545,16 +512,6 @@ fn numbered<'a>(request: &RequestRef<'a>) -> impl Iterator<Item = (RequestNumber
     (0..).zip(operations).map_while(move |(index, operation)| {
         first.checked_plus(index).map(|number| (number, operation))
     })
-}
-
-fn refuse_all(request: &RequestRef<'_>, refusal: Refusal) -> Vec<Executed> {
-    numbered(request)
-        .map(|(number, operation)| Executed {
-            number,
-            operation: request.session.digest_of(operation),
-            outcome: ExecutionOutcome::Refused(refusal),
-        })
-        .collect()
 }
 
 /// The key of a system entry in the tree.

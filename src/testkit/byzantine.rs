@@ -6,7 +6,7 @@
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, View};
+use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, View};
 use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
     ActiveEpoch, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome, ToClient,
@@ -128,12 +128,18 @@ impl Sender {
         }
     }
 
-    fn send_to_client(&mut self, to: ClientId, message: ToClient, send: &mut dyn FnMut(Outgoing)) {
-        let outbound = Outbound { sender: &mut self.replica, to, message: message.clone() };
+    fn send_to_client(
+        &mut self,
+        to: ClientProcess,
+        message: ToClient,
+        send: &mut dyn FnMut(Outgoing),
+    ) {
+        let outbound =
+            Outbound { sender: &mut self.replica, to: to.client, message: message.clone() };
         let sent = self.behaviour.on_reply(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
-            self.log(&format!("client {to}"), &describe_reply(&message), &sent);
+            self.log(&format!("client {}", to.client), &describe_reply(&message), &sent);
         }
         for message in sent {
             send(Outgoing::Client(to, message));
@@ -225,7 +231,7 @@ pub fn describe_reply(message: &ToClient) -> String {
         }
         ToClient::NotReady(_) => "not ready".to_owned(),
         ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
-        ToClient::Session { highest, .. } => format!("executed requests up to {highest}"),
+        ToClient::Session { executed, .. } => format!("executed batches up to {executed}"),
         ToClient::EpochProofs(_) => "the proofs of later epochs".to_owned(),
         ToClient::Confirmed(epoch, _) => format!("a member of epoch {epoch}"),
         ToClient::Receipt(_, receipt) => format!("a receipt for a result at {}", receipt.body.seq),

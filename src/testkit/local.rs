@@ -216,7 +216,7 @@ impl Cluster {
     }
 
     /// Connects a client of the key-value service. Each call uses the next client of the cluster,
-    /// and starts again after the last one. Two connections of one client must wait for each other.
+    /// and starts again after the last one.
     pub async fn key_value(&self) -> Result<KeyValueClient, ClusterError> {
         Ok(KeyValueClient::new(self.client().await?))
     }

@@ -120,7 +120,9 @@ impl Bench {
                 }
                 Input::Peer { from: ReplicaId(3), epoch, message }
             }
-            Received::Client(message) => Input::Client { from: ClientId(1), message },
+            Received::Client(message) => {
+                Input::Client { from: world::process_of(ClientId(1)), message }
+            }
         };
         self.world.now = self.world.now.plus(Span::seconds(1));
         let now = self.world.now_at(ReplicaId(1));
@@ -357,7 +359,7 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
         Kind::client("sort of 100,000 keys", &ClientMessage::Read(number, sort_all_keys().into())),
         Kind::client("proof of 1 MiB", &ClientMessage::Prove(number, get.into())),
         Kind::client("proof of a list", &ClientMessage::Prove(number, list.into())),
-        Kind::client("receipt", &ClientMessage::Receipt(number)),
+        Kind::client("receipt", &ClientMessage::Receipt(world::SESSION, number)),
         Kind::client("session", &ClientMessage::Session(Nonce(7))),
         Kind::client("confirmation", &ClientMessage::Confirm(Nonce(7))),
     ];

@@ -3,7 +3,7 @@
 
 use crate::connections::as_replica;
 use crate::support::{
-    Cluster, ReplicaProcesses, peer_frame, start_processes, status_of, until, within,
+    Cluster, ReplicaProcesses, SESSION, peer_frame, start_processes, status_of, until, within,
 };
 use bytes::Bytes;
 use quorate_client::KeyValueClient;
@@ -88,7 +88,7 @@ async fn writes_stay_fast_under_requests_of_many_empty_operations() {
         let request = Request {
             client: ClientId(1),
             key: signer(cluster, FAULTY).public(),
-            session: SessionId(0),
+            session: SESSION,
             first: RequestNumber(1),
             acknowledged: RequestNumber(0),
             operations: vec![Blob::default(); 400_000].into(),
@@ -134,7 +134,7 @@ async fn writes_stay_fast_under_requests_for_stored_results() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let large = LargeValue::of(&cluster);
-    let mut frames = vec![bytes(&ClientMessage::Receipt(RequestNumber(2))); 7];
+    let mut frames = vec![bytes(&ClientMessage::Receipt(SESSION, RequestNumber(2))); 7];
     frames.push(bytes(&ClientMessage::Request(large.gets.clone())));
     let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 500, frames) };
     attack.run(&cluster.client(0).await, &mut processes).await;
@@ -208,13 +208,13 @@ async fn writes_stay_fast_under_ordered_scans() {
     .await;
 }
 
-/// LI-2, X6: each request has 256 operations beyond the window. It is ordered and refused, and can be sent again.
+/// LI-2, X6: each request has 256 operations. It is ordered without effect, and can be sent again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stay_fast_under_refused_bundles() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let attack = Attack::of_client(&cluster, 5_000, requests(&cluster, 513..=769, 256));
+    let attack = Attack::of_client(&cluster, 5_000, requests(&cluster, 1..=257, 256));
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
@@ -231,7 +231,7 @@ async fn primary_withstands_a_flood_at_the_backups() {
         let backups = (0..4).filter(|id| u64::from(*id) != first % 4);
         let sent = Arc::new(AtomicU32::new(0));
         let mut senders = JoinSet::new();
-        for (to, numbers) in backups.zip([513..=768, 769..=1_024]) {
+        for (to, numbers) in backups.zip([1..=256, 257..=512]) {
             let attack = Attack::of_client(&cluster, 10_000, requests(&cluster, numbers, 1));
             senders.spawn(Arc::new(attack).send(ReplicaId(to), Arc::clone(&sent)));
         }
@@ -445,23 +445,27 @@ impl Attack {
 }
 
 /// Requests of client 1 with these first numbers, each with this many empty operations.
+/// Requests that are ordered and never executed, because their session is born in the future.
 fn requests(cluster: &Cluster, numbers: RangeInclusive<u64>, operations: usize) -> Vec<Bytes> {
     let config = cluster.client_config(1);
     let keys = config.keys().expect("valid keys");
-    let request = |first| sign_request(&config, &keys, first, vec![Blob::default(); operations]);
+    let session = SessionId { born: Seq(u64::MAX), ..SESSION };
+    let request =
+        |first| sign_request(&config, &keys, session, first, vec![Blob::default(); operations]);
     numbers.map(|first| bytes(&ClientMessage::Request(request(first)))).collect()
 }
 
 fn sign_request(
     config: &ClientConfig,
     keys: &Keys,
+    session: SessionId,
     first: u64,
     operations: impl IntoIterator<Item = Blob>,
 ) -> Signed<Request> {
     let body = Request {
         client: config.id,
         key: keys.signer.public(),
-        session: SessionId(0),
+        session,
         first: RequestNumber(first),
         acknowledged: RequestNumber(0),
         operations: operations.into_iter().collect(),
@@ -522,7 +526,7 @@ impl LargeValue {
         let keys = config.keys().expect("valid keys");
         let request = |first: u64, operations: Vec<KvOperation>| {
             let operations = operations.iter().map(|operation| operation.to_bytes().into());
-            sign_request(&config, &keys, first, operations)
+            sign_request(&config, &keys, SESSION, first, operations)
         };
         let key = Blob::from("large");
         let put = KvOperation::put(&key, &vec![7; 1 << 20]);

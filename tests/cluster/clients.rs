@@ -1,6 +1,6 @@
-//! Clients of a running cluster: operations, reads, errors and sessions.
+//! Clients of a running cluster: operations, reads, and errors.
 
-use crate::support::{Cluster, connect, frequent_checkpoints, until, within};
+use crate::support::{Cluster, frequent_checkpoints, until, within};
 use quorate_client::{CasResult, Error, ReadMode};
 use quorate_message::Parameters;
 
@@ -59,7 +59,7 @@ async fn dropped_writes_disturb_no_other_caller() {
 
 /// K9
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_without_quorum_has_unknown_outcome_and_names_missing_replicas() {
+async fn write_without_quorum_times_out_and_names_missing_replicas() {
     let mut cluster = Cluster::start(Parameters::default()).await;
     let client = cluster.client_with_short_timeout(0).await;
     // On a slow machine, the first writes may time out.
@@ -68,9 +68,10 @@ async fn write_without_quorum_has_unknown_outcome_and_names_missing_replicas() {
     cluster.stop_replica(3).await;
     until("the error names the missing replicas", async || {
         match client.put(b"key", b"after").await {
-            Err(Error::Unknown { missing, .. }) => missing.ids() == [2, 3],
-            // The timeout came before the request was sent.
-            Err(Error::NotSent { .. }) => false,
+            // Nothing is sent once the session is idle.
+            Err(Error::Unknown { missing, .. } | Error::NotSent { missing }) => {
+                missing.ids() == [2, 3]
+            }
             other => panic!("no quorum, but no error: {other:?}"),
         }
     })
@@ -90,52 +91,6 @@ async fn write_without_any_replica_is_reported_as_not_sent() {
         panic!("no replica runs");
     };
     assert_eq!(missing.ids(), [0, 1, 2, 3]);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_client_continues_with_and_without_session_file() {
-    let cluster = Cluster::start(Parameters::default()).await;
-    for round in 0..4u8 {
-        if round == 2 {
-            let file = cluster.client_config(0).session;
-            std::fs::remove_file(file).expect("the file exists");
-        }
-        let client = cluster.client(0).await;
-        client.put(b"key", &[round]).await.expect("written");
-        assert_eq!(value(client.get(b"key").await.expect("read").found), Some(vec![round]));
-        client.close().await;
-    }
-}
-
-/// K2, K3: the restored session file makes the client use numbers again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_with_old_session_file_takes_effect_after_its_submission() {
-    let cluster = Cluster::start(frequent_checkpoints()).await;
-    let file = cluster.client_config(0).session;
-    let run = async |value: &[u8]| {
-        let client = connect(cluster.client_builder(0)).await;
-        let written = client.put(b"key", value).await.expect("written");
-        client.close().await;
-        written.seq
-    };
-    run(b"first").await;
-    let copy = std::fs::read(&file).expect("the file exists");
-    run(b"old").await;
-    let other = cluster.client(1).await;
-    let new = other.put(b"key", b"new").await.expect("written").seq;
-    std::fs::write(&file, copy).expect("a writable disk");
-    assert!(run(b"old").await > new);
-    assert_eq!(value(other.get(b"key").await.expect("read").found), Some(b"old".to_vec()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn second_client_with_same_identity_is_refused() {
-    let cluster = Cluster::start(Parameters::default()).await;
-    let client = cluster.client(0).await;
-    let builder = cluster.client_builder(0).session_lock_timeout(std::time::Duration::ZERO);
-    let second = builder.connect().await;
-    assert!(second.err().is_some_and(|error| error.to_string().contains("in use")));
-    client.put(b"key", b"value").await.expect("the first is not disturbed");
 }
 
 /// Operations that are submitted at the same time share one signed request.

@@ -178,10 +178,8 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(shell("setsid sh -c 'sleep 2; echo late' & exit 0"), (Some(0), String::new()));
     assert_eq!(run(&["list", "backup"]).1.lines().count(), 1, "only the header");
     assert_eq!(run(&["elect", "backup"]), (Some(1), String::new()));
-    // Each process needs a client of its own.
-    let third = cluster.layout.clients[2].display().to_string();
     let mut holders = quorate()
-        .args(["elect", "backup", "--follow", "-o", "json", "--config", &third])
+        .args(["elect", "backup", "--follow", "-o", "json", "--config", &config])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary starts");

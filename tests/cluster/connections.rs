@@ -156,15 +156,19 @@ async fn client_cannot_send_messages_of_replicas() {
 
 /// X5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newest_connection_of_client_replaces_older_one() {
+async fn newest_connection_of_a_process_replaces_only_its_own() {
     let cluster = Cluster::start(Parameters::default()).await;
-    let mut first = as_client(&cluster, 0, 1).await;
-    let query = [bytes(&ClientMessage::Session(Nonce(1)))];
-    first.writer.write(&query).await.expect("an open connection");
-    assert!(matches!(within("an answer", first.reader.next()).await, Ok(Some(_))));
-    let mut second = as_client(&cluster, 0, 1).await;
-    second.writer.write(&query).await.expect("an open connection");
-    assert!(matches!(within("an answer", second.reader.next()).await, Ok(Some(_))));
+    let (process, sibling) = (cluster.client_endpoint(0), cluster.client_endpoint(0));
+    let ask = async |connection: &mut Connection| {
+        let query = [bytes(&ClientMessage::Session(Nonce(1)))];
+        connection.writer.write(&query).await.expect("an open connection");
+        assert!(matches!(within("an answer", connection.reader.next()).await, Ok(Some(_))));
+    };
+    let mut first = process.dial(ReplicaId(1)).await.expect("an accepted connection");
+    ask(&mut first).await;
+    ask(&mut sibling.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
+    ask(&mut first).await;
+    ask(&mut process.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
     let end = within("the replica closes the connection", first.reader.next()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
 }

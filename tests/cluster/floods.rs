@@ -2,14 +2,13 @@
 //! memory must stay below the limits stated here.
 
 use crate::connections::{as_client, as_replica};
-use crate::support::{Cluster, POLL_INTERVAL, peer_frame, start_processes, until, within};
+use crate::support::{Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within};
 use bytes::Bytes;
 use quorate_client::KeyValueClient;
-use quorate_core::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, SessionId};
+use quorate_core::types::{ClientId, Epoch, Nonce, RequestNumber, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::KvOperation;
 use quorate_message::{ClientMessage, Fetch, Parameters, PeerMessage, Request, Signed};
-use quorate_net::Limits;
 use quorate_testkit::internal::{Processes, admin};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::VecDeque;
@@ -69,8 +68,7 @@ async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
     processes.require_alive(VICTIM).expect("the replica runs");
 }
 
-/// K6, X6: each client has the maximum number of connections, asks for large results, and reads
-/// none.
+/// K6, X6: each client has many connections, asks for large results, and reads none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_read_no_answers_need_limited_memory() {
     raise_file_limit();
@@ -89,16 +87,16 @@ async fn clients_that_read_no_answers_need_limited_memory() {
         .collect();
     let mut connections = Vec::new();
     for number in 0..clients {
-        for _ in 0..Limits::default().max_connections_per_client {
+        for _ in 0..32 {
             let id = usize::try_from(1 + number).expect("a few");
             let mut connection = as_client(&cluster, id, VICTIM).await;
-            // The replica may close this connection for a newer one.
+            // The replica may close this connection because the client's outboxes are full.
             let _ = connection.writer.write(&reads).await;
             connections.push(connection);
         }
     }
     write(&client).await;
-    let max = u64::from(clients) * 48 * MIB;
+    let max = u64::from(clients) * 160 * MIB;
     require_growth(&processes, before, max, &format!("{clients} clients that read nothing"));
     processes.require_alive(VICTIM).expect("the replica runs");
 }
@@ -152,7 +150,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     let body = Request {
         client: ClientId(0),
         key: key.public(),
-        session: SessionId(0),
+        session: SESSION,
         first: RequestNumber(1),
         acknowledged: RequestNumber(0),
         operations: vec![Blob::default(); operations].into(),

@@ -19,6 +19,7 @@ mod members;
 mod multi_core;
 mod operators;
 mod recipes;
+mod sessions;
 mod stalls;
 mod support;
 mod timers;

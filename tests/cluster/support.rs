@@ -8,7 +8,7 @@ use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
-use quorate_core::types::{Digest, Epoch, ReplicaId, Seq, Span};
+use quorate_core::types::{Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::status::Status;
 use quorate_net::{Endpoint, Limits};
@@ -28,6 +28,9 @@ use tempfile::TempDir;
 
 /// Ends a test that hangs. Results must not depend on it, since a busy machine is slow.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The session of the requests that tests sign themselves.
+pub const SESSION: SessionId = SessionId::first(ProcessId(0));
 
 /// Waits for a future. After the timeout, panics with the description.
 pub async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {

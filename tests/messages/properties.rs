@@ -8,7 +8,8 @@ use proptest::sample::select;
 use proptest::test_runner::TestRunner;
 use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, VotingSecret};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
+    ClientId, Digest, Epoch, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+    Timestamp, View,
 };
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::{
@@ -144,7 +145,7 @@ fn request() -> impl Strategy<Value = Signed<Request>> {
     signed(parts.prop_map(|(client, key, (session, first, acknowledged), operations)| Request {
         client: ClientId(client),
         key,
-        session: SessionId(session),
+        session: SessionId { process: ProcessId(session.into()), born: Seq(session) },
         first: RequestNumber(first),
         acknowledged: RequestNumber(acknowledged),
         operations: List(operations),
@@ -301,7 +302,7 @@ fn client_message() -> impl Strategy<Value = ClientMessage> {
         (number(), blob())
             .prop_map(|(number, read)| { ClientMessage::Prove(RequestNumber(number), read) }),
         number().prop_map(|nonce| ClientMessage::Session(Nonce(nonce))),
-        number().prop_map(|number| ClientMessage::Receipt(RequestNumber(number))),
+        number().prop_map(|number| ClientMessage::Receipt(world::SESSION, RequestNumber(number))),
         number().prop_map(|epoch| ClientMessage::EpochProofs(Epoch(epoch))),
     ]
 }
@@ -347,11 +348,11 @@ fn to_client() -> impl Strategy<Value = ToClient> {
             RequestNumber(number),
             refusal
         )),
-        numbers().prop_map(|(nonce, acknowledged, highest, view)| ToClient::Session {
+        numbers().prop_map(|(nonce, executed, bound, view)| ToClient::Session {
             epoch: Epoch(0),
             nonce: Nonce(nonce),
-            acknowledged: RequestNumber(acknowledged),
-            highest: RequestNumber(highest),
+            executed: Seq(executed),
+            bound: Seq(bound),
             view: View(view),
         }),
         (number(), signed(receipt()))
@@ -380,7 +381,7 @@ fn record() -> impl Strategy<Value = Record> {
 fn genesis() -> impl Strategy<Value = Genesis> {
     let keys = || vec(key(), 0..5);
     let name = vec(any::<u8>(), 0..5);
-    let parts = (name, keys(), keys(), keys(), vec(number(), 15));
+    let parts = (name, keys(), keys(), keys(), vec(number(), 16));
     parts.prop_map(|(name, replicas, identities, clients, numbers)| {
         let parameters = Parameters {
             protocol_version: numbers[12] as u16,
@@ -392,6 +393,7 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             bundle_bytes: numbers[5],
             client_window: numbers[6],
             client_kept_bytes: numbers[7],
+            client_sessions: numbers[15],
             result_bytes: numbers[8],
             data_bytes: numbers[13],
             history_bytes: numbers[14],

@@ -62,7 +62,7 @@ variants! {
         Read(..) => "read",
         Prove(..) => "prove",
         Session(_) => "session",
-        Receipt(_) => "receipt",
+        Receipt(..) => "receipt",
         EpochProofs(_) => "links",
         Confirm(_) => "confirm",
     }
@@ -105,15 +105,8 @@ variants! {
     }
     name_of_refusal, REFUSAL, Refusal, "refusal": {
         Unlisted => "unlisted",
-        BundleTooLong { .. } => "bundle-too-long",
-        BundleTooLarge { .. } => "bundle-too-large",
-        OperationTooLarge { .. } => "operation-too-large",
-        NumbersEnd => "numbers-end",
-        AcknowledgesItself => "acknowledges-itself",
-        AcknowledgesTooFar { .. } => "acknowledges-too-far",
-        BeyondWindow { .. } => "beyond-window",
         TooMuchKept { .. } => "too-much-kept",
-        Acknowledged => "acknowledged",
+        Expired => "expired",
     }
     name_of_record, RECORD, Record, "record": {
         PrePrepare(..) => "pre-prepare",
@@ -213,22 +206,15 @@ impl Samples {
     pub(crate) fn refusals(&self) -> Vec<Refusal> {
         vec![
             Refusal::Unlisted,
-            Refusal::BundleTooLong { operations: 300, limit: 256 },
-            Refusal::BundleTooLarge { bytes: 3 << 20, limit: 2 << 20 },
-            Refusal::OperationTooLarge { bytes: 2 << 20, limit: 1 << 20 },
-            Refusal::NumbersEnd,
-            Refusal::AcknowledgesItself,
-            Refusal::AcknowledgesTooFar { limit: RequestNumber(528) },
-            Refusal::BeyondWindow { last: RequestNumber(512) },
             Refusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 },
-            Refusal::Acknowledged,
+            Refusal::Expired,
         ]
     }
 
     pub(crate) fn outcomes(&self) -> Vec<ReplyOutcome> {
         vec![
             ReplyOutcome::Executed(Blob::from("done")),
-            ReplyOutcome::Refused(Refusal::BeyondWindow { last: RequestNumber(512) }),
+            ReplyOutcome::Refused(Refusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 }),
         ]
     }
 
@@ -338,7 +324,7 @@ impl Samples {
             ClientMessage::Read(RequestNumber(3), Blob::from("get")),
             ClientMessage::Prove(RequestNumber(4), Blob::from("get")),
             ClientMessage::Session(Nonce(5)),
-            ClientMessage::Receipt(RequestNumber(7)),
+            ClientMessage::Receipt(world::SESSION, RequestNumber(7)),
             ClientMessage::EpochProofs(Epoch(1)),
             ClientMessage::Confirm(Nonce(7)),
         ]
@@ -373,8 +359,8 @@ impl Samples {
             ToClient::Session {
                 epoch: Epoch(0),
                 nonce: Nonce(5),
-                acknowledged: RequestNumber(6),
-                highest: RequestNumber(8),
+                executed: Seq(8),
+                bound: Seq(6),
                 view: View(2),
             },
             ToClient::Receipt(Epoch(1), self.cluster.receipt(3, 9, digest("done"))),

@@ -149,7 +149,11 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     let again = lease(LeaseOperation::Info(LEASE));
     submit(&mut world, 4, &[&again]);
     world.pass(Span::seconds(1));
-    let kept = world.replica(1).state().kept(ClientId(0), quorate_core::types::RequestNumber(4));
+    let kept = world
+        .replica(1)
+        .state()
+        .replies(ClientId(0), world::SESSION)
+        .get(quorate_core::types::RequestNumber(4));
     let result = KvResult::from_bytes(&kept.expect("executed").result).expect("a result");
     assert!(
         !matches!(result, KvResult::Done { outcome: KvOutcome::Lease { .. }, .. }),

@@ -290,7 +290,7 @@ fn state_digest_covers_parameters() {
     };
     let digest = after(parameters());
     assert_eq!(digest, after(parameters()));
-    assert_ne!(digest, after(Parameters { client_window: 511, ..parameters() }));
+    assert_ne!(digest, after(Parameters { client_sessions: 511, ..parameters() }));
 }
 
 /// CP-4.

@@ -1,7 +1,7 @@
 //! Tests of clients that are added, changed and revoked while the cluster serves (CM).
 
 use quorate_core::crypto::{PublicKey, SecretKey};
-use quorate_core::types::{ClientId, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::types::{ClientId, RequestNumber, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
@@ -10,11 +10,11 @@ use quorate_message::{
 };
 use quorate_state::{
     ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Limits, Moment,
-    RequestRef, Right, Rights, State,
+    NumberStatus, RequestRef, Right, Rights, State,
 };
 use std::sync::Arc;
 use world::client_key;
-use world::solo::{Out, Solo, get, put};
+use world::solo::{Out, SESSION, Solo, get, put};
 
 const NEW: ClientId = ClientId(4);
 
@@ -39,12 +39,18 @@ fn request(
     let body = Request {
         client: id,
         key: key.public(),
-        session: SessionId(0),
+        session: SESSION,
         first: RequestNumber(number),
         acknowledged: RequestNumber(number - 1),
         operations: vec![Blob::from(operation)].into(),
     };
     Signed::sign(body, &solo.genesis.cluster(), key)
+}
+
+fn next_number(solo: &Solo, client: ClientId) -> u64 {
+    let status =
+        |number: &u64| solo.replica().state().status(client, SESSION, RequestNumber(*number));
+    (1..1_000_000).find(|number| status(number) == NumberStatus::Open).expect("a free number")
 }
 
 fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
@@ -61,7 +67,7 @@ fn command(solo: &Solo, from: u32, is_signed: bool, change: ClientChange) -> Sig
         false => List::default(),
     };
     let operation = SignedCommand { command, signatures }.to_operation();
-    let number = solo.replica().state().highest(ClientId(from)).0 + 1;
+    let number = next_number(solo, ClientId(from));
     request(solo, ClientId(from), &client_key(from), number, &operation)
 }
 
@@ -91,7 +97,7 @@ fn new_client_is_served_until_it_is_revoked() {
     change(&mut solo, 0, true, ClientChange::Revoke(NEW)).expect("allowed");
     assert_eq!(solo.replica().memory_usage().waiting, 0, "nobody waits for it any more");
     assert_eq!(order(&mut solo, &waiting).replies(), []);
-    assert_eq!(solo.replica().state().highest(NEW), RequestNumber(0), "no session");
+    assert_eq!(solo.replica().state().sessions(NEW), [], "no session");
     // Another client may get the key, but not the number.
     assert_eq!(add(&mut solo, "newer", 60).expect("allowed").clients[0], ClientId(5));
     assert_eq!(order(&mut solo, &waiting).replies(), []);
@@ -108,7 +114,8 @@ fn managers_leave_client_numbers_for_administrators() {
         number += 1;
         let request = RequestRef {
             client: ClientId(1),
-            session: SessionId(0),
+            key: client_key(1).public(),
+            session: SESSION,
             first: RequestNumber(number),
             acknowledged: RequestNumber(0),
             operations: &[Blob::from("add")],
@@ -283,7 +290,12 @@ fn new_rights_apply_within_their_batch() {
     let write = request(&solo, ClientId(3), &client_key(3), 2, &put("a", "2"));
     let batch = solo.batch_of(&[&command(&solo, 0, true, limit), &write]);
     solo.decide(0, 2, &batch);
-    let kept = solo.replica().state().kept(ClientId(3), RequestNumber(2)).expect("executed");
+    let kept = solo
+        .replica()
+        .state()
+        .replies(ClientId(3), SESSION)
+        .get(RequestNumber(2))
+        .expect("executed");
     assert!(is_refusal(&KvResult::from_bytes(&kept.result).expect("a result")));
 }
 
@@ -314,7 +326,7 @@ fn world_request(
     let body = Request {
         client: ClientId(id),
         key: key.public(),
-        session: SessionId(0),
+        session: SESSION,
         first: RequestNumber(number),
         acknowledged: RequestNumber(number - 1),
         operations: vec![Blob::from(operation)].into(),
@@ -411,7 +423,7 @@ fn command_of_a_manager_cannot_be_repeated_by_others() {
     let signature = command.sign(&solo.genesis.cluster(), &admin);
     let signatures = vec![(admin.public(), signature)].into();
     let operation = SignedCommand { command, signatures }.to_operation();
-    let number = solo.replica().state().highest(ClientId(3)).0 + 1;
+    let number = next_number(&solo, ClientId(3));
     let first = request(&solo, ClientId(3), &client_key(3), number, &operation);
     assert_eq!(order(&mut solo, &first).replies().len(), 1);
     // The manager takes the rights away again.
@@ -459,7 +471,7 @@ fn list_of_clients_is_limited_in_bytes() {
         let signature = command.sign(&solo.genesis.cluster(), &admin);
         let signatures = vec![(admin.public(), signature)].into();
         let operation = SignedCommand { command, signatures }.to_operation();
-        let number = solo.replica().state().highest(ClientId(0)).0 + 1;
+        let number = next_number(&solo, ClientId(0));
         let huge = request(&solo, ClientId(0), &client_key(0), number, &operation);
         order(&mut solo, &huge);
     }

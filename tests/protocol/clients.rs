@@ -1,11 +1,9 @@
-//! Clients: rules CL-1 to CL-12.
+//! Clients: rules CL-1 to CL-16.
 
-use quorate_core::types::{ClientId, Epoch, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::types::{ClientId, Epoch, RequestNumber, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KeyValue, KvResult};
-use quorate_message::{
-    ClientMessage, Item, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient,
-};
+use quorate_message::{Item, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient};
 use quorate_replica::Settings;
 use quorate_state::{ClientRecord, Refusal, State};
 use std::sync::Arc;
@@ -33,7 +31,7 @@ fn acknowledged_request_is_not_executed_or_answered() {
     let (first, second) = (solo.write(0, 1), solo.write(0, 2));
     let batch = solo.batch_of(&[&first, &second]);
     solo.decide(0, 1, &batch);
-    assert_eq!(solo.replica().state().floor(ClientId(0)), RequestNumber(1));
+    assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(1));
     assert!(solo.submit(&first).replies().is_empty());
     let again = solo.batch_of(&[&solo.request(0, 1, 0, &[&put("k0", "other")])]);
     let out = solo.decide(0, 2, &again);
@@ -41,72 +39,24 @@ fn acknowledged_request_is_not_executed_or_answered() {
     assert!(out.replies().is_empty());
 }
 
-/// CL-4: the state of this replica may be older than that of others, so it refuses only numbers
-/// two windows ahead. The client is told the reason.
+/// CL-4
 #[test]
-fn rejects_request_only_if_far_beyond_client_window() {
-    let mut solo = Solo::new(1);
+fn rejects_request_beyond_the_window_above_its_acknowledged_number() {
+    let solo = Solo::new(1);
     let window = solo.genesis.parameters.client_window;
-    for number in [window, window + 1, 2 * window] {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        let out = solo.submit(&request);
-        assert_eq!((out.reject(), out.to_clients().len()), (None, 0), "{number}");
-    }
-    let request = solo.request(0, 2 * window + 1, 0, &[&put("a", "b")]);
-    let out = solo.submit(&request);
-    assert_eq!(out.reject(), Some(Reject::BeyondWindow));
-    let refused = ToClient::Refused(
-        Epoch::FIRST,
-        RequestNumber(2 * window + 1),
-        Refusal::BeyondWindow { last: RequestNumber(window) },
-    );
-    assert_eq!(out.to_clients(), [(ClientId(0), refused)]);
+    let verify = |first| solo.verify(PeerMessage::Relay(solo.request(0, first, 7, &[b"a", b"b"])));
+    assert_eq!((verify(window + 6), verify(window + 7)), (None, Some(Reject::OutOfRange)));
 }
 
-/// CL-12: the client may know the result of a batch that this replica has only committed.
+/// CL-12: a batch that this replica has only committed may add the client.
 #[test]
-fn refusal_waits_for_committed_batches() {
-    let mut solo = Solo::new(1);
-    let window = solo.genesis.parameters.client_window;
-    let batch = solo.batch_of(&[&solo.request(0, 2 * window, window, &[&put("a", "b")])]);
-    solo.prepare_batch(0, 1, &batch);
-    let [next, too_far] = [3 * window + 1, 9 * window];
-    for number in [next, too_far] {
-        let request = solo.request(0, number, 3 * window, &[&put("a", "b")]);
-        assert_eq!(solo.submit(&request).to_clients(), []);
-    }
-    let refused = |(_, message): (ClientId, ToClient)| match message {
-        ToClient::Refused(_, number, _) => Some(number.0),
-        _ => None,
-    };
-    let answers = solo.decide(0, 1, &batch).to_clients();
-    assert_eq!(answers.into_iter().filter_map(refused).collect::<Vec<_>>(), [too_far]);
-}
-
-/// CL-12: the replica has not executed its log again.
-#[test]
-fn restarted_replica_does_not_refuse_next_request_of_client() {
-    let mut solo = Solo::new(1);
-    let window = solo.genesis.parameters.client_window;
-    let batch = solo.batch_of(&[&solo.request(0, 2 * window, window, &[&put("a", "b")])]);
-    solo.prepare_batch(0, 1, &batch);
-    solo.decide(0, 1, &batch);
-    solo.restart();
-    let next = solo.request(0, 3 * window + 1, 3 * window, &[&put("a", "b")]);
-    assert_eq!(solo.submit(&next).to_clients(), []);
-}
-
-/// CL-4: the last number of the window is executed, the next one is refused.
-#[test]
-fn execution_refuses_first_number_beyond_client_window() {
-    let mut solo = Solo::new(1);
-    let window = solo.genesis.parameters.client_window;
-    let last = solo.request(0, window, 0, &[&put("a", "1")]);
-    let past = solo.request(0, window + 1, 0, &[&put("a", "2")]);
-    let batch = solo.batch_of(&[&last, &past]);
-    let replies = solo.decide(0, 1, &batch).replies();
-    assert!(matches!(replies[0].outcome, ReplyOutcome::Executed(_)));
-    assert!(matches!(replies[1].outcome, ReplyOutcome::Refused(Refusal::BeyondWindow { .. })));
+fn refusal_of_unlisted_key_waits_for_committed_batches() {
+    let mut solo = without_client_three(1);
+    let batch = solo.batch(9);
+    solo.prepare_batch(0, 9, &batch);
+    assert_eq!(solo.submit(&solo.write(3, 1)).to_clients(), []);
+    let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    assert!(solo.decide(0, 9, &batch).to_clients().contains(&(ClientId(3), refused)));
 }
 
 /// CL-6: the queue place belongs to the number, not to the operation.
@@ -141,9 +91,8 @@ fn request_stops_waiting_when_its_number_is_acknowledged() {
 /// NC-10: the request is refused at execution.
 #[test]
 fn request_stops_waiting_when_it_is_refused_at_execution() {
-    let mut solo = Solo::new(1);
-    let window = solo.genesis.parameters.client_window;
-    let request = solo.request(0, window + 1, 0, &[&put("a", "b")]);
+    let mut solo = Solo::with(4, 1, world::room_for_one_result(), Settings::default());
+    let request = solo.request(0, 2, 0, &[&put("a", "b")]);
     solo.submit(&request);
     assert_eq!(solo.replica().memory_usage().waiting, 1);
     let batch = solo.batch_of(&[&request]);
@@ -164,7 +113,7 @@ fn overlapping_requests_execute_each_number_once() {
     let out = solo.submit(&retry);
     let stored = &out.replies()[0];
     assert_eq!(numbers(&out), [2]);
-    assert_eq!((stored.seq, stored.operation), (Seq(1), SESSION.digest_of(&put("a", "2"))));
+    assert_eq!((stored.seq, stored.operation), (Seq(1), first.body.digest_of(&put("a", "2"))));
     assert_eq!(solo.replica().memory_usage().waiting, 1, "number 3 was not executed");
     let batch = solo.batch_of(&[&retry]);
     let out = solo.decide(0, 2, &batch);
@@ -210,11 +159,11 @@ fn acknowledgement_takes_effect_at_execution() {
     solo.decide(0, 1, &batch);
     let duplicate = solo.request(0, 2, 1, &[&put("a", "2")]);
     solo.submit(&duplicate);
-    assert_eq!(solo.replica().state().floor(ClientId(0)), RequestNumber(0));
+    assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(0));
     let batch = solo.batch_of(&[&duplicate]);
     solo.decide(0, 2, &batch);
-    assert_eq!(solo.replica().state().floor(ClientId(0)), RequestNumber(1));
-    assert!(solo.replica().state().kept(ClientId(0), RequestNumber(1)).is_none());
+    assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(1));
+    assert!(solo.replica().state().replies(ClientId(0), SESSION).get(RequestNumber(1)).is_none());
 }
 
 #[test]
@@ -255,29 +204,12 @@ fn waiting_requests_of_one_client_are_limited() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
     let mut solo = Solo::with(4, 1, parameters, Settings::default());
     for number in 1..=200 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
+        let request = solo.write(0, number);
         solo.submit(&request);
     }
-    assert_eq!(solo.replica().memory_usage().waiting, 40);
+    assert_eq!(solo.replica().memory_usage().waiting, 80);
     let request = solo.write(1, 1);
     assert_eq!(solo.submit(&request).reject(), None);
-}
-
-/// CL-9.
-#[test]
-fn client_can_query_its_last_numbers() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch_of(&[&solo.request(2, 7, 4, &[&put("a", "1"), &put("a", "2")])]);
-    solo.decide(0, 1, &batch);
-    let out = solo.client(2, ClientMessage::Session(Nonce(3)));
-    let session = ToClient::Session {
-        epoch: quorate_core::types::Epoch::FIRST,
-        nonce: Nonce(3),
-        acknowledged: RequestNumber(4),
-        highest: RequestNumber(8),
-        view: View(0),
-    };
-    assert_eq!(out.to_clients(), [(ClientId(2), session)]);
 }
 
 /// NC-10, K7.

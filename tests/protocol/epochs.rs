@@ -631,7 +631,7 @@ fn client_gets_epoch_proofs_and_receipt_of_present_epoch() {
     let request = solo.request(1, 1, 0, &[&put("a", "b")]);
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 41, &batch);
-    let out = solo.client(1, ClientMessage::Receipt(RequestNumber(1)));
+    let out = solo.client(1, ClientMessage::Receipt(world::SESSION, RequestNumber(1)));
     let [(_, ToClient::Receipt(epoch, receipt))] = &out.to_clients()[..] else {
         panic!("no receipt")
     };

@@ -145,15 +145,15 @@ fn memory_for_proposals_is_limited_by_window() {
 
 /// A faulty replica relays 200 requests of one client with a window of 20.
 #[test]
-fn relayed_requests_are_limited_by_client_window() {
+fn relayed_requests_are_limited_to_four_client_windows() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
     let mut solo = Solo::with(4, 0, parameters, Settings::default());
     for number in 1..=200 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
+        let request = solo.write(0, number);
         let out = solo.peer(1, PeerMessage::Relay(request));
-        assert_eq!(out.reject().is_none(), number <= 40);
+        assert_eq!(out.reject().is_none(), number <= 80);
     }
-    assert_eq!(solo.replica().memory_usage().waiting, 40);
+    assert_eq!(solo.replica().memory_usage().waiting, 80);
 }
 
 /// CL-1: a faulty client could otherwise have its largest results sent once for each overlapping request.

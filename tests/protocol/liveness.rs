@@ -1,6 +1,6 @@
 //! Progress in spite of faults. Random faults are left to the simulator (`tests/simulation.rs`).
 
-use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, Span, View};
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, View};
 use quorate_core::wire::List;
 use quorate_message::{
     Batch, ClientMessage, Item, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
@@ -257,19 +257,6 @@ fn undecided_batches_of_old_views_are_deleted() {
 }
 
 #[test]
-fn requests_beyond_client_window_are_not_awaited_after_view_change() {
-    let mut world = World::new(4);
-    world.crash(R0);
-    world.lose(|flight| matches!(flight.message, PeerMessage::Prepare(_)));
-    let far = (1..=50).map(|number| world.request(1, 1_000_000 * number, 0, &[&put("a", "1")]));
-    let far = far.map(Item::Request).collect();
-    propose(&mut world, 1, far);
-    world.pass(Span::milliseconds(1_500));
-    assert_eq!(world.views(), [View(1); 3]);
-    assert_eq!(world.replica(2).memory_usage().waiting, 0);
-}
-
-#[test]
 fn decided_batch_that_arrives_with_late_proposal_is_executed() {
     let mut world = World::new(4);
     world.lose(|flight| {
@@ -331,10 +318,13 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     answer_start_query(&mut world, restarted, certificate);
     world.pass(Span::seconds(1));
     assert!(world.is_voting(R3));
-    let question = world.verifier.client(ClientMessage::Session(Nonce(1))).expect("a question");
+    let question = world
+        .verifier
+        .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
+        .expect("a question");
     world.client_input(ClientId(0), restarted, question);
     let is_answered = |(from, _, message): &(ReplicaId, ClientId, ToClient)| {
-        *from == restarted && matches!(message, ToClient::Session { .. })
+        *from == restarted && matches!(message, ToClient::ReadAnswer { .. })
     };
     assert!(world.to_clients.iter().any(is_answered), "the replica waits until 32 is executed");
 }
@@ -353,9 +343,9 @@ fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
         world.pass(Span::seconds(1));
         assert!(world.is_voting(restarted));
     }
-    ask_for_numbers(&mut world, &[R1, R2, R3]);
+    send_reads(&mut world, &[R1, R2, R3]);
     world.pass(Span::seconds(3));
-    assert_eq!(answers_about_numbers(&world), 3, "the client needs a quorum");
+    assert_eq!(answered_reads(&world), 3, "the client needs a quorum");
 }
 
 /// VC-2: the backups commit the last number of the window. The primary fills the gap just fast enough for VC-1.
@@ -365,29 +355,13 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     world.crash(R0);
     propose(&mut world, 32, Vec::new());
     world.deliver_all();
-    ask_for_numbers(&mut world, &[R1, R2, R3]);
+    send_reads(&mut world, &[R1, R2, R3]);
     for seq in 1..=7 {
         let request = world.write(0, seq);
         propose(&mut world, seq, vec![Item::Request(request)]);
         world.pass(Span::milliseconds(700));
     }
-    assert_eq!(answers_about_numbers(&world), 3);
-}
-
-/// CL-9: reads are dropped after ten seconds. With a longer timeout, VC-2 cannot prevent such a delay.
-#[test]
-fn query_for_request_numbers_is_answered_however_late() {
-    let settings = Settings { view_change_timeout: Span::seconds(16), ..Settings::default() };
-    let mut world = World::with(4, parameters(), settings);
-    world.crash(R0);
-    propose(&mut world, 2, Vec::new());
-    world.deliver_all();
-    ask_for_numbers(&mut world, &[R1, R2, R3]);
-    world.pass(Span::seconds(12));
-    assert_eq!(answers_about_numbers(&world), 0);
-    propose(&mut world, 1, Vec::new());
-    world.pass(Span::seconds(1));
-    assert_eq!(answers_about_numbers(&world), 3);
+    assert_eq!(answered_reads(&world), 3);
 }
 
 /// VC-3: the status of an idle replica is otherwise due once a second, as late as the peer's timeout.
@@ -421,12 +395,12 @@ fn query_at_restarted_replica_that_is_behind_costs_no_view() {
     });
     world.start(R3);
     world.pass(Span::milliseconds(100));
-    ask_for_numbers(&mut world, &[R3]);
+    send_reads(&mut world, &[R3]);
     world.pass(Span::seconds(3));
-    assert_eq!(answers_about_numbers(&world), 0);
+    assert_eq!(answered_reads(&world), 0);
     world.heal();
     world.pass(Span::seconds(1));
-    assert_eq!((world.views(), answers_about_numbers(&world)), (vec![View(0); 4], 1));
+    assert_eq!((world.views(), answered_reads(&world)), (vec![View(0); 4], 1));
 }
 
 /// The status of a replica that has executed nothing.
@@ -442,15 +416,19 @@ fn status_at_genesis() -> PeerMessage {
     })
 }
 
-fn ask_for_numbers(world: &mut World, replicas: &[ReplicaId]) {
+fn send_reads(world: &mut World, replicas: &[ReplicaId]) {
     for replica in replicas {
-        let question = world.verifier.client(ClientMessage::Session(Nonce(1))).expect("a question");
+        let question = world
+            .verifier
+            .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
+            .expect("a question");
         world.client_input(ClientId(1), *replica, question);
     }
 }
 
-fn answers_about_numbers(world: &World) -> usize {
-    let is_answer = |(.., message): &&(_, _, ToClient)| matches!(message, ToClient::Session { .. });
+fn answered_reads(world: &World) -> usize {
+    let is_answer =
+        |(.., message): &&(_, _, ToClient)| matches!(message, ToClient::ReadAnswer { .. });
     world.to_clients.iter().filter(is_answer).count()
 }
 
@@ -512,14 +490,14 @@ fn view_changes_of(world: &World, id: ReplicaId) -> usize {
     world.notices_of(id).filter(|notice| matches!(notice, Notice::Complains { .. })).count()
 }
 
-/// CL-6: a client has the primary order a request above its window again and again. The backups hold
+/// CL-6: a client has the primary order a request without room again and again. The backups hold
 /// another request with that number, which acknowledges more: a renewal, or other operations.
 #[test]
 fn client_with_two_requests_of_one_number_causes_no_view_change() {
     for value in ["same", "other"] {
-        let mut world = World::new(4);
-        let refused = world.request(1, 700, 0, &[&put("a", "same")]);
-        let waiting = world.request(1, 700, 1, &[&put("a", value)]);
+        let mut world = World::with(4, world::room_for_one_result(), Settings::default());
+        let refused = world.request(1, 70, 0, &[&put("a", "same")]);
+        let waiting = world.request(1, 70, 1, &[&put("a", value)]);
         for round in 0..25 {
             // The refused request is in progress whenever a backup could forward the other one.
             world.submit(&refused, R0);

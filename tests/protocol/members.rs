@@ -2,7 +2,8 @@
 
 use quorate_core::crypto::{Ed25519, PublicKey, SecretKey, Signature};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
+    ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
+    Span, View,
 };
 use quorate_core::wire::{Blob, List};
 use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
@@ -12,7 +13,7 @@ use quorate_message::{
     Parameters, Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
 };
 use quorate_session as client;
-use quorate_session::{Session, Setup, Start, TicketOutcome};
+use quorate_session::{Session, Setup, TicketOutcome};
 use std::sync::Arc;
 use world::solo::{Solo, get, put};
 use world::{Cluster, Node, World, client_key, parameters, replica_key};
@@ -131,7 +132,7 @@ fn session(cluster: &Cluster) -> Session<Ed25519> {
         service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
-    Session::new(Instant(0), setup, client::Settings::default(), Start::New, Nonce(7))
+    Session::new(setup, client::Settings::default(), ProcessId(7))
 }
 
 fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: &[u16]) {
@@ -147,6 +148,22 @@ fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: 
         let message = ToClient::Confirmed(cluster.epoch.number(), cluster.sign(body));
         let _ = session.on_message(now, ReplicaId(*by), message);
     }
+    report_born(session, cluster, now);
+}
+
+/// All members answer the latest query for `born`, which is one of the first.
+fn report_born(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant) {
+    let (epoch, executed, bound) = (cluster.epoch.number(), Seq(0), Seq(0));
+    for by in cluster.committee.replicas() {
+        for nonce in (8..12).map(Nonce) {
+            let view = cluster.committee.view_for_clients(View(0));
+            let _ = session.on_message(
+                now,
+                by,
+                ToClient::Session { nonce, epoch, executed, bound, view },
+            );
+        }
+    }
 }
 
 fn reply(number: u64, view: u64, operation: &[u8]) -> ToClient {
@@ -155,7 +172,7 @@ fn reply(number: u64, view: u64, operation: &[u8]) -> ToClient {
         number: RequestNumber(number),
         view: View(view),
         seq: Seq(9),
-        operation: SessionId(7).digest_of(operation),
+        operation: SessionId::first(ProcessId(7)).digest_of(&client_key(0).public(), operation),
         outcome: ReplyOutcome::Executed("fine".into()),
     })
 }
@@ -235,13 +252,17 @@ fn client_believes_only_members_that_confirm_their_epoch() {
     let mut session = session(&cluster);
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
-    for by in 0..4 {
-        let _ = session.on_message(now, ReplicaId(by), reply(1, 1, b"a"));
-    }
     confirm(&mut session, &cluster, now, &[0, 1]);
-    assert_eq!(session.take_outcomes(), []);
+    assert_eq!(session.take_outgoing(), [], "the responses for `born` do not count");
     confirm(&mut session, &cluster, now.plus(Span::seconds(1)), &[2]);
-    assert_eq!(session.take_outcomes().len(), 1);
+    assert!(matches!(session.take_outgoing()[..], [(_, ClientMessage::Request(_))]));
+    let later = now.plus(Span::seconds(61));
+    for by in 0..4 {
+        let _ = session.on_message(later, ReplicaId(by), reply(1, 1, b"a"));
+    }
+    assert_eq!(session.take_outcomes(), [], "the confirmation has expired");
+    confirm(&mut session, &cluster, later, &[0, 1, 2]);
+    assert!(matches!(session.take_outcomes()[..], [.., (_, TicketOutcome::Done(_))]));
 }
 
 /// One faulty replica sends rubbish to an idle client.
@@ -255,7 +276,8 @@ fn rubbish_is_not_kept_by_idle_client() {
         let _ = session.on_message(now, ReplicaId(3), reply(1, 0, b"rubbish"));
     }
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
-    for by in [0, 1, 2] {
+    report_born(&mut session, &cluster, now);
+    for by in [2, 3] {
         let _ = session.on_message(now, ReplicaId(by), reply(1, 0, b"a"));
     }
     session.on_tick(now);

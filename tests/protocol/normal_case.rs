@@ -349,12 +349,12 @@ fn request_of_revoked_client_has_no_effect_at_execution_only() {
     let request = solo.write(3, 1);
     let batch = solo.batch_of(&[&request]);
     assert!(has_prepared(&solo.propose(0, 9, &batch)));
-    let data_before = solo.replica().state().highest(quorate_core::types::ClientId(3));
+    let data_before = solo.replica().state().sessions(quorate_core::types::ClientId(3));
     let out = solo.decide(0, 9, &batch);
     assert_eq!(out.executed(), [9]);
     assert_eq!(out.replies(), []);
-    assert_eq!(solo.replica().state().highest(quorate_core::types::ClientId(3)), data_before);
-    assert_eq!(data_before, RequestNumber(0));
+    assert_eq!(solo.replica().state().sessions(quorate_core::types::ClientId(3)), data_before);
+    assert_eq!(data_before, []);
 }
 
 /// NC-7: the new-view chose a batch with a forged request. Its digest is all that counts.

@@ -1,6 +1,6 @@
 //! Reads: rules RD-1 to RD-7.
 
-use quorate_core::types::{ClientId, Digest, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
 use quorate_message::epoch::PROTOCOL;
@@ -34,15 +34,8 @@ fn quorum_read_waits_for_batches_with_sent_commits() {
         solo.prepare_from(2, 0, seq, batch.digest());
         assert!(waits(&mut solo));
     }
-    let ask = ClientMessage::Session(Nonce(3));
-    assert_eq!(
-        solo.client(2, ask).after_sync.len(),
-        0,
-        "CL-9: the client is not told its numbers either"
-    );
-    let answers = |out: &Out| (answered(out), answered_sessions(out));
-    assert_eq!(answers(&solo.decide(0, 1, &batches[0])), (1, 0), "only the first read");
-    assert_eq!(answers(&solo.decide(0, 2, &batches[1])), (1, 1));
+    assert_eq!(answered(&solo.decide(0, 1, &batches[0])), 1, "only the first read");
+    assert_eq!(answered(&solo.decide(0, 2, &batches[1])), 1);
     assert!(!waits(&mut solo));
 }
 
@@ -55,12 +48,11 @@ fn quorum_read_does_not_wait_for_later_commits() {
     solo.prepare_from(2, 0, 1, last.digest());
     for seq in 2..20 {
         assert!(waits(&mut solo));
-        solo.client(2, ClientMessage::Session(Nonce(seq)));
         let next = solo.batch(seq);
         solo.propose(0, seq, &next);
         solo.prepare_from(2, 0, seq, next.digest());
         let out = solo.decide(0, seq - 1, &last);
-        assert_eq!((answered(&out), answered_sessions(&out)), (1, 1), "{seq}");
+        assert_eq!(answered(&out), 1, "{seq}");
         if (seq - 1).is_multiple_of(8) {
             solo.stabilise(seq - 1);
         }
@@ -224,26 +216,6 @@ fn restarted_replica_answers_no_reads_before_executing_its_log() {
     assert!(waits(&mut solo));
     assert_eq!(answered(&solo.decide(0, 1, &batch)), 1);
     assert!(!waits(&mut solo));
-}
-
-/// K2, CL-9: the replica would name lower numbers than before its restart, and the client would
-/// use numbers again.
-#[test]
-fn restarted_replica_tells_no_client_numbers_before_executing_its_log() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.decide(0, 1, &batch);
-    let ask = |solo: &mut Solo| solo.client(2, ClientMessage::Session(Nonce(3)));
-    assert_eq!(answered_sessions(&ask(&mut solo)), 1);
-    solo.propose(0, 2, &solo.batch(2));
-    let second = solo.batch(2);
-    solo.prepare_from(2, 0, 2, second.digest());
-    solo.restart();
-    assert_eq!((solo.executed(), answered_sessions(&ask(&mut solo))), (0, 0));
-    assert_eq!(answered_sessions(&solo.decide(0, 1, &batch)), 0);
-    assert_eq!(answered_sessions(&ask(&mut solo)), 0);
-    assert_eq!(answered_sessions(&solo.decide(0, 2, &second)), 2);
-    assert_eq!(answered_sessions(&ask(&mut solo)), 1);
 }
 
 /// RD-4: in an idle cluster, nothing else would ever be executed at that number.
@@ -439,13 +411,6 @@ fn answered(out: &Out) -> usize {
     let is_answer =
         |(_, message): &&(ClientId, ToClient)| matches!(message, ToClient::ReadAnswer { .. });
     out.to_clients().iter().filter(is_answer).count()
-}
-
-/// Number of clients that were told their last numbers.
-fn answered_sessions(out: &Out) -> usize {
-    let is_session =
-        |(_, message): &&(ClientId, ToClient)| matches!(message, ToClient::Session { .. });
-    out.to_clients().iter().filter(is_session).count()
 }
 
 fn write(solo: &mut Solo, seq: u64, operation: &[u8]) {

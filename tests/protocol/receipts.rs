@@ -1,7 +1,7 @@
 //! Receipts: rule CL-11.
 
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, RequestNumber, Seq, Span};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::KeyValue;
 use quorate_message::{
@@ -9,7 +9,8 @@ use quorate_message::{
 };
 use quorate_replica::Settings;
 use quorate_session as client;
-use quorate_session::{Recipient, Session, Setup, Start, TicketOutcome, receipt};
+use quorate_session::{Recipient, Session, Setup, TicketOutcome, receipt};
+use quorate_state::Refusal;
 use std::sync::Arc;
 use world::solo::{Behind, Out, SESSION, Solo, put};
 use world::{World, client_key, parameters};
@@ -26,7 +27,7 @@ fn receipt_names_operation_result_and_number() {
         client: ClientId(2),
         number: RequestNumber(2),
         seq: Seq(1),
-        operation: SESSION.digest_of(&put("a", "2")),
+        operation: request.body.digest_of(&put("a", "2")),
         result: Digest::of(&result),
         by: ReplicaId(1),
     };
@@ -70,12 +71,11 @@ fn only_executed_operations_have_receipts() {
 /// A refusal is not stored (RP-2).
 #[test]
 fn refused_operation_has_no_receipt() {
-    let mut solo = Solo::new(1);
-    let beyond = solo.genesis.parameters.client_window + 1;
-    let request = solo.request(0, beyond, 0, &[&put("a", "b")]);
+    let mut solo = Solo::with(4, 1, world::room_for_one_result(), Settings::default());
+    let request = solo.request(0, 2, 0, &[&put("a", "b")]);
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 1, &batch);
-    assert!(is_not_ready(&mut solo, 0, beyond));
+    assert!(is_not_ready(&mut solo, 0, 2));
 }
 
 #[test]
@@ -92,6 +92,8 @@ fn acknowledged_operation_has_no_receipt() {
     let mut solo = Solo::new(1);
     solo.decide_up_to(2);
     assert!(is_not_ready(&mut solo, 0, 1));
+    let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Expired);
+    assert_eq!(ask(&mut solo, 0, 1).to_clients()[0].1, expired);
     assert_eq!(receipt_of(&mut solo, 0, 2).body.seq, Seq(2));
 }
 
@@ -107,7 +109,7 @@ fn receipt_names_executed_operation_if_client_reuses_number() {
     let batch = solo.batch_of(&[&second]);
     solo.decide(0, 2, &batch);
     assert_eq!(receipt_of(&mut solo, 0, 1).body, receipt);
-    assert_eq!(receipt.operation, SESSION.digest_of(&put("a", "one")));
+    assert_eq!(receipt.operation, first.body.digest_of(&put("a", "one")));
 }
 
 /// ST-4: the replica may not sign anything before the start answers.
@@ -175,7 +177,7 @@ fn receipts_prove_execution_to_others() {
         scheme: Ed25519,
     };
     let settings = client::Settings::default();
-    let mut session = Session::new(world.now, setup, settings, Start::New, Nonce(1));
+    let mut session = Session::new(setup, settings, SESSION.process);
     let mut saved = Vec::new();
     for round in 0..40 {
         if round == 20 {
@@ -211,7 +213,7 @@ fn receipts_prove_execution_to_others() {
 
 /// A client asks for the receipt of one of its numbers.
 fn ask(solo: &mut Solo, client: u32, number: u64) -> Out {
-    solo.client(client, ClientMessage::Receipt(RequestNumber(number)))
+    solo.client(client, ClientMessage::Receipt(SESSION, RequestNumber(number)))
 }
 
 fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<Receipt> {
@@ -229,7 +231,7 @@ fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<Receipt> {
 fn is_not_ready(solo: &mut Solo, client: u32, number: u64) -> bool {
     let out = ask(solo, client, number);
     let answer = (ClientId(client), ToClient::NotReady(RequestNumber(number)));
-    out.reject() == Some(Reject::NotReady) && out.to_clients() == [answer]
+    out.reject() == Some(Reject::NotReady) && out.to_clients().last() == Some(&answer)
 }
 
 /// One round trip of a client: the replicas get its messages, and it gets their answers.

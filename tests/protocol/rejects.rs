@@ -64,7 +64,6 @@ provoked! {
     NotHere => fetch_of_unknown_batch(),
     NotReady => read_before_start_answers(),
     UnknownClient => request_of_an_unlisted_client(),
-    BeyondWindow => number_far_beyond_the_window(),
     Acknowledged => request_executed_before(),
     WrongNonce => unrequested_start_answer(),
     OldCertificate => repeated_certificate(),
@@ -339,13 +338,6 @@ fn read_before_start_answers() -> Option<Reject> {
 fn request_of_an_unlisted_client() -> Option<Reject> {
     let mut solo = without_client_three(1);
     let request = solo.write(3, 1);
-    solo.submit(&request).reject()
-}
-
-fn number_far_beyond_the_window() -> Option<Reject> {
-    let mut solo = Solo::new(3);
-    let number = 2 * solo.genesis.parameters.client_window + 1;
-    let request = solo.request(0, number, 0, &[&put("a", "b")]);
     solo.submit(&request).reject()
 }
 

@@ -1,92 +1,111 @@
-//! Sessions of clients (rules CL-2, CL-9): client sessions and replicas of the production code.
+//! Sessions (rules CL-13 to CL-16): client processes and replicas of the production code.
 
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{ClientId, Nonce, RequestNumber, Seq, Span};
+use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span, View};
 use quorate_kv::{KeyValue, KvResult};
-use quorate_message::{ClientMessage, Parameters};
+use quorate_message::{ClientMessage, Parameters, Request, Signed};
 use quorate_replica::Settings;
 use quorate_session as client;
-use quorate_session::{ReadSource, Recipient, Session, Setup, Start, TicketOutcome};
+use quorate_session::{ReadSource, Recipient, Session, Setup, TicketOutcome};
+use quorate_state::Refusal;
 use std::sync::Arc;
 use world::solo::{get, put};
-use world::{World, client_key, parameters};
+use world::{R0, R1, World, client_key, parameters};
 
-/// K2, CL-2: a client's last request is delayed, and its process ends. The next process has an older
-/// session file, uses the number of that request again, and sends the same operation.
-/// Meanwhile the old request was executed, and another client wrote a different value. The second
-/// process must not take the old result for its own.
+fn world_with_one_session() -> World {
+    World::with(4, Parameters { client_sessions: 1, ..parameters() }, Settings::default())
+}
+
+/// CL-13, K2: the operation is executed, its replies are lost, and a sibling evicts the session.
 #[test]
-fn result_of_earlier_session_is_not_taken_for_new_request() {
-    let parameters = Parameters { client_window: 8, bundle_operations: 4, ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
-    let mut first = Caller::new(&world, 0, Start::New, 1);
-    for number in 1..=8 {
-        first.put(&mut world, &number.to_string());
+fn evicted_process_continues_without_executing_its_operation_twice() {
+    let mut world = world_with_one_session();
+    let (mut evicted, mut sibling) = (Caller::new(&world, 1), Caller::new(&world, 2));
+    evicted.put(&mut world, "first");
+    let request = evicted.sign(&world, "old");
+    evicted.send(&mut world, request);
+    world.deliver_all();
+    sibling.put(&mut world, "new");
+    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Expired) };
+    assert_eq!(evicted.outcome(&mut world), unknown);
+    assert_eq!(evicted.read(&mut world), "new");
+    evicted.put(&mut world, "next");
+    assert_eq!(sibling.read(&mut world), "next");
+}
+
+/// CL-16
+#[test]
+fn idle_process_does_not_notice_its_eviction() {
+    let mut world = world_with_one_session();
+    let (mut idle, mut sibling) = (Caller::new(&world, 1), Caller::new(&world, 2));
+    assert_eq!(idle.put(&mut world, "first"), Seq(1), "no extra ordered round");
+    sibling.put(&mut world, "second");
+    world.pass(Span::seconds(2));
+    assert_eq!(idle.put(&mut world, "third"), Seq(3));
+}
+
+/// CL-14, K9: the later operation belongs to the same session, or to a new one.
+#[test]
+fn later_operation_fences_an_abandoned_one() {
+    for pause in [0, 3] {
+        let mut world = World::new(4);
+        let mut caller = Caller::new(&world, 1);
+        caller.put(&mut world, "first");
+        let ticket = caller.session.submit(world.now, vec![put("k", "late").into()]);
+        let delayed = caller.session.take_outgoing();
+        assert!(caller.session.abandon(world.now, ticket.expect("within the limits")));
+        world.pass(Span::seconds(pause));
+        caller.put(&mut world, "last");
+        caller.send(&mut world, delayed);
+        world.deliver_all();
+        assert_eq!(caller.read(&mut world), "last");
     }
-    first.session.submit(world.now, vec![put("k", "old").into()]).expect("the session is ready");
-    let delayed = first.session.take_outgoing();
-
-    let known = RequestNumber(8);
-    let mut second = Caller::new(&world, 0, Start::Continue { used: known, executed: known }, 2);
-    first.send(&mut world, delayed);
-    world.deliver_all();
-    world.to_clients.clear();
-    let mut other = Caller::new(&world, 1, Start::New, 3);
-    let new = other.put(&mut world, "new");
-    let old = second.put(&mut world, "old");
-    assert!(old > new, "{old} is before {new}, which was finished first");
-    assert_eq!(other.read(&mut world), "old");
 }
 
-/// CL-9: a request with a high number is delayed. The next process has lost its numbers, learns new ones, and
-/// ends before it has skipped the former ones. A third process continues, and sends two operations.
-/// After them, the delayed request must have no effect.
+fn request(world: &World, process: u128, born: u64) -> Signed<Request> {
+    let session = SessionId { process: ProcessId(process), born: Seq(born) };
+    world.sign(Request { session, ..world.write(0, 1).body })
+}
+
+/// CL-14: the primary drops the request, or orders it without effect. The backups must not wait for it.
 #[test]
-fn second_operation_voids_former_request_across_two_restarts() {
-    let parameters = Parameters { client_window: 8, bundle_operations: 4, ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
-    let start = Start::Continue { used: RequestNumber(13), executed: RequestNumber(0) };
-    let mut first = Caller::new(&world, 0, start, 1);
-    first.session.submit(world.now, vec![put("k", "late").into()]).expect("the session is ready");
-    let delayed = first.session.take_outgoing();
-
-    let mut second = Caller::new(&world, 0, Start::Lost, 2);
-    second.await_numbers(&mut world);
-    let mut third = Caller::new(&world, 0, second.session.resume_point(), 3);
-    third.await_numbers(&mut world);
-    third.put(&mut world, "one");
-    third.put(&mut world, "two");
-
-    first.send(&mut world, delayed);
+fn expired_and_future_requests_leave_the_pool() {
+    let mut world = world_with_one_session();
+    world.submit(&request(&world, 1, 1), R0);
     world.deliver_all();
-    assert_eq!(third.read(&mut world), "two");
+    world.lose(|flight| matches!(flight.message, quorate_message::PeerMessage::Relay(_)));
+    world.submit(&request(&world, 2, 1), R1);
+    world.submit(&request(&world, 3, 2), R0);
+    world.submit_to_all(&request(&world, 4, 1_000));
+    world.pass(Span::seconds(30));
+    assert!(world.running().all(|replica| replica.memory_usage().waiting == 0));
+    assert_eq!((world.views(), world.replies(0, 1).len()), (vec![View(0); 4], 8));
 }
 
-/// A client process.
+/// A process of client 0. It also receives the messages for its siblings.
 struct Caller {
-    id: ClientId,
     session: Session<Ed25519>,
 }
 
 impl Caller {
-    fn new(world: &World, id: u32, start: Start, nonce: u64) -> Caller {
+    fn new(world: &World, process: u128) -> Caller {
         let setup = Setup {
-            client: ClientId(id),
-            signer: Box::new(client_key(id)),
+            client: ClientId(0),
+            signer: Box::new(client_key(0)),
             genesis: Arc::clone(&world.genesis),
             service: Arc::new(KeyValue),
             scheme: Ed25519,
         };
         let settings = client::Settings::default();
-        let session = Session::new(world.now, setup, settings, start, Nonce(nonce));
-        Caller { id: ClientId(id), session }
+        let session = Session::new(setup, settings, ProcessId(process));
+        Caller { session }
     }
 
     fn send(&self, world: &mut World, messages: Vec<(Recipient, ClientMessage)>) {
         for (to, message) in messages {
             for id in world.ids().filter(|id| to == Recipient::All || to == Recipient::One(*id)) {
                 let checked = world.verifier.client(message.clone()).expect("well signed");
-                world.client_input(self.id, id, checked);
+                world.client_input(ClientId(0), id, checked);
             }
         }
     }
@@ -97,23 +116,15 @@ impl Caller {
         let outgoing = self.session.take_outgoing();
         self.send(world, outgoing);
         world.deliver_all();
-        for (from, to, message) in std::mem::take(&mut world.to_clients) {
-            if to == self.id {
-                let _ = self.session.on_message(world.now, from, message);
-            }
+        for (from, _, message) in std::mem::take(&mut world.to_clients) {
+            let _ = self.session.on_message(world.now, from, message);
         }
     }
 
-    /// Runs until the session accepts operations.
-    fn await_numbers(&mut self, world: &mut World) {
-        for _ in 0..1_000 {
-            if self.session.is_ready() {
-                return;
-            }
-            self.exchange_messages(world);
-            world.pass(Span::milliseconds(20));
-        }
-        panic!("the session learns no numbers")
+    /// Submits a write in the current session, and returns its messages.
+    fn sign(&mut self, world: &World, value: &str) -> Vec<(Recipient, ClientMessage)> {
+        self.session.submit(world.now, vec![put("k", value).into()]).expect("within the limits");
+        self.session.take_outgoing()
     }
 
     /// Runs until the last operation has an outcome.
@@ -131,7 +142,7 @@ impl Caller {
 
     /// Writes a value, and returns the number at which it was executed.
     fn put(&mut self, world: &mut World, value: &str) -> Seq {
-        self.session.submit(world.now, vec![put("k", value).into()]).expect("the session is ready");
+        self.session.submit(world.now, vec![put("k", value).into()]).expect("within the limits");
         match self.outcome(world) {
             TicketOutcome::Done(done) => done[0].seq,
             other => panic!("{other:?}"),
@@ -140,7 +151,7 @@ impl Caller {
 
     /// Reads the value by a quorum read.
     fn read(&mut self, world: &mut World) -> String {
-        self.session.read(world.now, get("k").into()).expect("the session is ready");
+        self.session.read(world.now, get("k").into()).expect("within the limits");
         let TicketOutcome::Read(answer) = self.outcome(world) else { panic!("not a read") };
         assert!(matches!(answer.how, ReadSource::Quorum { .. }));
         let found = KvResult::from_bytes(&answer.result).expect("a result");

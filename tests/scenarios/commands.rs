@@ -360,6 +360,10 @@ impl Scenario {
                 "term" => settings.term = span(value),
                 "batch" => rules.batch_items = number(),
                 "window" => rules.client_window = number(),
+                "results" => {
+                    rules.client_kept_bytes =
+                        number() * world::room_for_one_result().client_kept_bytes
+                }
                 "bundle" => rules.bundle_operations = number(),
                 "tolerance" => rules.time_tolerance = span(value),
                 "spacing" => rules.recovery_spacing = span(value),

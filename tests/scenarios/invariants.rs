@@ -124,7 +124,7 @@ fn check_exactly_once(
             let Request { client, first, acknowledged, operations, .. } = &request.body;
             let floor = floors.entry(*client).or_default();
             *floor = (*floor).max(acknowledged.0);
-            for (number, operation) in (first.0..).zip(operations) {
+            for (number, operation) in (first.0..=u64::MAX).zip(operations) {
                 let is_open = number > *floor && number - *floor <= window;
                 if !is_open || !used.insert((*client, number)) {
                     continue;

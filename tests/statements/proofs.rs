@@ -1,7 +1,7 @@
 //! Proofs. Their query is not signed, so some changed files are valid proofs of another range.
 
 use crate::support::{Cluster, hex, judge_all_changes, proven_text};
-use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::epoch::PROTOCOL;
@@ -40,7 +40,8 @@ fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
     let mut state = State::genesis(Arc::new(KeyValue), Limits::default(), [CLIENT]);
     let request = RequestRef {
         client: CLIENT,
-        session: SessionId(1),
+        key: crate::support::client_key(),
+        session: SessionId::first(ProcessId(1)),
         first: RequestNumber(1),
         acknowledged: RequestNumber(0),
         operations: &history.map(|operation| operation.to_bytes().into()),

@@ -5,7 +5,9 @@ use crate::support::{
 };
 use quorate_core::crypto::PublicKey;
 use quorate_core::model::ModelSigner;
-use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::types::{
+    ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId, Span, Timestamp,
+};
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{
     Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseOperation,
@@ -24,7 +26,7 @@ use quorate_state::{
 };
 use std::sync::Arc;
 
-const SESSION: SessionId = SessionId(7);
+const SESSION: SessionId = SessionId::first(ProcessId(7));
 
 /// A store at revision 4, whose client 0 asks for receipts.
 struct Store {
@@ -65,8 +67,14 @@ impl Store {
         let (acknowledged, operations) =
             (RequestNumber(self.executed - 1), vec![Blob::from(operation)]);
         let at = Moment { seq, time: Timestamp(self.executed * 1_000_000) };
-        let request =
-            RequestRef { client, session: SESSION, first, acknowledged, operations: &operations };
+        let request = RequestRef {
+            client,
+            key,
+            session: SESSION,
+            first,
+            acknowledged,
+            operations: &operations,
+        };
         let executed = self.state.execute_with(&at, request, |operation, _| {
             SignedCommand::from_operation(operation).map(|_| wire::encode(&self.command_result))
         });
@@ -101,7 +109,7 @@ impl Store {
         let file = self.execute(operation, client_key()).to_bytes();
         let expected = one_line(&format!(
             r#"cluster: {} executed as client: 0 client name: "client-0" signing key: {}
-            request number: {} sequence number: {} operation: {operation_text} result: {result_text}
+            session: "{SESSION}" request number: {} sequence number: {} operation: {operation_text} result: {result_text}
             signed by replicas: 0, 1, 3 signed in epoch: {}"#,
             self.cluster.id(),
             client_key(),
@@ -413,6 +421,16 @@ fn name_is_proven_only_by_the_key_in_the_genesis() {
         assert_eq!(json["proven"].get("client_name"), None);
         assert!(json["not_proven"]["client_name"].as_str().is_some_and(|why| why.contains(doubt)));
     }
+}
+
+/// CL-11
+#[test]
+fn copy_of_the_request_that_another_key_signed_is_invalid() {
+    let mut store = Store::new(Cluster::new());
+    let mut receipt = store.execute(&KvOperation::Revision.to_bytes(), client_key());
+    let copy = Request { key: key(11), ..receipt.request.body };
+    receipt.request = Signed::sign(copy, &store.cluster.epoch.cluster(), &ModelSigner(key(11)));
+    assert_eq!(store.verify(&receipt.to_bytes()), None);
 }
 
 #[test]

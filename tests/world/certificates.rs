@@ -1,7 +1,7 @@
 //! Small clusters, and votes as members of certificates.
 
 use crate::Cluster;
-use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, Timestamp};
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
     Batch, Body, Checkpoint, CheckpointCertificate, Commit, CommitCertificate, Endorsement, Item,
@@ -90,7 +90,7 @@ pub fn request_body(client: u32, first: u64, acknowledged: u64, operations: &[&s
     Request {
         client: ClientId(client),
         key: crate::client_key(client).public(),
-        session: SessionId(0),
+        session: crate::SESSION,
         first: RequestNumber(first),
         acknowledged: RequestNumber(acknowledged),
         operations: operations.iter().map(|operation| Blob::from(*operation)).collect(),

@@ -9,7 +9,8 @@ use quorate_core::crypto::{
 };
 use quorate_core::model::{Model, ModelSigner};
 use quorate_core::types::{
-    ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, SessionId, View,
+    ClientId, ClientProcess, Committee, Digest, ProcessId, ReplicaId, RequestNumber, Seq,
+    SessionId, View,
 };
 use quorate_core::wire::{self, Blob, List, Wire};
 use quorate_kv::KvOperation;
@@ -25,7 +26,12 @@ use quorate_state::{KeyRange, Tree};
 use std::sync::Arc;
 
 /// The session of all requests of [`Cluster::request`].
-pub const SESSION: SessionId = SessionId(5);
+pub const SESSION: SessionId = SessionId::first(ProcessId(5));
+
+/// The process of a client that has [`SESSION`].
+pub fn process_of(client: ClientId) -> ClientProcess {
+    ClientProcess { client, process: SESSION.process }
+}
 
 /// Maximum disks that a replica loses in a test.
 const MAX_LOST_DISKS: u8 = 4;

@@ -82,6 +82,15 @@ impl Deref for World {
     }
 }
 
+/// Parameters with which a session has room only for the result of its lowest open number (CL-8).
+pub fn room_for_one_result() -> Parameters {
+    let parameters = parameters();
+    Parameters {
+        client_kept_bytes: parameters.result_bytes + quorate_state::REPLY_OVERHEAD,
+        ..parameters
+    }
+}
+
 pub fn parameters() -> Parameters {
     Parameters { checkpoint_interval: 8, window: 32, ..Parameters::default() }
 }
@@ -199,7 +208,7 @@ impl World {
                 Outgoing::Peer(To::Peer(to), epoch, message) => {
                     self.send(id, to, epoch, *message);
                 }
-                Outgoing::Client(client, message) => self.to_clients.push((id, client, message)),
+                Outgoing::Client(to, message) => self.to_clients.push((id, to.client, message)),
                 Outgoing::Reserved(view, up_to) => self.input(id, Input::Reserved(view, up_to)),
             }
         }
@@ -361,7 +370,7 @@ impl World {
     }
 
     pub fn client_input(&mut self, from: ClientId, to: ReplicaId, message: VerifiedClientMessage) {
-        self.input(to, Input::Client { from, message });
+        self.input(to, Input::Client { from: process_of(from), message });
     }
 
     /// Client 0 writes once for each number, through the primary.

@@ -110,7 +110,7 @@ pub fn batch(batch: &Batch) -> String {
         1..=3 => items.iter().map(item).collect::<Vec<_>>().join(", "),
         count => {
             let owner = |item: &Item| match item.key() {
-                ItemKey::Request(client, number, _) => format!("{client:?}{number:?}"),
+                ItemKey::Request(key) => format!("{:?}{:?}", key.client, key.first),
                 ItemKey::NextKey(replica, _) | ItemKey::TimerReport(replica, _) => {
                     format!("{replica:?}")
                 }
@@ -149,8 +149,8 @@ pub fn to_client(message: &ToClient) -> String {
         }
         ToClient::NotReady(_) => "not ready".to_string(),
         ToClient::Proved { certificate, .. } => format!("proved at {}", certificate.seq()),
-        ToClient::Session { acknowledged, highest, .. } => {
-            format!("acknowledged {acknowledged}, highest {highest}")
+        ToClient::Session { executed, bound, .. } => {
+            format!("executed {executed}, bound {bound}")
         }
         ToClient::EpochProofs(epoch_proofs) => format!("{} links", epoch_proofs.len()),
         ToClient::Confirmed(epoch, _) => format!("confirms {epoch:?}"),

@@ -162,7 +162,7 @@ impl Solo {
     }
 
     pub fn checked_client(&mut self, from: u32, message: VerifiedClientMessage) -> Out {
-        self.input(Input::Client { from: ClientId(from), message })
+        self.input(Input::Client { from: crate::process_of(ClientId(from)), message })
     }
 
     pub fn submit(&mut self, request: &Signed<Request>) -> Out {
@@ -480,7 +480,7 @@ impl Out {
     pub fn to_clients(&self) -> Vec<(ClientId, ToClient)> {
         self.all()
             .filter_map(|outgoing| match outgoing {
-                Outgoing::Client(client, message) => Some((*client, message.clone())),
+                Outgoing::Client(to, message) => Some((to.client, message.clone())),
                 Outgoing::Peer(..) | Outgoing::Reserved(..) => None,
             })
             .collect()

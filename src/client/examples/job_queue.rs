@@ -1,10 +1,10 @@
 //! A job queue for any number of workers. A job survives the crash of its worker, and its result is
 //! recorded exactly once.
 //!
-//! Start a cluster with `quorate demo`. Then run, with one client configuration for each process:
+//! Start a cluster with `quorate demo`. Then run:
 //!
 //! ```sh
-//! cargo run -p quorate-client --example job_queue -- quorate-demo/config/client-1.toml work
+//! cargo run -p quorate-client --example job_queue -- quorate-demo/config/client-0.toml work
 //! cargo run -p quorate-client --example job_queue -- quorate-demo/config/client-0.toml run job-1 hello
 //! ```
 //!

@@ -207,7 +207,7 @@ async fn slow_handshake_times_out() {
 }
 
 fn hello_of(cluster: &TestCluster, party: Party) -> Hello {
-    Hello::of(&cluster.directory(), party)
+    Hello::of(&cluster.directory(), party, Default::default())
 }
 
 /// Sends the first message of replica 1 and returns the answer.
@@ -220,7 +220,7 @@ async fn answer_to(cluster: &TestCluster, first: &[u8], to: SocketAddr) -> Optio
     stream.read_exact(&mut body).await.ok()?;
     let answer = wire::decode(&body, MAX_HELLO_BYTES).expect("an answer");
     let (HelloResponse::Welcome(theirs) | HelloResponse::Refused(theirs, _)) = &answer;
-    assert_eq!(*theirs, hello_of(cluster, replica(0)));
+    assert_eq!(*theirs, Hello { process: theirs.process, ..hello_of(cluster, replica(0)) });
     Some(answer)
 }
 

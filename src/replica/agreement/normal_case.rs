@@ -152,9 +152,7 @@ impl Replica {
         let accepted = self.views.accepted(self.executed().next());
         let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
         let key = waiting.key();
-        batches
-            .flat_map(|batch| batch.items())
-            .any(|item| item.key() == key && !waiting.acknowledges_more_than(item))
+        batches.flat_map(|batch| batch.items()).any(|item| item.key() == key)
     }
 
     /// Accepts a proposal, and casts the votes that follow.
@@ -395,14 +393,14 @@ impl Replica {
         }
         for answer in answers {
             let reply = Reply {
-                client: answer.client,
+                client: answer.to.client,
                 number: answer.number,
                 view: self.views.for_clients(),
                 seq: answer.seq,
                 operation: answer.operation,
                 outcome: answer.outcome,
             };
-            self.out.reply(answer.client, ToClient::Reply(reply));
+            self.out.reply(answer.to, ToClient::Reply(reply));
         }
     }
 

@@ -51,8 +51,8 @@ impl Replica {
         let undecided = accepted.filter(|(seq, _)| !self.entries.is_decided(*seq));
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
-            if self.executor.is_open(item, self.epoch.parameters.client_window, self.now.wall) {
-                self.mempool.add(item.clone(), self.now.instant);
+            if self.executor.is_open(item, self.now.wall) {
+                self.mempool.add(item.clone(), self.now.instant, &self.epoch.parameters);
             }
         }
     }

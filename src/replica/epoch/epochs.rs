@@ -16,7 +16,7 @@ use crate::sync::peers::Peers;
 use crate::{Compaction, Notice, Participation, Record, Replica, To};
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
+    ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
 };
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
@@ -344,14 +344,17 @@ impl Replica {
     }
 
     /// Confirms to a client that this replica is a member of the present epoch (EP-14).
-    pub(crate) fn on_confirm(&mut self, from: ClientId, nonce: Nonce) -> Result<(), Reject> {
+    pub(crate) fn on_confirm(&mut self, from: ClientProcess, nonce: Nonce) -> Result<(), Reject> {
         if !self.may_vote() || self.has_executed_epoch() {
             return Err(Reject::NotReady);
         }
         let (by, epoch) = (self.id, self.epoch.number());
         let signer = self.vote_guard.receipt_signer();
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
-            vec![ToClient::Confirmed(epoch, signer.sign(Confirmation { client: from, nonce, by }))]
+            vec![ToClient::Confirmed(
+                epoch,
+                signer.sign(Confirmation { client: from.client, nonce, by }),
+            )]
         }));
         Ok(())
     }
@@ -365,7 +368,7 @@ impl Replica {
     /// Sends a client the epoch proofs that follow an epoch.
     pub(crate) fn on_client_epoch_proofs(
         &mut self,
-        from: ClientId,
+        from: ClientProcess,
         epoch: Epoch,
     ) -> Result<(), Reject> {
         let epoch_proofs = epoch_proofs_after(&self.epoch_proofs, epoch);

@@ -43,7 +43,7 @@ impl BatchingDelay {
     /// Expects the requesters in the pool, and the served clients that are not in it.
     pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
         let served: BTreeSet<Requester> =
-            executed.iter().map(|item| requester_of(item.key).0).collect();
+            executed.iter().map(|item| requester_of(item.key)).collect();
         let clients = served.into_iter().filter(|served| matches!(served, Requester::Client(_)));
         self.expected_clients =
             pool.requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();

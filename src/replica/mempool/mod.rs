@@ -24,12 +24,17 @@ pub(crate) use pool::Pool;
 use crate::observation::Observation;
 use crate::serve::executor::Executed;
 use batching_delay::{BatchingDelay, batch_limits};
-use quorate_core::types::{Instant, Seq, Span};
+use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::{Item, Parameters};
+use quorate_state::{NumberStatus, State};
+use std::collections::BTreeMap;
 
 /// Maximum requests of each client that a replica forwards to a new primary.
 const MAX_FORWARDED_PER_CLIENT: usize = 512;
+
+/// Maximum waiting requests of all sessions of a client, in client windows (LI-6).
+const MAX_WINDOWS: u64 = 4;
 
 /// The waiting items, and the rules for batching and forwarding them.
 pub(crate) struct Mempool {
@@ -48,9 +53,9 @@ impl Mempool {
 
     // Events.
 
-    /// Adds a verified item. Returns false if its number is taken or its requester's queue is full.
-    pub(crate) fn add(&mut self, item: Item, now: Instant) -> bool {
-        self.pool.insert(item, now)
+    /// Adds a verified item. Returns false if it waits already or its requester's queue is full.
+    pub(crate) fn add(&mut self, item: Item, now: Instant, parameters: &Parameters) -> bool {
+        self.pool.insert(item, now, parameters.client_window.saturating_mul(MAX_WINDOWS))
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
@@ -61,20 +66,20 @@ impl Mempool {
     /// Removes the items that the batch just executed has settled.
     pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) {
         let executor = replica.executor;
+        let mut sessions = BTreeMap::new();
         for item in &executed.items {
-            match &item.refused {
-                Some(request) => self.pool.remove_refused(request),
-                None => self.pool.remove_executed(item.key),
-            };
-            if let ItemKey::Request(client, first, _) = item.key {
-                let max_operations = replica.epoch.parameters.bundle_operations;
-                let is_open = |number| executor.may_execute(client, number);
-                let numbers = first.0..=item.last;
-                let floor = executor.state().floor(client);
-                self.pool.remove_settled(client, floor, numbers, max_operations, is_open);
+            self.pool.remove(item.key);
+            if let ItemKey::Request(key) = item.key {
+                let through = sessions.entry((key.client, key.session)).or_insert(0);
+                *through = item.last.max(*through);
             }
         }
-        executed.void.iter().for_each(|key| self.pool.remove_same(*key));
+        for session in executed.expired.iter().flat_map(|client| self.pool.sessions_of(*client)) {
+            sessions.entry(session).or_insert(0);
+        }
+        for (session, through) in sessions {
+            self.remove_settled(session, through, executor.state());
+        }
         if executed.planned || executed.changed_clients {
             self.remove_invalid_items(replica);
         }
@@ -87,15 +92,28 @@ impl Mempool {
         self.delay.count_expected_clients(&executed.items, &self.pool);
     }
 
+    /// Removes the requests of a session that have no open number left. No number above `through` was newly
+    /// executed.
+    fn remove_settled(
+        &mut self,
+        (client, session): (ClientId, SessionId),
+        through: u64,
+        state: &State,
+    ) {
+        let is_open = |number| state.status(client, session, number) == NumberStatus::Open;
+        let acknowledged = state.acknowledged(client, session);
+        self.pool.remove_settled((client, session), acknowledged, through, is_open);
+    }
+
     /// Removes the items that a fetched state has settled.
     ///
     /// The skipped batches may have refused requests, which need another place in the order. So only the
     /// items of later batches still count as proposed.
     pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
-        let executor = replica.executor;
         for client in self.pool.clients() {
-            let is_open = |number| executor.may_execute(client, number);
-            self.pool.remove_all_settled(client, executor.state().floor(client), is_open);
+            for session in self.pool.sessions_of(client) {
+                self.remove_settled(session, u64::MAX, replica.executor.state());
+            }
         }
         self.remove_invalid_items(replica);
         self.pool.forget_proposed();

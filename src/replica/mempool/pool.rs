@@ -1,20 +1,18 @@
 //! The requests that this replica knows and has not executed.
 //!
 //! The primary picks batches from the pool, one requester after another (NC-3). A backup
-//! watches the pool to see that the primary orders them (VC-2). A place in the pool belongs to
-//! the client and the request's number, not to its content (CL-6).
+//! watches the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
 //!
-//! Bounds: numbers of a client can reach up to four times its window above its acknowledged
-//! number, because this replica may be behind. So the pool holds at most `4 * client_window`
-//! requests of a client. It takes no more of them once they have the bytes of a few batches.
-//! Requests that find no place are dropped, and the client repeats them.
+//! The requests of all sessions of a client share one queue, which is limited in count and in bytes (LI-6).
+//! Requests that find no room are dropped, and the client repeats them.
 
-use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, RequestNumber, Span};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId, Span};
 use quorate_core::wire;
-use quorate_message::batch::ItemKey;
-use quorate_message::{Item, Request};
+use quorate_message::Item;
+use quorate_message::batch::{ItemKey, RequestKey};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 /// Maximum announcements and timer reports that wait for one replica.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
@@ -45,20 +43,15 @@ pub enum Requester {
     Client(ClientId),
 }
 
-/// The place of an item in its requester's queue: the first number of a request, or the start of a
-/// digest. A place does not identify an item; its [`ItemKey`] does.
-type Number = u64;
-
 /// Counts the items that arrived at this replica. Each requester is served in this order, so
 /// that none of its items waits forever.
 type Arrival = u64;
 
-pub(super) fn requester_of(key: ItemKey) -> (Requester, Number) {
-    let place = |digest: Digest| u64::from_le_bytes(std::array::from_fn(|at| digest.0[at]));
+pub(super) fn requester_of(key: ItemKey) -> Requester {
     match key {
-        ItemKey::Request(client, RequestNumber(number), _) => (Requester::Client(client), number),
-        ItemKey::NextKey(replica, digest) => (Requester::NextKey(replica), place(digest)),
-        ItemKey::TimerReport(replica, digest) => (Requester::TimerReport(replica), place(digest)),
+        ItemKey::Request(key) => Requester::Client(key.client),
+        ItemKey::NextKey(replica, _) => Requester::NextKey(replica),
+        ItemKey::TimerReport(replica, _) => Requester::TimerReport(replica),
     }
 }
 
@@ -70,8 +63,6 @@ pub struct PendingItem {
     /// When it arrived at this replica, or this view began.
     pub since: Instant,
     proposed: bool,
-    /// When the request last got a higher acknowledgement.
-    renewed: Instant,
     arrival: Arrival,
     /// When the item was last forwarded to the primary.
     forwarded: Instant,
@@ -93,9 +84,9 @@ impl PendingItem {
 /// The items of one requester.
 #[derive(Default)]
 struct Queue {
-    items: BTreeMap<Number, PendingItem>,
-    arrived: BTreeMap<Arrival, Number>,
-    unproposed: BTreeMap<Arrival, Number>,
+    items: BTreeMap<ItemKey, PendingItem>,
+    arrived: BTreeMap<Arrival, ItemKey>,
+    unproposed: BTreeMap<Arrival, ItemKey>,
     bytes: usize,
     operations: u64,
 }
@@ -106,7 +97,7 @@ pub struct Pool {
     /// Requesters with an unproposed item.
     ready: BTreeSet<Requester>,
     /// All items in order of arrival.
-    arrived: BTreeMap<Arrival, (Requester, Number)>,
+    arrived: BTreeMap<Arrival, ItemKey>,
     next: Arrival,
     bytes: usize,
     unproposed_bytes: usize,
@@ -132,12 +123,11 @@ impl Pool {
         }
     }
 
-    /// Adds an item, unless its number is taken or its requester has no room. Returns whether it
-    /// was added.
-    pub(super) fn insert(&mut self, item: Item, since: Instant) -> bool {
-        let (requester, number) = requester_of(item.key());
-        if !self.has_room(requester, number) {
-            self.renew(&item, since);
+    /// Adds an item, unless it waits already or its requester has no room. Returns whether it was added.
+    pub(super) fn insert(&mut self, item: Item, since: Instant, max_requests: u64) -> bool {
+        let key = item.key();
+        let requester = requester_of(key);
+        if !self.has_room(key, max_requests) {
             return false;
         }
         let arrival = self.next;
@@ -149,52 +139,27 @@ impl Pool {
         self.bytes += bytes;
         self.unproposed_bytes += bytes;
         self.unproposed += 1;
-        queue.arrived.insert(arrival, number);
-        queue.unproposed.insert(arrival, number);
-        let pending = PendingItem {
-            item,
-            since,
-            proposed: false,
-            renewed: since,
-            arrival,
-            forwarded: since,
-            pause: Span(0),
-        };
-        queue.items.insert(number, pending);
-        self.arrived.insert(arrival, (requester, number));
+        queue.arrived.insert(arrival, key);
+        queue.unproposed.insert(arrival, key);
+        let pending =
+            PendingItem { item, since, proposed: false, arrival, forwarded: since, pause: Span(0) };
+        queue.items.insert(key, pending);
+        self.arrived.insert(arrival, key);
         self.ready.insert(requester);
         true
     }
 
-    fn has_room(&self, requester: Requester, number: Number) -> bool {
+    fn has_room(&self, key: ItemKey, max_requests: u64) -> bool {
+        let requester = requester_of(key);
         let Some(queue) = self.queues.get(&requester) else { return true };
         let is_full = match requester {
             Requester::Client(_) if self.bytes >= MAX_BYTES => !queue.items.is_empty(),
-            Requester::Client(_) => queue.bytes >= self.max_bytes_each,
+            Requester::Client(_) => {
+                queue.bytes >= self.max_bytes_each || queue.items.len() as u64 >= max_requests
+            }
             _ => queue.items.len() >= MAX_ITEMS_OF_REPLICA,
         };
-        !is_full && !queue.items.contains_key(&number)
-    }
-
-    /// Replaces a request by the same one that acknowledges more results. The old one may be refused.
-    fn renew(&mut self, item: &Item, now: Instant) {
-        let Item::Request(new) = item else { return };
-        let (requester, number) = requester_of(item.key());
-        let Some(queue) = self.queues.get_mut(&requester) else { return };
-        let Some(pending) = queue.items.get_mut(&number) else { return };
-        let Item::Request(old) = &pending.item else { return };
-        if !new.body.renews(&old.body) {
-            return;
-        }
-        let (old, new) = (wire::size(&pending.item), wire::size(item));
-        let change = |bytes: &mut usize| *bytes = *bytes + new - old;
-        change(&mut queue.bytes);
-        change(&mut self.bytes);
-        if !pending.proposed {
-            change(&mut self.unproposed_bytes);
-        }
-        pending.item = item.clone();
-        pending.renewed = now;
+        !is_full && !queue.items.contains_key(&key)
     }
 
     /// Returns the number of items.
@@ -233,14 +198,14 @@ impl Pool {
         while picked.len() < max_items {
             let Some(requester) = self.next_requester() else { break };
             let queue = self.queues.get_mut(&requester).expect("a ready requester has a queue");
-            let number = *queue.unproposed.values().next().expect("its queue has an item");
-            let pending = queue.items.get(&number).expect("an unproposed item is in the queue");
+            let key = *queue.unproposed.values().next().expect("its queue has an item");
+            let pending = queue.items.get(&key).expect("an unproposed item is in the queue");
             bytes += wire::size(&pending.item);
             if bytes > max_bytes && !picked.is_empty() {
                 break;
             }
             picked.push(pending.item.clone());
-            self.set_proposed(requester, number);
+            self.set_proposed(key);
             self.last_served = Some(requester);
         }
         picked
@@ -263,25 +228,33 @@ impl Pool {
         self.queues.keys().filter_map(client).collect()
     }
 
-    /// The item with this key. An item of the same number that another key signed is not the same.
     fn find(&self, key: ItemKey) -> Option<&PendingItem> {
-        let (requester, number) = requester_of(key);
-        let pending = self.queues.get(&requester)?.items.get(&number)?;
-        (pending.item.key() == key).then_some(pending)
+        self.queues.get(&requester_of(key))?.items.get(&key)
+    }
+
+    /// The sessions of a client's waiting requests.
+    pub(super) fn sessions_of(&self, client: ClientId) -> BTreeSet<(ClientId, SessionId)> {
+        let keys = self
+            .queues
+            .get(&Requester::Client(client))
+            .into_iter()
+            .flat_map(|queue| queue.items.keys());
+        let session = |key: &ItemKey| match key {
+            ItemKey::Request(key) => Some((client, key.session)),
+            ItemKey::NextKey(..) | ItemKey::TimerReport(..) => None,
+        };
+        keys.filter_map(session).collect()
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
     pub(super) fn mark_proposed(&mut self, item: &Item) {
-        let key = item.key();
-        if self.find(key).is_some_and(|pending| !pending.item.acknowledges_more_than(item)) {
-            let (requester, number) = requester_of(key);
-            self.set_proposed(requester, number);
-        }
+        self.set_proposed(item.key());
     }
 
-    fn set_proposed(&mut self, requester: Requester, number: Number) {
+    fn set_proposed(&mut self, key: ItemKey) {
+        let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
-        let Some(pending) = queue.items.get_mut(&number) else { return };
+        let Some(pending) = queue.items.get_mut(&key) else { return };
         if !pending.proposed {
             pending.proposed = true;
             self.unproposed_bytes -= wire::size(&pending.item);
@@ -298,7 +271,6 @@ impl Pool {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
             pending.since = now;
-            pending.renewed = now;
             (pending.forwarded, pending.pause) = (now, Span(0));
         }
     }
@@ -314,39 +286,10 @@ impl Pool {
         }
     }
 
-    /// Removes an item that was executed or refused. Returns whether it was in the pool.
-    pub(super) fn remove_executed(&mut self, key: ItemKey) -> bool {
-        let (requester, number) = requester_of(key);
-        // A request uses up its number, whichever of the client's keys signed it (CL-6).
-        let is_same = matches!(key, ItemKey::Request(..)) || self.find(key).is_some();
-        is_same && self.remove(requester, number)
-    }
-
-    /// Frees the place of a refused request (CL-6). A renewal of that request stays, and has waited since
-    /// its own arrival. Returns whether the place was taken.
-    pub(super) fn remove_refused(&mut self, refused: &Request) -> bool {
-        let (requester, number) = (Requester::Client(refused.client), refused.first.0);
-        let queue = self.queues.get(&requester);
-        let pending = queue.and_then(|queue| queue.items.get(&number)).cloned();
-        let is_removed = self.remove(requester, number);
-        if let Some(PendingItem { item: Item::Request(request), renewed, .. }) = pending
-            && request.body.renews(refused)
-        {
-            self.insert(Item::Request(request), renewed);
-        }
-        is_removed
-    }
-
-    /// Removes an item, but not another one of the same number that another key signed.
-    pub(super) fn remove_same(&mut self, key: ItemKey) {
-        if self.find(key).is_some() {
-            self.remove_executed(key);
-        }
-    }
-
-    fn remove(&mut self, requester: Requester, number: Number) -> bool {
-        let Some(queue) = self.queues.get_mut(&requester) else { return false };
-        let Some(pending) = queue.items.remove(&number) else { return false };
+    pub(super) fn remove(&mut self, key: ItemKey) {
+        let requester = requester_of(key);
+        let Some(queue) = self.queues.get_mut(&requester) else { return };
+        let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = wire::size(&pending.item);
         queue.bytes -= bytes;
         queue.operations -= operations_in(&pending.item);
@@ -364,52 +307,33 @@ impl Pool {
         if queue.items.is_empty() {
             self.queues.remove(&requester);
         }
-        true
     }
 
-    /// Removes a client's requests that have no open number left, after numbers were executed.
-    ///
-    /// `floor` is the acknowledged number. A request has at most `max_operations` numbers, so only
-    /// requests near the executed numbers are checked.
+    /// Removes the requests of a session that have no open number left. Checks only those that begin at or
+    /// below `acknowledged` or `through`.
     pub(super) fn remove_settled(
         &mut self,
-        client: ClientId,
-        floor: RequestNumber,
-        executed: RangeInclusive<Number>,
-        max_operations: u64,
+        (client, session): (ClientId, SessionId),
+        acknowledged: RequestNumber,
+        through: u64,
         is_open: impl Fn(RequestNumber) -> bool,
     ) {
-        let requester = Requester::Client(client);
-        let Some(queue) = self.queues.get(&requester) else { return };
-        let from = executed.start().saturating_sub(max_operations).max(floor.0.saturating_add(1));
-        let below = queue.items.range(..=floor.0);
-        let nearby = queue.items.range(from..=(*executed.end()).max(from));
+        let Some(queue) = self.queues.get(&Requester::Client(client)) else { return };
+        let (first, key) = (RequestNumber(0), PublicKey([0; 32]));
+        let lowest = RequestKey { client, session, first, acknowledged: first, key };
         // Requests may overlap. Each search for an open number continues where the last one ended.
-        let mut searched_to = floor.0;
-        let mut is_settled = |first: Number, last: Number| {
-            let open =
-                (searched_to.max(first)..=last).find(|number| is_open(RequestNumber(*number)));
+        let (mut searched_to, mut settled) = (acknowledged.0, Vec::new());
+        for (key, pending) in queue.items.range(ItemKey::Request(lowest)..) {
+            let ItemKey::Request(request) = key else { break };
+            if request.session != session || request.first.0 > through.max(acknowledged.0) {
+                break;
+            }
+            let (from, last) = (searched_to.max(request.first.0), pending.item.last());
+            let open = (from..=last).find(|number| is_open(RequestNumber(*number)));
             searched_to = searched_to.max(open.unwrap_or(last));
-            last <= floor.0 || open.is_none()
-        };
-        let settled: BTreeSet<Number> = below
-            .chain(nearby)
-            .filter(|(first, pending)| is_settled(**first, pending.item.last()))
-            .map(|(first, _)| *first)
-            .collect();
-        for number in settled {
-            self.remove(requester, number);
+            settled.extend(open.is_none().then_some(*key));
         }
-    }
-
-    /// Removes all requests of a client that have no open number left.
-    pub(super) fn remove_all_settled(
-        &mut self,
-        client: ClientId,
-        floor: RequestNumber,
-        is_open: impl Fn(RequestNumber) -> bool,
-    ) {
-        self.remove_settled(client, floor, 0..=u64::MAX, 0, is_open);
+        settled.into_iter().for_each(|key| self.remove(key));
     }
 
     pub(super) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
@@ -423,22 +347,14 @@ impl Pool {
 
     fn remove_void_below(&mut self, end: Option<Requester>, is_void: impl Fn(&Item) -> bool) {
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let items = self.queues.range((Bound::Unbounded, end)).flat_map(|(requester, queue)| {
-            queue.items.iter().map(|(number, pending)| (*requester, *number, &pending.item))
-        });
-        let void: Vec<(Requester, Number)> = items
-            .filter(|(.., item)| is_void(item))
-            .map(|(requester, number, _)| (requester, number))
-            .collect();
-        for (requester, number) in void {
-            self.remove(requester, number);
-        }
+        let items = self.queues.range((Bound::Unbounded, end)).flat_map(|(_, queue)| &queue.items);
+        let void = items.filter(|(_, pending)| is_void(&pending.item));
+        void.map(|(key, _)| *key).collect::<Vec<_>>().into_iter().for_each(|key| self.remove(key));
     }
 
     /// Returns when the oldest item arrived.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        let (requester, number) = self.arrived.values().next()?;
-        self.queues.get(requester)?.items.get(number).map(|pending| pending.since)
+        self.find(*self.arrived.values().next()?).map(|pending| pending.since)
     }
 
     /// Returns the oldest items of each requester, to forward them to a new primary.
@@ -455,8 +371,8 @@ impl Pool {
         let mut budget = ForwardingBudget::default();
         let mut items = Vec::new();
         while !queues.is_empty() {
-            queues.retain_mut(|(queue, numbers)| {
-                let pending = numbers.next().and_then(|number| queue.items.get(number));
+            queues.retain_mut(|(queue, keys)| {
+                let pending = keys.next().and_then(|key| queue.items.get(key));
                 let forwarded = pending.filter(|pending| budget.try_add(&pending.item));
                 items.extend(forwarded.map(|pending| pending.item.clone()));
                 pending.is_some()
@@ -472,9 +388,9 @@ impl Pool {
 
     /// Whether to forward an item again because its client repeated it; at most once per interval.
     pub(super) fn try_forward_again(&mut self, key: ItemKey, now: Instant, interval: Span) -> bool {
-        let (requester, number) = requester_of(key);
+        let requester = requester_of(key);
         let queue = self.queues.get_mut(&requester);
-        let Some(pending) = queue.and_then(|queue| queue.items.get_mut(&number)) else {
+        let Some(pending) = queue.and_then(|queue| queue.items.get_mut(&key)) else {
             return false;
         };
         let is_due = !pending.proposed && pending.forwarded.plus(interval) <= now;
@@ -500,9 +416,9 @@ impl Pool {
         let mut items = self.take_oldest_overdue(now, interval, max_interval, start);
         // The timers of all these items run. One for each interval would be too slow.
         let mut left = MAX_FURTHER_FORWARDED;
-        for (requester, number) in self.arrived.values() {
-            let queue = self.queues.get_mut(requester);
-            let pending = queue.and_then(|queue| queue.items.get_mut(number));
+        for key in self.arrived.values() {
+            let queue = self.queues.get_mut(&requester_of(*key));
+            let pending = queue.and_then(|queue| queue.items.get_mut(key));
             let pending = pending.expect("arrived items are in the pool");
             if left == 0 || pending.since.plus(interval) > now {
                 break;
@@ -524,21 +440,21 @@ impl Pool {
         max_interval: Span,
         start: usize,
     ) -> Vec<Item> {
-        let overdue = |requester: &Requester| -> Option<(Instant, Requester, Number)> {
+        let overdue = |requester: &Requester| -> Option<(Instant, Requester, ItemKey)> {
             let queue = self.queues.get(requester)?;
-            let number = queue.unproposed.values().next()?;
-            let pending = queue.items.get(number)?;
-            pending.is_due(now, interval).then_some((pending.forwarded, *requester, *number))
+            let key = queue.unproposed.values().next()?;
+            let pending = queue.items.get(key)?;
+            pending.is_due(now, interval).then_some((pending.forwarded, *requester, *key))
         };
-        let mut due: Vec<(Instant, Requester, Number)> =
+        let mut due: Vec<(Instant, Requester, ItemKey)> =
             self.ready.iter().filter_map(overdue).collect();
         rotate(&mut due, start);
         due.sort_by_key(|(forwarded, ..)| *forwarded);
         let mut budget = ForwardingBudget::default();
         let mut items = Vec::new();
-        for (_, requester, number) in due {
+        for (_, requester, key) in due {
             let queue = self.queues.get_mut(&requester);
-            let pending = queue.and_then(|queue| queue.items.get_mut(&number));
+            let pending = queue.and_then(|queue| queue.items.get_mut(&key));
             let pending = pending.expect("due items are in the pool");
             if budget.try_add(&pending.item) {
                 pending.forwarded = now;
@@ -595,12 +511,13 @@ fn rotate<T>(items: &mut [T], start: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
-    use quorate_core::types::SessionId;
+    use quorate_core::crypto::{ClusterId, SecretKey};
+    use quorate_core::types::{Digest, ProcessId};
     use quorate_core::wire::Blob;
-    use quorate_message::NextKey;
-    use quorate_message::Signed;
+    use quorate_message::{NextKey, Request, Signed};
+    use std::ops::RangeInclusive;
 
+    const SESSION: SessionId = SessionId::first(ProcessId(0));
     const ANNA: ClientId = ClientId(0);
     const BERT: ClientId = ClientId(1);
 
@@ -627,7 +544,7 @@ mod tests {
         assert_eq!(added.count(), 2);
         assert!(add(&mut pool, request(BERT, 1, &[&large]), 1), "other clients keep their room");
         assert_eq!(pool.backlog().0, 3);
-        assert!(pool.remove_executed(request(ANNA, 1, &[b"x"]).key()));
+        pool.remove(request(ANNA, 1, &[b"x"]).key());
         assert!(add(&mut pool, request(ANNA, 9, &[&large]), 1));
         assert_eq!(pool.held(), 3);
         assert_eq!(pick_all(&mut pool).len(), 3);
@@ -642,7 +559,7 @@ mod tests {
         add(&mut pool, request(BERT, 1, &[b"x"]), 0);
         let times = (0..350).filter(|now| !forwarded(&mut pool, *now).is_empty());
         assert_eq!(times.collect::<Vec<_>>(), [100, 200, 300], "small requests, fixed pauses");
-        pool.remove_executed(request(BERT, 1, &[b"x"]).key());
+        pool.remove(request(BERT, 1, &[b"x"]).key());
         let (first, second) =
             (request(ANNA, 1, &[&[7; MIN_LARGE_BYTES]]), request(ANNA, 2, &[b"x"]));
         add(&mut pool, first.clone(), 1_000);
@@ -669,7 +586,7 @@ mod tests {
         let (anna, bert) = (Requester::Client(ANNA), Requester::Client(BERT));
         let earliest = |start| -> Vec<_> {
             let items = pool.earliest_of_each(9, start);
-            items.iter().map(|item| requester_of(item.key())).collect()
+            items.iter().map(name).collect()
         };
         assert_eq!(earliest(0), [(anna, 1), (anna, 2), (bert, 2)], "small requests always fit");
         assert_eq!(earliest(3), [(bert, 1), (bert, 2), (anna, 2)], "another replica's start");
@@ -695,9 +612,11 @@ mod tests {
         for (first, count) in [(1, 2), (2, 5), (3, 2), (4, 2), (5, 1), (6, 2), (8, 1)] {
             add(&mut pool, request(ANNA, first, &vec![&b"x"[..]; count]), 0);
         }
-        pool.remove_all_settled(ANNA, RequestNumber(2), |number| [5, 8].contains(&number.0));
+        pool.remove_settled((ANNA, SESSION), RequestNumber(2), u64::MAX, |number| {
+            [5, 8].contains(&number.0)
+        });
         assert_eq!(pool.operations_of(ANNA), 5 + 2 + 1 + 1);
-        let left: Vec<Number> = pick_all(&mut pool).into_iter().map(|(_, first)| first).collect();
+        let left: Vec<u64> = pick_all(&mut pool).into_iter().map(|(_, first)| first).collect();
         assert_eq!(left, [2, 4, 5, 8]);
     }
 
@@ -717,7 +636,7 @@ mod tests {
         add(&mut pool, request(ANNA, 6, &[b"d"]), 2);
         add(&mut pool, request(ANNA, 20, &[b"e"]), 3);
         let execute = |pool: &mut Pool, floor, numbers: RangeInclusive<u64>| {
-            pool.remove_settled(ANNA, RequestNumber(floor), numbers.clone(), 3, |number| {
+            pool.remove_settled((ANNA, SESSION), RequestNumber(floor), *numbers.end(), |number| {
                 number.0 > *numbers.end()
             });
             pool.held()
@@ -728,45 +647,26 @@ mod tests {
         assert_eq!(pool.oldest(), None);
     }
 
-    /// The cluster refused request 4, because the results of earlier ones need too much room.
+    /// A renewal may be executed where the first version is refused. Any key can sign in the name of a client.
     #[test]
-    fn refused_request_stays_if_it_acknowledges_more_now() {
+    fn each_signed_request_has_its_own_entry() {
+        let changes: [fn(&mut Request); 4] = [
+            |_| {},
+            |request| request.acknowledged.0 += 1,
+            |request| request.key.0[31] ^= 1,
+            |request| request.session.process.0 += 1,
+        ];
         let mut pool = Pool::new(usize::MAX);
-        let signed = |acknowledged| match request(ANNA, 4, &[b"x"]) {
-            Item::Request(mut request) => {
-                request.body.acknowledged = RequestNumber(acknowledged);
-                Item::Request(request)
-            }
-            other => other,
-        };
-        let body = |acknowledged| match signed(acknowledged) {
-            Item::Request(request) => request.body,
-            _ => unreachable!(),
-        };
-        add(&mut pool, signed(0), 1);
-        assert_eq!(pick_all(&mut pool).len(), 1);
-        assert!(!add(&mut pool, signed(3), 2), "it has the place of the first one");
-        pool.remove_refused(&body(0));
-        // The first one's time does not count against the primary.
-        assert_eq!((pool.oldest(), pool.backlog().0), (Some(Instant(2)), 1));
-        assert_eq!(pool.pick(9, usize::MAX), [signed(3)]);
-        pool.remove_refused(&body(3));
-        assert_eq!((pool.held(), pool.backlog()), (0, (0, 0)));
-    }
-
-    /// A faulty primary could find an invalid item whose key or digest begins like that of its victim.
-    #[test]
-    fn item_is_not_removed_by_another_whose_key_has_the_same_prefix() {
-        let mut pool = Pool::new(usize::MAX);
-        add(&mut pool, request(ANNA, 1, &[b"x"]), 1);
-        add(&mut pool, next_key(1), 1);
-        let Item::Request(mut forged) = request(ANNA, 1, &[b"x"]) else { unreachable!() };
-        forged.body.key.0[31] ^= 1;
-        pool.remove_same(Item::Request(forged).key());
-        let ItemKey::NextKey(replica, mut digest) = next_key(1).key() else { unreachable!() };
-        digest.0[31] ^= 1;
-        pool.remove_executed(ItemKey::NextKey(replica, digest));
-        assert_eq!(pool.held(), 2);
+        let items = changes.map(|change| {
+            let Item::Request(mut request) = request(ANNA, 4, &[b"x"]) else { unreachable!() };
+            change(&mut request.body);
+            Item::Request(request)
+        });
+        assert!(items.iter().all(|item| add(&mut pool, item.clone(), 1)));
+        pool.remove(items[0].key());
+        assert_eq!(pool.held(), 3);
+        pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
+        assert_eq!(pool.pick(9, usize::MAX), items[3..]);
     }
 
     #[test]
@@ -776,7 +676,7 @@ mod tests {
         add(&mut pool, request(ANNA, 2, &[b"x"]), 2);
         add(&mut pool, request(BERT, 1, &[b"x"]), 3);
         assert_eq!(pool.oldest(), Some(Instant(1)));
-        pool.remove_executed(request(BERT, 9, &[b"x"]).key());
+        pool.remove(request(BERT, 9, &[b"x"]).key());
         assert_eq!(pool.oldest(), Some(Instant(2)));
     }
 
@@ -784,7 +684,7 @@ mod tests {
         let body = Request {
             client,
             key: PublicKey([1; 32]),
-            session: SessionId(0),
+            session: SESSION,
             first: RequestNumber(first),
             acknowledged: RequestNumber(0),
             operations: operations.iter().map(|operation| Blob::from(*operation)).collect(),
@@ -803,15 +703,21 @@ mod tests {
     }
 
     fn add(pool: &mut Pool, item: Item, since: u64) -> bool {
-        pool.insert(item, Instant(since))
+        pool.insert(item, Instant(since), u64::MAX)
     }
 
-    fn pick_all(pool: &mut Pool) -> Vec<(Requester, Number)> {
-        pool.pick(100, usize::MAX).iter().map(|item| requester_of(item.key())).collect()
+    /// The requester and the first number of a request.
+    fn name(item: &Item) -> (Requester, u64) {
+        let ItemKey::Request(key) = item.key() else { panic!("not a request") };
+        (Requester::Client(key.client), key.first.0)
     }
 
-    fn forwarded(pool: &mut Pool, now: u64) -> Vec<(Requester, Number)> {
+    fn pick_all(pool: &mut Pool) -> Vec<(Requester, u64)> {
+        pool.pick(100, usize::MAX).iter().map(name).collect()
+    }
+
+    fn forwarded(pool: &mut Pool, now: u64) -> Vec<(Requester, u64)> {
         let overdue = pool.take_overdue(Instant(now), Span(100), Span(700), 0);
-        overdue.iter().map(|item| requester_of(item.key())).collect()
+        overdue.iter().map(name).collect()
     }
 }

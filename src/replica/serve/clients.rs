@@ -1,12 +1,11 @@
 //! Messages of clients: requests, reads, proofs and receipts.
 
 use super::deferred::DeferredAnswer;
-use super::executor::RequestHead;
 use super::reads::Query;
 use crate::Replica;
 use crate::effects::Notice;
 use crate::observation::observe;
-use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber};
+use quorate_core::types::{ClientProcess, Digest, Epoch, Nonce, RequestNumber, SessionId};
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{
@@ -15,11 +14,12 @@ use quorate_message::{
 };
 use quorate_state::tree::KeyRange;
 use quorate_state::{Kept, NumberStatus, Refusal, Touched};
+use std::ops::RangeInclusive;
 
 impl Replica {
     pub(crate) fn on_client(
         &mut self,
-        from: ClientId,
+        from: ClientProcess,
         message: VerifiedClientMessage,
     ) -> Result<(), Reject> {
         match message {
@@ -30,8 +30,13 @@ impl Replica {
             VerifiedClientMessage::Prove(number, operation) => {
                 self.on_prove(from, number, operation)
             }
-            VerifiedClientMessage::Session(nonce) => self.on_query(from, Query::Session(nonce)),
-            VerifiedClientMessage::Receipt(number) => self.on_receipt(from, number),
+            VerifiedClientMessage::Session(nonce) => {
+                self.on_session_query(from, nonce);
+                Ok(())
+            }
+            VerifiedClientMessage::Receipt(session, number) => {
+                self.on_receipt(from, session, number)
+            }
             VerifiedClientMessage::EpochProofs(epoch) => self.on_client_epoch_proofs(from, epoch),
             VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
         }
@@ -43,28 +48,29 @@ impl Replica {
     /// pool, and a backup forwards it to the primary (NC-2).
     fn on_request(
         &mut self,
-        from: ClientId,
+        from: ClientProcess,
         request: Verified<Signed<Request>>,
     ) -> Result<(), Reject> {
         let body = &request.body;
-        if body.client != from {
+        if body.client != from.client {
             return Err(Reject::NotFromAuthor);
         }
-        let head = RequestHead::of(body)?;
         let window = self.epoch.parameters.client_window;
-        let open = self.executor.require_open(&head, window);
-        if let Err(Reject::UnknownClient | Reject::BeyondWindow) = open {
+        let open = self.executor.require_open(body);
+        if open == Err(Reject::UnknownClient) {
             // Without a refusal, the client repeats its request.
-            let _ = self.on_query(from, Query::Refusal(head));
+            let _ = self.on_query(from, Query::Refusal(body.key, body.first));
         }
-        self.report_acknowledged(body);
-        self.resend_results(body);
+        self.report_expiry(from, body.session, body.numbers());
+        self.resend_results(from, body);
         open?;
         let operations = body.operations.len() as u64;
         let item = Item::Request(request.into_inner());
         let result = self.enqueue_item(item.clone());
-        if result.is_ok() && self.mempool.pool().operations_of(from) > window.saturating_mul(2) {
-            self.out.notice(Notice::ExceededWindow(from, operations));
+        if result.is_ok()
+            && self.mempool.pool().operations_of(from.client) > window.saturating_mul(2)
+        {
+            self.out.notice(Notice::ExceededWindow(from.client, operations));
         }
         if self.mempool.should_forward(item.key(), result.is_ok(), observe!(self)) {
             self.forward([item]);
@@ -78,14 +84,13 @@ impl Replica {
         if !self.views.is_primary() {
             return Err(Reject::Unrequested);
         }
-        let window = self.epoch.parameters.client_window;
-        self.executor.require_open(&RequestHead::of(&request.body)?, window)?;
+        self.executor.require_open(&request.body)?;
         self.enqueue_item(Item::Request(request.into_inner()))
     }
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
     pub(crate) fn enqueue_item(&mut self, item: Item) -> Result<(), Reject> {
-        if !self.mempool.add(item.clone(), self.now.instant) {
+        if !self.mempool.add(item.clone(), self.now.instant, &self.epoch.parameters) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {
@@ -96,33 +101,39 @@ impl Replica {
         Ok(())
     }
 
-    /// Tells a client which numbers of its request are acknowledged already.
-    ///
-    /// If the client still waits for one of them, another session with its key acknowledged it
-    /// (CL-10).
-    fn report_acknowledged(&mut self, body: &Request) {
-        let floor = self.executor.state().floor(body.client);
-        if let Some(last) = body.last().filter(|_| body.first <= floor) {
-            let highest = last.min(floor);
-            self.out.reply(
-                body.client,
-                ToClient::Refused(self.epoch.number(), highest, Refusal::Acknowledged),
-            );
+    /// Reports the numbers from which a process chooses `born`, however far behind this replica is (CL-16).
+    fn on_session_query(&mut self, from: ClientProcess, nonce: Nonce) {
+        let (executed, floor) = (self.executed(), self.executor.state().floor(from.client));
+        let bound = floor.plus(executed.since(floor) / 2);
+        let (epoch, view) = (self.epoch.number(), self.views.for_clients());
+        self.out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
+    }
+
+    /// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the process
+    /// still needs such a number, it has not acknowledged it.
+    fn report_expiry(
+        &mut self,
+        to: ClientProcess,
+        session: SessionId,
+        numbers: RangeInclusive<u64>,
+    ) {
+        let highest = self.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
+        if numbers.contains(&highest) {
+            let (epoch, highest) = (self.epoch.number(), RequestNumber(highest));
+            self.out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
         }
     }
 
     /// Sends the stored results of the request's executed numbers again.
-    fn resend_results(&mut self, body: &Request) {
-        let Some(last) = body.last().filter(|_| !self.awaits_next_epoch()) else { return };
-        let (client, first, view) = (body.client, body.first, self.views.for_clients());
-        let state = self.executor.state();
-        let is_executed = |number| matches!(state.status(client, number), NumberStatus::Executed);
-        if !(first.0..=last.0).map(RequestNumber).any(is_executed) {
+    fn resend_results(&mut self, to: ClientProcess, body: &Request) {
+        let (client, session, view) = (body.client, body.session, self.views.for_clients());
+        let (state, numbers) = (self.executor.state(), body.numbers().map(RequestNumber));
+        let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
+        if self.awaits_next_epoch() || !numbers.clone().any(is_executed) {
             return;
         }
-        let results = state.replies(client);
-        self.out.defer_answer(DeferredAnswer::to_client(client, move || {
-            let numbers = (first.0..=last.0).map(RequestNumber);
+        let results = state.replies(client, session);
+        self.out.defer_answer(DeferredAnswer::to_client(to, move || {
             let stored = numbers.filter_map(|number| Some((number, results.get(number)?)));
             let reply = |(number, kept): (RequestNumber, Kept)| {
                 let (seq, operation) = (kept.seq, kept.operation);
@@ -149,7 +160,7 @@ impl Replica {
     /// Answers a proved read at the stable checkpoint (RD-6).
     fn on_prove(
         &mut self,
-        from: ClientId,
+        from: ClientProcess,
         number: RequestNumber,
         operation: Blob,
     ) -> Result<(), Reject> {
@@ -157,7 +168,7 @@ impl Replica {
         let (certificate, epoch) = self.stable_proof();
         // A proof shows parts of other keys, too. The present rights count, not those at the checkpoint.
         let all = Touched::read(KeyRange::all());
-        let may_read = state.client(from).is_some_and(|client| client.rights.allow(&all));
+        let may_read = state.client(from.client).is_some_and(|client| client.rights.allow(&all));
         let certificate =
             certificate.filter(|_| may_read && state.proof_range(&operation).is_some());
         let tree =
@@ -187,20 +198,26 @@ impl Replica {
     ///
     /// A decided operation stays executed, so no later event can contradict a receipt. A replica
     /// that may not vote, or whose state has diverged, signs none.
-    fn on_receipt(&mut self, from: ClientId, number: RequestNumber) -> Result<(), Reject> {
+    fn on_receipt(
+        &mut self,
+        from: ClientProcess,
+        session: SessionId,
+        number: RequestNumber,
+    ) -> Result<(), Reject> {
+        self.report_expiry(from, session, number.0..=number.0);
         let state = self.executor.state();
-        let is_stored = matches!(state.status(from, number), NumberStatus::Executed);
+        let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
         if !is_stored || !self.may_vote() || self.checkpoints.diverged {
             self.out.reply(from, ToClient::NotReady(number));
             return Err(Reject::NotReady);
         }
-        let results = state.replies(from);
+        let results = state.replies(from.client, session);
         let (by, epoch) = (self.id, self.epoch.number());
         let signer = self.vote_guard.receipt_signer();
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
             let Some(stored) = results.get(number) else { return Vec::new() };
             let receipt = Receipt {
-                client: from,
+                client: from.client,
                 number,
                 seq: stored.seq,
                 operation: stored.operation,

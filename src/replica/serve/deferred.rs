@@ -4,27 +4,27 @@
 //! The replica does not compute them itself. A [`DeferredAnswer`] holds snapshots of all the data
 //! that it needs, so any thread can compute it later.
 
-use crate::outgoing::{Outgoing, To};
-use quorate_core::types::{ClientId, Epoch, ReplicaId};
-use quorate_message::{Author, PeerMessage, ToClient};
+use crate::outgoing::{Outgoing, Remote, To};
+use quorate_core::types::{ClientProcess, Epoch, ReplicaId};
+use quorate_message::{PeerMessage, ToClient};
 use std::fmt;
 
 /// An answer that is not computed yet.
 pub struct DeferredAnswer {
-    to: Author,
+    to: Remote,
     make: Box<dyn FnOnce() -> Vec<Outgoing> + Send>,
 }
 
 impl DeferredAnswer {
     pub(crate) fn to_client(
-        client: ClientId,
+        client: ClientProcess,
         make: impl FnOnce() -> Vec<ToClient> + Send + 'static,
     ) -> DeferredAnswer {
         let make = move || {
             let outgoing = |message| Outgoing::Client(client, message);
             make().into_iter().map(outgoing).collect()
         };
-        DeferredAnswer { to: Author::Client(client), make: Box::new(make) }
+        DeferredAnswer { to: Remote::Client(client), make: Box::new(make) }
     }
 
     /// Creates an answer to a replica in this epoch.
@@ -37,10 +37,10 @@ impl DeferredAnswer {
             let outgoing = |message| Outgoing::Peer(To::Peer(replica), epoch, Box::new(message));
             make().into_iter().map(outgoing).collect()
         };
-        DeferredAnswer { to: Author::Replica(replica), make: Box::new(make) }
+        DeferredAnswer { to: Remote::Replica(replica), make: Box::new(make) }
     }
 
-    pub fn to(&self) -> Author {
+    pub fn to(&self) -> Remote {
         self.to
     }
 

@@ -7,7 +7,7 @@
 use crate::epoch::next_epoch::NextEpoch;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, Digest, Epoch, RequestNumber, Seq, Timestamp};
+use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, RequestNumber, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
@@ -17,9 +17,9 @@ use quorate_message::{
 };
 use quorate_state::{
     ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
-    Refusal, RequestRef, State, Tree,
+    RequestRef, State, Tree,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Entries of the state that timer reports may read or change in one batch. Each member has an equal share,
@@ -43,12 +43,12 @@ pub struct Agreed {
 /// The outcome of an operation, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationReply {
-    /// The client that sent the operation.
-    pub client: ClientId,
+    /// The process that sent the operation.
+    pub to: ClientProcess,
     pub number: RequestNumber,
     /// The batch that executed the operation, this one or an earlier one.
     pub seq: Seq,
-    /// The digest of the executed operation and its session (CL-2).
+    /// The digest of the executed operation (CL-2).
     pub operation: Digest,
     /// The result, or the reason for the refusal.
     pub outcome: ReplyOutcome,
@@ -60,8 +60,6 @@ pub struct ExecutedItem {
     pub key: ItemKey,
     /// The last number of the request.
     pub last: u64,
-    /// The request, if one of its operations was refused.
-    pub refused: Option<Box<Request>>,
 }
 
 /// The outcome of executing a batch.
@@ -70,10 +68,10 @@ pub struct Executed {
     /// Outcomes to report to clients.
     pub answers: Vec<OperationReply>,
     pub items: Vec<ExecutedItem>,
-    /// Requests without effect, because their keys are not those of the client.
-    pub void: Vec<ItemKey>,
     /// Whether the batch may have changed the plan for the next epoch.
     pub planned: bool,
+    /// The clients of which sessions or numbers have expired (CL-15).
+    pub expired: BTreeSet<ClientId>,
     /// Whether the batch changed clients.
     pub changed_clients: bool,
     /// Whether the batch started, stopped or reported timers.
@@ -86,25 +84,6 @@ pub struct Executed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the state has no protocol data: it is damaged, or another version wrote it")]
 pub struct NotAState;
-
-/// A request without its operations.
-#[derive(Clone, Copy)]
-pub(crate) struct RequestHead {
-    client: ClientId,
-    key: PublicKey,
-    pub(crate) first: RequestNumber,
-    last: RequestNumber,
-    acknowledged: RequestNumber,
-}
-
-impl RequestHead {
-    /// Returns the head of a request, unless it has no operations or its numbers overflow.
-    pub(crate) fn of(request: &Request) -> Result<RequestHead, Reject> {
-        let Request { client, key, first, acknowledged, .. } = *request;
-        let last = request.last().ok_or(Reject::OutOfRange)?;
-        Ok(RequestHead { client, key, first, last, acknowledged })
-    }
-}
 
 /// The replicated state, and the service that executes operations on it.
 pub struct Executor {
@@ -204,17 +183,10 @@ impl Executor {
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
         for item in batch.into_iter().flat_map(Batch::items) {
-            let mut refused = None;
             match item {
                 // Anybody may sign a request in the name of a client. It has no effect.
-                Item::Request(request) if !self.is_signed(&request.body) => {
-                    executed.void.push(item.key());
-                    continue;
-                }
-                Item::Request(request) => {
-                    let is_refused = self.apply(&request.body, &mut executed);
-                    refused = is_refused.then(|| Box::new(request.body.clone()));
-                }
+                Item::Request(request) if !self.is_signed(&request.body) => {}
+                Item::Request(request) => self.apply(&request.body, &mut executed),
                 Item::NextKey(next) => {
                     if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
@@ -225,15 +197,16 @@ impl Executor {
                 Item::TimerReport(_) => continue,
             }
             let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last, refused });
+            executed.items.push(ExecutedItem { key, last });
         }
         let mut work = BTreeMap::new();
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
             self.report_timers(&report.body, work.entry(report.body.replica).or_default());
             let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last, refused: None });
+            executed.items.push(ExecutedItem { key, last });
         }
+        executed.expired = self.state.take_expired_clients();
         executed.changed_timers = self.state.last_timer_change() != last_timer_change;
         executed.changed_clients = self.state.last_client_change() != last_client_change;
         let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
@@ -273,64 +246,41 @@ impl Executor {
 
     /// Whether the client of a request has the key that signed it.
     pub(crate) fn is_signed(&self, request: &Request) -> bool {
-        let client = self.state.client(request.client);
-        client.is_some_and(|client| client.signs_with(&request.key, self.agreed.time))
+        self.has_key(request.client, &request.key)
     }
 
-    /// Returns why this replica does not queue a request (CL-12).
+    pub(crate) fn has_key(&self, client: ClientId, key: &PublicKey) -> bool {
+        self.state.client(client).is_some_and(|client| client.signs_with(key, self.agreed.time))
+    }
+
+    /// Requires that some number of a request may still be executed (CL-12).
     ///
-    /// This replica may be behind. So it accepts numbers up to two windows above the acknowledged
-    /// number, instead of one. The acknowledgement in the request itself counts too.
-    pub(crate) fn refusal(&self, head: &RequestHead, window: u64) -> Option<Refusal> {
-        let (state, client) = (&self.state, head.client);
-        if !state
-            .client(client)
-            .is_some_and(|record| record.signs_with(&head.key, self.agreed.time))
-        {
-            return Some(Refusal::Unlisted);
+    /// A session that is born in the future counts as open: this replica may be behind.
+    pub(crate) fn require_open(&self, request: &Request) -> Result<(), Reject> {
+        if !self.is_signed(request) {
+            return Err(Reject::UnknownClient);
         }
-        // Execution accepts an acknowledgement only up to this number.
-        let max_acknowledged = RequestNumber(state.highest(client).0.saturating_add(window));
-        let floor = state.floor(client).max(head.acknowledged.min(max_acknowledged));
-        let end = RequestNumber(floor.0.saturating_add(window));
-        (head.last.0 > end.0.saturating_add(window)).then_some(Refusal::BeyondWindow { last: end })
-    }
-
-    /// Requires that some number of a request may still be executed (CL-4).
-    pub(crate) fn require_open(&self, head: &RequestHead, window: u64) -> Result<(), Reject> {
-        let mut numbers = (head.first.0..=head.last.0).map(RequestNumber);
-        match self.refusal(head, window) {
-            Some(Refusal::Unlisted) => Err(Reject::UnknownClient),
-            Some(_) => Err(Reject::BeyondWindow),
-            None if numbers.any(|number| self.may_execute(head.client, number)) => Ok(()),
-            None => Err(Reject::Acknowledged),
-        }
-    }
-
-    /// Whether a number of a client is neither executed nor acknowledged.
-    pub(crate) fn may_execute(&self, client: ClientId, number: RequestNumber) -> bool {
-        match self.state.status(client, number) {
-            NumberStatus::Open | NumberStatus::BeyondWindow => true,
-            NumberStatus::Acknowledged | NumberStatus::Executed => false,
-        }
+        let is_open = |number| {
+            self.state.status(request.client, request.session, RequestNumber(number))
+                == NumberStatus::Open
+        };
+        if request.numbers().any(is_open) { Ok(()) } else { Err(Reject::Acknowledged) }
     }
 
     /// Whether a request, announcement or report may still have an effect.
-    pub(crate) fn is_open(&self, item: &Item, window: u64, now: Timestamp) -> bool {
+    pub(crate) fn is_open(&self, item: &Item, now: Timestamp) -> bool {
         match item {
-            Item::Request(request) => RequestHead::of(&request.body)
-                .is_ok_and(|head| self.require_open(&head, window).is_ok()),
+            Item::Request(request) => self.require_open(&request.body).is_ok(),
             Item::NextKey(next) => self.accepts_next_key(&next.body, now),
             Item::TimerReport(report) => self.accepts_report(&report.body),
         }
     }
 
-    /// Executes a request. Returns whether any operation was refused.
-    fn apply(&mut self, request: &Request, executed: &mut Executed) -> bool {
-        let mut is_refused = false;
+    fn apply(&mut self, request: &Request, executed: &mut Executed) {
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let reference = RequestRef {
             client: request.client,
+            key: request.key,
             session: request.session,
             first: request.first,
             acknowledged: request.acknowledged,
@@ -350,16 +300,14 @@ impl Executor {
                     (kept.seq, kept.operation, ReplyOutcome::Executed(kept.result))
                 }
                 ExecutionOutcome::Refused(refusal) => {
-                    is_refused = true;
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
                 // A stored result is sent again only to a client that asks for it, and pays (LI-2).
                 ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
-            let (client, number) = (request.client, result.number);
-            executed.answers.push(OperationReply { client, number, seq, operation, outcome });
+            let (to, number) = (request.process(), result.number);
+            executed.answers.push(OperationReply { to, number, seq, operation, outcome });
         }
-        is_refused
     }
 
     /// Writes the protocol's data and the sessions into the tree, and takes a snapshot of it.
@@ -393,12 +341,10 @@ fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, C
 
 fn limits(parameters: &Parameters) -> Limits {
     Limits {
-        window: parameters.client_window,
+        sessions: parameters.client_sessions,
         kept_bytes: parameters.client_kept_bytes,
         result_bytes: parameters.result_bytes,
         operation_bytes: parameters.bundle_bytes,
-        bundle_operations: parameters.bundle_operations,
-        bundle_bytes: parameters.bundle_bytes,
         data_bytes: parameters.data_bytes,
         history_bytes: parameters.history_bytes,
     }

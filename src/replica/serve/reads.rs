@@ -10,12 +10,14 @@
 //! restart, the barrier comes from the log and from the start answers of other replicas.
 
 use super::deferred::DeferredAnswer;
-use super::executor::RequestHead;
 use crate::{Notice, Replica};
-use quorate_core::types::{ClientId, Digest, Instant, Nonce, RequestNumber, Seq, Span, View};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Instant, RequestNumber, Seq, Span, View,
+};
 use quorate_core::wire::Blob;
 use quorate_message::{Reject, ToClient};
-use quorate_state::KeyRange;
+use quorate_state::{KeyRange, Refusal};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum waiting queries of one client.
@@ -43,24 +45,22 @@ const MAX_IMMEDIATE_BYTES: usize = 4 << 10;
 pub(crate) enum Query {
     /// A quorum read.
     Read(RequestNumber, Blob),
-    /// Asks which numbers the client has used (CL-9).
-    Session(Nonce),
-    /// A request that this replica has not queued. Its client is told why, if the reason still holds (CL-12).
-    Refusal(RequestHead),
+    /// The unlisted key and the first number of a request. Its process is told if the key is still unlisted (CL-12).
+    Refusal(PublicKey, RequestNumber),
 }
 
 impl Query {
     fn bytes(&self) -> usize {
         match self {
             Query::Read(_, operation) => operation.len(),
-            Query::Session(_) | Query::Refusal(_) => 0,
+            Query::Refusal(..) => 0,
         }
     }
 }
 
 /// A query that waits for its read barrier.
 struct PendingQuery {
-    client: ClientId,
+    from: ClientProcess,
     query: Query,
     /// The number that must be executed first.
     barrier: Seq,
@@ -181,7 +181,8 @@ impl Reads {
 
     fn has_room(&self, pending: &PendingQuery, max_bytes_each: u64) -> bool {
         let bytes = pending.query.bytes();
-        let (count, client_bytes) = self.usage.get(&pending.client).copied().unwrap_or_default();
+        let (count, client_bytes) =
+            self.usage.get(&pending.from.client).copied().unwrap_or_default();
         count < MAX_QUERIES_EACH
             && (client_bytes + bytes) as u64 <= max_bytes_each
             && self.held() < MAX_QUERIES
@@ -191,7 +192,7 @@ impl Reads {
     /// Counts a query that waits.
     fn note_held(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
-        let (count, client_bytes) = self.usage.entry(pending.client).or_default();
+        let (count, client_bytes) = self.usage.entry(pending.from.client).or_default();
         (*count, *client_bytes) = (*count + 1, *client_bytes + bytes);
         self.bytes += bytes;
     }
@@ -200,10 +201,10 @@ impl Reads {
     fn note_released(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
         self.bytes -= bytes;
-        if let Some((count, client_bytes)) = self.usage.get_mut(&pending.client) {
+        if let Some((count, client_bytes)) = self.usage.get_mut(&pending.from.client) {
             (*count, *client_bytes) = (*count - 1, *client_bytes - bytes);
             if *count == 0 {
-                self.usage.remove(&pending.client);
+                self.usage.remove(&pending.from.client);
             }
         }
     }
@@ -229,7 +230,7 @@ impl Replica {
     }
 
     /// Answers a query about the latest state, or keeps it until its barrier is executed.
-    pub(crate) fn on_query(&mut self, from: ClientId, query: Query) -> Result<(), Reject> {
+    pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
         let (barrier, executed) = (self.reads.barrier(), self.executed());
         if !self.may_answer_reads() {
             self.reject_query(from, &query);
@@ -238,13 +239,13 @@ impl Replica {
         let since = self.now.instant;
         if barrier <= executed {
             if self.answer_query(from, query, since) {
-                self.out.notice(Notice::Searched(from));
+                self.out.notice(Notice::Searched(from.client));
             }
             return Ok(());
         }
         let max_bytes = self.epoch.parameters.bundle_bytes;
         self.peers.hasten_status(since, self.settings.status_interval);
-        let pending = PendingQuery { client: from, query, barrier, since };
+        let pending = PendingQuery { from, query, barrier, since };
         self.reads.push(pending, max_bytes).map_err(|pending| {
             self.reject_query(from, &pending.query);
             Reject::NotReady
@@ -279,11 +280,11 @@ impl Replica {
             }
             answered += 1;
             self.reads.note_released(&watch.pending);
-            let PendingQuery { client, query, since, .. } = watch.pending;
+            let PendingQuery { from, query, since, .. } = watch.pending;
             if may_answer && !is_late {
-                searched += u64::from(self.answer_query(client, query, since));
+                searched += u64::from(self.answer_query(from, query, since));
             } else if !may_answer {
-                self.reject_query(client, &query);
+                self.reject_query(from, &query);
             }
         }
         let pause = TIME_PER_WATCH
@@ -305,16 +306,14 @@ impl Replica {
             let may_answer = self.may_answer_reads();
             let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
             let Some(pending) = self.reads.pop(executed) else { return };
-            let PendingQuery { client, query, since, .. } = pending;
-            // A client without request numbers cannot order its query instead.
-            let can_expire = !matches!(query, Query::Session(_));
-            if can_expire && self.now.instant.since(since) >= QUERY_TIMEOUT {
+            let PendingQuery { from, query, since, .. } = pending;
+            if self.now.instant.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
             if !may_answer {
-                self.reject_query(client, &query);
-            } else if self.answer_query(client, query, since) {
-                self.out.notice(Notice::Searched(client));
+                self.reject_query(from, &query);
+            } else if self.answer_query(from, query, since) {
+                self.out.notice(Notice::Searched(from.client));
             }
         }
     }
@@ -325,7 +324,7 @@ impl Replica {
     }
 
     /// Tells a client that this replica cannot answer its read now.
-    fn reject_query(&mut self, from: ClientId, query: &Query) {
+    fn reject_query(&mut self, from: ClientProcess, query: &Query) {
         if let Query::Read(number, _) = query {
             self.out.reply(from, ToClient::NotReady(*number));
         }
@@ -333,16 +332,16 @@ impl Replica {
 
     /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns whether the
     /// service has searched its history: the query must wait, or the service read much to find that out.
-    fn answer_query(&mut self, from: ClientId, query: Query, since: Instant) -> bool {
+    fn answer_query(&mut self, from: ClientProcess, query: Query, since: Instant) -> bool {
         let epoch = self.epoch.number();
         let state = self.executor.state();
         match query {
             Query::Read(number, operation) => {
                 let reader = state.reader();
-                let (awaited, entries) = reader.awaits(from, &operation);
+                let (awaited, entries) = reader.awaits(from.client, &operation);
                 if let Some(ranges) = awaited {
                     let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
-                    let pending = PendingQuery { client: from, query, barrier, since };
+                    let pending = PendingQuery { from, query, barrier, since };
                     let max_bytes = self.epoch.parameters.bundle_bytes;
                     let is_full = self.reads.watches.len() >= MAX_WATCHES;
                     if is_full || !self.reads.has_room(&pending, max_bytes) {
@@ -356,7 +355,7 @@ impl Replica {
                 }
                 let is_small = reader.reads_little(&operation, MAX_IMMEDIATE_BYTES);
                 let read = move || {
-                    let answer = reader.query(from, &operation);
+                    let answer = reader.query(from.client, &operation);
                     let (result, operation) = (answer.result.into(), Digest::of(&operation));
                     let changed = answer.changed;
                     ToClient::ReadAnswer { number, epoch, operation, result, changed }
@@ -368,16 +367,9 @@ impl Replica {
                 }
                 return entries > MAX_FREE_ENTRIES;
             }
-            Query::Session(nonce) => {
-                let (acknowledged, highest) = (state.floor(from), state.highest(from));
-                let view = self.views.for_clients();
-                self.out
-                    .reply(from, ToClient::Session { nonce, epoch, acknowledged, highest, view });
-            }
-            Query::Refusal(head) => {
-                let window = self.epoch.parameters.client_window;
-                if let Some(refusal) = self.executor.refusal(&head, window) {
-                    self.out.reply(from, ToClient::Refused(epoch, head.first, refusal));
+            Query::Refusal(key, first) => {
+                if !self.executor.has_key(from.client, &key) {
+                    self.out.reply(from, ToClient::Refused(epoch, first, Refusal::Unlisted));
                 }
             }
         }
@@ -420,6 +412,7 @@ mod tests {
 
     fn query(client: u32, bytes: usize) -> PendingQuery {
         let query = Query::Read(RequestNumber(1), vec![0; bytes].into());
-        PendingQuery { client: ClientId(client), query, barrier: Seq(1), since: Instant(0) }
+        let from = ClientProcess { client: ClientId(client), process: Default::default() };
+        PendingQuery { from, query, barrier: Seq(1), since: Instant(0) }
     }
 }

@@ -134,8 +134,8 @@ describe_structs! {
     NextMember { member, has_announced }
     Parameters {
         protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,
-        bundle_bytes, client_window, client_kept_bytes, result_bytes, data_bytes, history_bytes,
-        time_tolerance, recovery_spacing,
+        bundle_bytes, client_window, client_kept_bytes, client_sessions, result_bytes, data_bytes,
+        history_bytes, time_tolerance, recovery_spacing,
     }
     Right { keys, read, write }
     Rights {

@@ -17,16 +17,25 @@ impl Statement {
 }
 
 fn report_receipt(receipt: &ProvedOperation) -> Report {
-    let ProvedOperation { cluster, epoch, client, key, number, seq, operation, result, voters } =
-        receipt;
+    let ProvedOperation {
+        cluster,
+        epoch,
+        client,
+        key,
+        session,
+        number,
+        seq,
+        operation,
+        result,
+        voters,
+    } = receipt;
     let author = "Managers and administrators can replace a client's keys and act as that\n\
-        client, and anybody can sign a copy of a request. Attribute the operation\n\
-        only to whoever you know to hold the signing key.";
+        client. Attribute the operation only to whoever you know to hold the\n\
+        signing key.";
     let (key, name, doubt) = match key {
         SigningKey::Listed(key) => {
             let client_name = Blob::from(format!("client-{client}").as_str());
-            let key_still_valid = "It may have been replaced or revoked earlier.";
-            (key, fields! { client_name }, fields! { key_still_valid })
+            (key, fields! { client_name }, fields! {})
         }
         SigningKey::Different(key) => {
             let client_name = "The cluster file lists ANOTHER key for this client.";
@@ -41,6 +50,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         .unwrap_or_else(|| operations::describe(operation, result));
     let proven = fields! { cluster, executed_as_client: client }.and(name).and(fields! {
         signing_key: key,
+        session: Blob::from(session.to_string().as_str()),
         request_number: number,
         sequence_number: seq,
         operation,

@@ -4,7 +4,6 @@ use super::proofs::{CHECKPOINT, FIRST, asked, certificate_by, read_proved, state
 use super::receipts::{body, verifier};
 use super::*;
 use crate::receipt::{InvalidReceipt, verify};
-use quorate_core::types::Epoch;
 use quorate_core::wire;
 use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;

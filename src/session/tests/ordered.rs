@@ -1,12 +1,11 @@
 //! Tests of ordered operations: accepted replies and retries.
 
 use super::*;
-use quorate_core::types::Epoch;
 
 #[test]
 fn accepts_result_of_weak_quorum_and_not_of_fewer() {
     for (replicas, faults) in [(4, 1), (5, 1), (6, 1), (7, 2), (10, 3)] {
-        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let mut client = TestClient::with_replicas(replicas);
         let ticket = client.submit(&["a"]);
         client.deliver_replies(0..faults, &executed(1, 9, "a", "fine"));
         assert_eq!(client.outcomes(), []);
@@ -51,7 +50,7 @@ fn replies_with_any_other_difference_do_not_match() {
 #[test]
 fn rejects_result_of_colluding_faulty_replicas() {
     for (replicas, faults) in [(4, 1), (7, 2), (10, 3)] {
-        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let mut client = TestClient::with_replicas(replicas);
         client.submit(&["a"]);
         client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
         client.deliver_replies(0..faults, &executed(1, 9, "a", "a lie"));
@@ -266,134 +265,21 @@ fn abandoned_request_is_acknowledged_and_not_reported() {
     assert_eq!(client.requests()[0].1.acknowledged, RequestNumber(1));
 }
 
-/// A reply about the same operation and number, submitted by another session of this client.
-fn executed_for_other_session(number: u64, seq: u64, operation: &str) -> Reply {
-    let operation = SessionId(3).digest_of(operation.as_bytes());
-    Reply { operation, ..executed(number, seq, "", "other") }
-}
-
-/// K2, K3 (CL-3)
+/// CL-2, K2
 #[test]
-fn bundle_gets_new_numbers_if_other_session_used_all_of_its_own() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a", "b"]);
-    client.requests();
-    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
-    assert_eq!(client.requests(), [], "the second operation may have been executed");
-    client.deliver_replies(0..3, &executed_for_other_session(2, 7, "b"));
-    assert_eq!(client.outcomes(), []);
-    let (to, again) = client.requests().remove(0);
-    assert_eq!((to, again.session), (Recipient::One(ReplicaId(0)), SESSION));
-    assert_eq!((again.first, again.acknowledged), (RequestNumber(3), RequestNumber(2)));
-    assert_eq!(again.operations, List(vec!["a".into(), "b".into()]));
-    client.deliver_replies(0..3, &executed(3, 9, "a", "first"));
-    client.deliver_replies(0..3, &executed(4, 9, "b", "second"));
-    let both = vec![done(9, "first"), done(9, "second")];
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(both)));
-}
-
-/// CL-3: replicas treat a request that acknowledges its own number as forged.
-#[test]
-fn waiting_bundle_does_not_acknowledge_its_number_that_another_session_used() {
-    let mut genesis = genesis(4);
-    (genesis.parameters.client_window, genesis.parameters.bundle_operations) = (2, 2);
-    let mut client = TestClient::with_genesis(genesis, Start::New, Settings::default());
-    client.submit(&["a"]);
-    client.submit(&["b", "c"]);
-    assert_eq!(client.requests().len(), 1, "the second bundle does not fit into the window");
-    client.deliver_replies(0..3, &executed_for_other_session(2, 7, "x"));
-    client.deliver_replies(0..3, &executed(1, 8, "a", "first"));
-    let (_, second) = client.requests().remove(0);
-    assert_eq!((second.first, second.acknowledged), (RequestNumber(2), RequestNumber(1)));
-}
-
-#[test]
-fn ticket_stays_valid_after_renumbering() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a"]);
-    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
-    assert_eq!(client.session.acknowledged(), RequestNumber(1));
-    assert!(client.session.abandon(client.now, ticket));
-    assert_eq!(client.session.acknowledged(), RequestNumber(2));
-    assert!(!client.session.abandon(client.now, ticket));
-}
-
-#[test]
-fn ordered_read_gets_new_number_if_other_session_used_its_own() {
-    let mut client = TestClient::new();
-    let ticket = client.read("get");
-    client.wait(SETTINGS.first_answer_timeout());
-    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "get"));
-    client.deliver_replies(0..3, &executed(2, 9, "get", "x"));
-    let answer = ReadResponse { result: "x".into(), how: ReadSource::Ordered { seq: Seq(9) } };
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(answer)));
-}
-
-/// Executing the rest later would change the order of the bundle.
-#[test]
-fn partly_executed_bundle_is_not_renumbered() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a", "b"]);
-    client.requests();
-    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
-    client.deliver_replies(0..3, &executed(2, 9, "b", "fine"));
-    let number = RequestNumber(1);
-    let executed = SessionId(3).digest_of(b"a");
-    let superseded = OperationOutcome::Superseded { number, executed, done: done(7, "other") };
-    let outcomes = vec![superseded, OperationOutcome::Done(done(9, "fine"))];
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Superseded { outcomes }));
-    client.wait(SETTINGS.max_retry_interval);
-    assert_eq!(client.requests(), []);
-}
-
-/// The caller may have submitted the operation again.
-#[test]
-fn request_is_not_renumbered_after_deadline() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a"]);
-    client.wait(SETTINGS.timeout);
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Unknown { declined: None }));
-    client.deliver_replies(0..3, &executed_for_other_session(1, 7, "a"));
-    assert!(
-        matches!(client.only_outcome(), (reported, TicketOutcome::Superseded { .. }) if reported == ticket)
-    );
-    client.requests();
-    client.wait(SETTINGS.max_retry_interval);
-    assert_eq!(client.requests(), []);
-}
-
-/// K1, K3
-#[test]
-fn faulty_replica_cannot_claim_that_number_was_used() {
+fn rejects_replies_to_other_processes_sessions_and_keys() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    client.deliver_replies([0], &executed(1, 9, "not a", "other"));
-    client.deliver_replies([2], &executed(1, 9, "a", "fine"));
-    assert_eq!(client.outcomes(), []);
-    client.deliver_replies([3], &executed(1, 9, "a", "fine"));
-    assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(9, "fine")]));
-}
-
-#[test]
-fn final_refusal_is_reported_with_reason() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a", "b"]);
-    let reason = Refusal::BundleTooLong { operations: 2, limit: 1 };
-    client.deliver_replies(0..3, &refused(1, 9, "a", reason));
-    assert_eq!(client.outcomes(), []);
-    client.deliver_replies(0..3, &refused(2, 9, "b", reason));
-    let outcomes = vec![OperationOutcome::Refused(reason); 2];
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Refused { reason, outcomes }));
-}
-
-/// K3
-#[test]
-fn refusal_of_other_operation_with_same_number_is_ignored() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
-    let reason = Refusal::AcknowledgesTooFar { limit: RequestNumber(7) };
-    client.deliver_replies(0..3, &refused(1, 9, "not a", reason));
-    assert_eq!(client.outcomes(), []);
+    let (key, other_key) = (client_key().public(), replica_key(0).public());
+    let others = [
+        SessionId::first(ProcessId(3)).digest_of(&key, b"a"),
+        SessionId { born: Seq(2), ..SESSION }.digest_of(&key, b"a"),
+        SESSION.digest_of(&other_key, b"a"),
+    ];
+    for operation in others {
+        let reply = ToClient::Reply(Reply { operation, ..executed(1, 9, "a", "other") });
+        assert_eq!(client.deliver(0, reply), Err(Reject::WrongDigest));
+    }
 }
 
 /// A new number could execute the operation twice, because the old signed request still exists.
@@ -442,18 +328,6 @@ fn later_refusal_does_not_replace_execution() {
     assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(5, "fine")]));
 }
 
-/// K7, K9
-#[test]
-fn unlisted_client_gets_unknown_outcome_at_once() {
-    let mut client = TestClient::new();
-    let ticket = client.submit(&["a"]);
-    client.deliver_replies(0..3, &refused(1, 9, "a", Refusal::Unlisted));
-    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) };
-    assert_eq!(client.only_outcome(), (ticket, unknown));
-    client.deliver_replies(0..3, &executed(1, 5, "a", "fine"));
-    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(vec![done(5, "fine")])));
-}
-
 /// K7
 #[test]
 fn refusal_to_queue_ends_wait_only_from_quorum() {
@@ -464,7 +338,7 @@ fn refusal_to_queue_ends_wait_only_from_quorum() {
         assert_eq!(client.deliver(replica, refusal.clone()), Ok(()));
         assert_eq!(client.deliver(replica, refusal.clone()), Err(Reject::Duplicate));
     }
-    let other = Refusal::BeyondWindow { last: RequestNumber(7) };
+    let other = NO_ROOM;
     assert_eq!(client.deliver(2, ToClient::Refused(Epoch::FIRST, RequestNumber(1), other)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(2, refusal), Ok(()));

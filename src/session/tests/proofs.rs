@@ -33,6 +33,7 @@ pub(super) fn state(value: &str) -> Tree {
     let mut state = State::genesis(Arc::new(KeyValue), Limits::default(), [ME]);
     let request = RequestRef {
         client: ME,
+        key: client_key().public(),
         session: SESSION,
         first: RequestNumber(1),
         acknowledged: RequestNumber(0),

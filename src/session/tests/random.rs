@@ -2,7 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
-use quorate_core::types::{Committee, Epoch};
+use quorate_core::types::Committee;
 
 const OPERATIONS: u64 = 6;
 
@@ -34,7 +34,7 @@ fn nonsense() -> impl Strategy<Value = Nonsense> {
         Just(Nonsense::AnotherOperation),
         Just(Nonsense::AnotherPlace),
         Just(Nonsense::Refused(Refusal::Unlisted)),
-        Just(Nonsense::Refused(Refusal::NumbersEnd)),
+        Just(Nonsense::Refused(Refusal::Expired)),
         Just(Nonsense::Refused(NO_ROOM)),
         Just(Nonsense::TheTruth),
     ]
@@ -127,7 +127,7 @@ proptest! {
         let committee = Committee::new(replicas).expect("within the limits");
         let faults = u16::try_from(committee.faults()).expect("small");
         let behind = replicas - u16::try_from(committee.quorum()).expect("small");
-        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let mut client = TestClient::with_replicas(replicas);
         let mut reported = Vec::new();
         for numbers in [1..=1, 2..=5, 6..=6u64] {
             let operations: Vec<String> = numbers.map(operation).collect();
@@ -147,10 +147,10 @@ proptest! {
                     client.deliver_replies([replica], &Reply { view, ..reply });
                 }
                 Event::Hint { replica, number, is_unlisted } if replica < faults + behind => {
-                    let refusal = if is_unlisted {
+                    let refusal = if is_unlisted || replica >= faults {
                         Refusal::Unlisted
                     } else {
-                        Refusal::BeyondWindow { last: RequestNumber(0) }
+                        Refusal::Expired
                     };
                     let _ = client.deliver(replica, ToClient::Refused(Epoch::FIRST, RequestNumber(number), refusal));
                 }
@@ -178,7 +178,7 @@ proptest! {
         let versions = [("x", 1), ("y", 2), ("x", 3)];
         let lies = [("x", 2), ("z", 3), ("y", 2)];
         let committee = Committee::new(replicas).expect("within the limits");
-        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let mut client = TestClient::with_replicas(replicas);
         client.read("get");
         let mut correct: Vec<(u16, (&str, u64))> = Vec::new();
         for (replica, version, lie) in answers {

@@ -1,7 +1,6 @@
 //! Tests of quorum reads, and of ordered reads after a failed one.
 
 use super::*;
-use quorate_core::types::Epoch;
 use quorate_kv::{KvRefusal, KvResult};
 
 fn answer(result: &str, changed: u64) -> ToClient {
@@ -215,18 +214,12 @@ fn unanswered_read_fails_and_frees_its_number() {
 
 #[test]
 fn refused_ordered_read_reports_reason() {
-    let refusal = Refusal::NumbersEnd;
-    let cases = [
-        (refused(1, 9, "get", refusal), ReadFailure::Refused(refusal)),
-        (refused(1, 9, "get", Refusal::Unlisted), ReadFailure::Declined(Refusal::Unlisted)),
-    ];
-    for (reply, failure) in cases {
-        let mut client = TestClient::new();
-        let ticket = client.read("get");
-        client.wait(SETTINGS.first_answer_timeout());
-        client.deliver_replies(0..3, &reply);
-        assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
-    }
+    let mut client = TestClient::new();
+    let ticket = client.read("get");
+    client.wait(SETTINGS.first_answer_timeout());
+    (0..2).for_each(|replica| assert_eq!(client.deliver(replica, expired(1)), Ok(())));
+    let failure = ReadFailure::Declined(Refusal::Expired);
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub(super) fn body(
         client: ME,
         number: RequestNumber(number),
         seq: Seq(seq),
-        operation: SESSION.digest_of(operation.as_bytes()),
+        operation: SESSION.digest_of(&client_key().public(), operation.as_bytes()),
         result: Digest::of(result.as_bytes()),
         by: ReplicaId(by),
     }
@@ -57,7 +57,7 @@ impl TestClient {
     pub(super) fn questions(&mut self) -> Vec<(Recipient, u64)> {
         let outgoing = self.session.take_outgoing();
         let asked = outgoing.into_iter().filter_map(|(to, message)| match message {
-            ClientMessage::Receipt(number) => Some((to, number.0)),
+            ClientMessage::Receipt(_, number) => Some((to, number.0)),
             _ => None,
         });
         asked.collect()
@@ -131,6 +131,7 @@ fn receipts_prove_executed_operations() {
             epoch: quorate_core::types::Epoch::FIRST,
             client: ME,
             key: SigningKey::Listed(client_key().public()),
+            session: SESSION,
             number: RequestNumber(number),
             seq: Seq(9),
             operation: operation.into(),
@@ -228,15 +229,17 @@ fn outcome_after_deadline_has_no_receipts() {
     assert_eq!(client.questions(), []);
 }
 
+/// CL-12, CL-13
 #[test]
-fn refused_operation_has_no_receipt() {
+fn expiry_ends_the_wait_for_receipts() {
     let mut client = TestClient::new();
     let ticket = client.submit_with_receipts(&["a"]);
-    client.deliver_replies(0..3, &refused(1, 9, "a", Refusal::NumbersEnd));
-    let (reported, outcome) = client.only_outcome();
-    assert_eq!(reported, ticket);
-    assert!(matches!(outcome, TicketOutcome::Refused { .. }));
-    assert_eq!(client.questions(), []);
+    client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+    assert_eq!(client.deliver(0, expired(1)), Ok(()));
+    assert_eq!(client.outcomes(), []);
+    assert_eq!(client.deliver(1, expired(1)), Ok(()));
+    let (done, receipts) = (vec![done(9, "fine")], Err(ReceiptFailure::Expired));
+    assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Receipted { done, receipts }));
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
 }
 
@@ -295,29 +298,6 @@ fn bundle_gives_up_receipts_if_its_own_results_leave_no_room() {
     assert_eq!(client.only_receipts(), (ticket, all, Err(ReceiptFailure::NoRoom)));
 }
 
-/// Another session used the first number.
-#[test]
-fn renumbered_operation_has_receipt() {
-    let mut client = TestClient::new();
-    let ticket = client.submit_with_receipts(&["a"]);
-    let operation = SessionId(3).digest_of(b"a");
-    client.deliver_replies(0..3, &Reply { operation, ..executed(1, 7, "a", "fine") });
-    assert_eq!(client.session.acknowledged(), RequestNumber(1));
-    client.deliver_replies(0..3, &executed(2, 9, "a", "fine"));
-    assert_eq!(
-        client.session.acknowledged(),
-        RequestNumber(1),
-        "the replicas must keep the result"
-    );
-    for by in [0, 1, 2] {
-        assert_eq!(client.deliver_receipt(body(by, 2, 9, "a", "fine")), Ok(()));
-    }
-    let (reported, _, receipts) = client.only_receipts();
-    assert_eq!(reported, ticket);
-    let proved = verify(&verifier(4), &receipts.expect("three replicas signed")[0]);
-    assert_eq!(proved.expect("the receipt is valid").number, RequestNumber(2));
-}
-
 #[test]
 fn rejects_reply_to_unsent_request() {
     let mut client = TestClient::new();
@@ -326,7 +306,7 @@ fn rejects_reply_to_unsent_request() {
     }
     client.submit_with_receipts(&["a"]);
     let reply = ToClient::Reply(executed(WINDOW + 1, 9, "a", "fine"));
-    assert_eq!(client.deliver(0, reply), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, reply), Err(Reject::WrongDigest));
 }
 
 #[test]
@@ -352,7 +332,7 @@ fn changed_receipt_is_rejected_with_exact_reason() {
     other.request = resigned(other.request.body);
     assert_eq!(error_of(&other), InvalidReceipt::OtherOperation(RequestNumber(1)));
     other.request = valid.request.clone();
-    other.request.body.session = SessionId(3);
+    other.request.body.session = SessionId::first(ProcessId(3));
     other.request = resigned(other.request.body);
     assert_eq!(error_of(&other), InvalidReceipt::OtherOperation(RequestNumber(1)));
     other.request.body.first = RequestNumber(2);
@@ -479,7 +459,7 @@ proptest! {
     /// K10
     #[test]
     fn receipts_are_valid_and_correct_replicas_are_enough((replicas, faults, all) in cases()) {
-        let mut client = TestClient::with_replicas(replicas, Start::New);
+        let mut client = TestClient::with_replicas(replicas);
         client.submit_with_receipts(&["a"]);
         client.deliver_replies(faults..replicas, &executed(1, 9, "a", "fine"));
         let valid_body = |by| body(by, 1, 9, "a", "fine");

@@ -288,9 +288,7 @@ impl Visit for ToClient {
             | ToClient::NotReady(_)
             | ToClient::Refused(_, _, _)
             | ToClient::ReadAnswer { number: _, epoch: _, operation: _, result: _, changed: _ }
-            | ToClient::Session { nonce: _, epoch: _, acknowledged: _, highest: _, view: _ } => {
-                false
-            }
+            | ToClient::Session { nonce: _, epoch: _, executed: _, bound: _, view: _ } => false,
         }
     }
 }

@@ -7,7 +7,7 @@
 use super::Checker;
 use super::members::max_faulty;
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span,
+    ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span,
 };
 use quorate_core::wire::Blob;
 use quorate_message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
@@ -42,15 +42,17 @@ pub(super) struct Inbox {
     /// When the client first sent each nonce for a confirmation.
     nonces: BTreeMap<u64, Instant>,
     pub(super) confirmed_until: BTreeMap<Epoch, Instant>,
-    /// The nonce of the latest query for lost numbers.
-    resume_nonce: Option<Nonce>,
-    /// The answers to that query: highest executed number, and highest acknowledged one.
-    reports: BTreeSet<(Epoch, ReplicaId, u64, u64)>,
+    /// The nonce of the latest query for `born`.
+    birth_nonce: Option<Nonce>,
+    /// The responses to that query: the executed number and the bound.
+    reports: BTreeSet<(Epoch, ReplicaId, Seq, Seq)>,
+    /// The `born` of the latest request.
+    born: Seq,
 }
 
 impl Checker {
     /// Records the time and the latest epoch of a client, after each of its steps.
-    pub fn record_client_step(&mut self, client: ClientId, now: Instant, epoch: &ActiveEpoch) {
+    pub fn record_client_step(&mut self, client: ClientProcess, now: Instant, epoch: &ActiveEpoch) {
         // A correct replica that begins this epoch later compares it with the agreed history.
         self.learn_epoch(epoch);
         if self.epochs.known[&epoch.number()].id != epoch.id() {
@@ -61,15 +63,22 @@ impl Checker {
     }
 
     /// Records a message that a correct client sends.
-    pub fn record_client_message(&mut self, client: ClientId, message: &ClientMessage) {
+    pub fn record_client_message(&mut self, client: ClientProcess, message: &ClientMessage) {
         let inbox = self.inboxes.entry(client).or_default();
         match message {
-            ClientMessage::Request(request) => self.record_request(&request.body),
+            ClientMessage::Request(request) => {
+                let born = request.body.session.born;
+                if std::mem::replace(&mut inbox.born, born) != born {
+                    self.check_born(client, born);
+                }
+                self.record_request(&request.body);
+                self.check_signed_once(&request.body);
+            }
             ClientMessage::Confirm(nonce) => {
                 inbox.nonces.entry(nonce.0).or_insert(inbox.now);
             }
-            ClientMessage::Session(nonce) if inbox.resume_nonce != Some(*nonce) => {
-                inbox.resume_nonce = Some(*nonce);
+            ClientMessage::Session(nonce) if inbox.birth_nonce != Some(*nonce) => {
+                inbox.birth_nonce = Some(*nonce);
                 inbox.reports.clear();
             }
             _ => {}
@@ -77,7 +86,7 @@ impl Checker {
     }
 
     /// Records a message that reaches a client, if it may count.
-    pub fn record_delivery(&mut self, client: ClientId, from: ReplicaId, message: &ToClient) {
+    pub fn record_delivery(&mut self, client: ClientProcess, from: ReplicaId, message: &ToClient) {
         let known = self.inboxes.entry(client).or_default().epoch;
         if !self.is_member(known, from) || self.audit(known, message).is_err() {
             return;
@@ -90,7 +99,7 @@ impl Checker {
             senders.len()
         };
         match message {
-            ToClient::Reply(reply) if reply.client == client => {
+            ToClient::Reply(reply) if reply.client == client.client => {
                 count(match &reply.outcome {
                     ReplyOutcome::Executed(result) => {
                         Content::Executed(reply.operation, reply.seq, Digest::of(result))
@@ -106,13 +115,13 @@ impl Checker {
                 count(Content::Read(*number, result, Some(*changed)));
                 count(Content::Read(*number, result, None));
             }
-            ToClient::Session { nonce, epoch, acknowledged, highest, .. }
-                if *epoch == known && inbox.resume_nonce == Some(*nonce) =>
+            ToClient::Session { nonce, epoch, executed, bound, .. }
+                if *epoch == known && inbox.birth_nonce == Some(*nonce) =>
             {
-                inbox.reports.insert((known, from, highest.0, acknowledged.0));
+                inbox.reports.insert((known, from, *executed, *bound));
             }
             ToClient::Confirmed(epoch, signed)
-                if (*epoch, signed.body.client, signed.body.by) == (known, client, from) =>
+                if (*epoch, signed.body.client, signed.body.by) == (known, client.client, from) =>
             {
                 if let Some(asked) = inbox.nonces.get(&signed.body.nonce.0)
                     && count(Content::Confirmed(signed.body.nonce)) >= quorum
@@ -130,7 +139,7 @@ impl Checker {
     }
 
     /// Until when an epoch is confirmed to a client. Without administrators, members never change.
-    fn confirmed_until(&self, client: ClientId, epoch: Epoch) -> Option<Instant> {
+    fn confirmed_until(&self, client: ClientProcess, epoch: Epoch) -> Option<Instant> {
         if self.configuration(Epoch::FIRST).admins.keys.is_empty() {
             return Some(Instant(u64::MAX));
         }
@@ -138,7 +147,7 @@ impl Checker {
     }
 
     /// Whether `needed` members of one confirmed epoch have sent this.
-    fn was_told(&self, client: ClientId, content: Content, needed: Threshold) -> bool {
+    fn was_told(&self, client: ClientProcess, content: Content, needed: Threshold) -> bool {
         let Some(inbox) = self.inboxes.get(&client) else { return false };
         let mut epochs = inbox.senders.range((content, Epoch::FIRST)..=(content, inbox.epoch));
         epochs.any(|((_, epoch), senders)| {
@@ -147,34 +156,34 @@ impl Checker {
     }
 
     /// Returns the members that have sent this in the client's latest epoch, and that epoch.
-    fn senders(&mut self, client: ClientId, content: Content) -> (BTreeSet<ReplicaId>, Epoch) {
+    fn senders(&mut self, client: ClientProcess, content: Content) -> (BTreeSet<ReplicaId>, Epoch) {
         let inbox = self.inboxes.entry(client).or_default();
         (inbox.senders.get(&(content, inbox.epoch)).cloned().unwrap_or_default(), inbox.epoch)
     }
 
     /// Checks that a client's latest epoch is confirmed now (EP-14).
-    pub(super) fn check_confirmation(&mut self, client: ClientId) {
+    pub(super) fn check_confirmation(&mut self, client: ClientProcess) {
         let Inbox { now, epoch, .. } = *self.inboxes.entry(client).or_default();
         if self.confirmed_until(client, epoch).is_none_or(|until| until <= now) {
             self.fail_client(format!("{client:?} counted answers without a confirmation"));
         }
     }
 
-    /// Checks that `W` members have sent a result (RP-1, CL-3).
-    pub(super) fn check_replies(&mut self, client: ClientId, operation: Digest, done: &Done) {
+    /// Checks that `W` members have sent a result (RP-1).
+    pub(super) fn check_replies(&mut self, client: ClientProcess, operation: Digest, done: &Done) {
         let content = Content::Executed(operation, done.seq, Digest::of(&done.result));
         if !self.was_told(client, content, Checker::weak_quorum) {
             self.fail_client(format!("{client:?} accepted {done:?} with too few replies"));
         }
     }
 
-    /// Checks that `W` members have ordered and refused an operation, or `Q` dropped its request
-    /// (CL-10, CL-13).
-    pub(super) fn check_refusals(&mut self, client: ClientId, refusal: Refusal) {
-        // A client that gave up too many requests finds this one by itself.
-        let is_justified = matches!(refusal, Refusal::BeyondWindow { .. })
-            || self.was_told(client, Content::Refused(refusal), Checker::weak_quorum)
-            || self.was_told(client, Content::Dropped(refusal), Checker::quorum);
+    /// Checks that `W` members have ordered and refused an operation or reported its expiry, or that `Q`
+    /// dropped its request (CL-13).
+    pub(super) fn check_refusals(&mut self, client: ClientProcess, refusal: Refusal) {
+        let needed: Threshold =
+            if refusal == Refusal::Expired { Checker::weak_quorum } else { Checker::quorum };
+        let is_justified = self.was_told(client, Content::Refused(refusal), Checker::weak_quorum)
+            || self.was_told(client, Content::Dropped(refusal), needed);
         if !is_justified {
             self.fail_client(format!("{client:?} gave up after too few refusals: {refusal:?}"));
         }
@@ -183,7 +192,7 @@ impl Checker {
     /// Checks that `Q` members have sent the answer to a read (RD-2), or `W` for the past (RD-8, RD-9).
     pub(super) fn check_read_quorum(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         number: RequestNumber,
         (result, changed): (&Blob, Seq),
         is_about_latest: bool,
@@ -200,7 +209,7 @@ impl Checker {
     /// the revisions in them (RD-10).
     pub(super) fn check_latest_revision(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         number: RequestNumber,
         results: &[Blob],
         mut revisions: Vec<u64>,
@@ -226,22 +235,18 @@ impl Checker {
         }
     }
 
-    /// Checks the number that a client acknowledges after it has learned its lost numbers (CL-9).
-    pub fn check_resumed(&mut self, client: ClientId, acknowledged: RequestNumber) {
+    /// Checks that the `born` of a new session follows from the responses to the latest query (CL-16).
+    fn check_born(&mut self, client: ClientProcess, born: Seq) {
         self.check_confirmation(client);
         let Inbox { epoch, reports, .. } = &self.inboxes[&client];
-        let window = self.configuration(*epoch).parameters.client_window;
-        let reached = acknowledged.0.saturating_sub(window);
-        let count = |is_counted: &dyn Fn(u64, u64) -> bool| {
+        let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
             let counted = reports.iter().filter(|r| r.0 == *epoch && is_counted(r.2, r.3));
             counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
         };
-        let follows = count(&|executed, _| executed >= reached) >= self.weak_quorum(*epoch)
-            && count(&|executed, _| executed <= reached) >= self.quorum(*epoch)
-            && count(&|executed, floor| executed.max(floor) <= acknowledged.0)
-                >= self.quorum(*epoch);
+        let follows = count(&|executed, _| executed.next() >= born) >= self.weak_quorum(*epoch)
+            && count(&|_, bound| bound < born) >= self.quorum(*epoch);
         if !follows {
-            self.fail_client(format!("{client:?} resumed above {reached} after {reports:?}"));
+            self.fail_client(format!("{client:?} chose {born:?} after {reports:?}"));
         }
     }
 }

@@ -1,50 +1,38 @@
 //! Checks that answers to clients match the agreed history.
 
 use super::ledger::VoteContent;
-use super::replay::{self, StateSummary};
+use super::replay::StateSummary;
 use super::{Checker, Invariant, ledger};
 use crate::history as clients;
 use crate::history::Judgement;
-use quorate_core::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId,
-};
+use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
 use quorate_message::{Receipt, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
 use quorate_replica::{Participation, Replica};
 use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
-    Done, OperationOutcome, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket,
-    TicketOutcome,
+    Done, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket, TicketOutcome,
 };
 use quorate_state::{KeyRange, RawService, Refusal, Snapshot};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Maximum waiting reads that a replica answers in one step.
 pub(super) const MAX_ANSWERED: usize = 64;
 
-/// A client's question about the current state.
+/// A quorum read of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Question {
-    Read(ClientId, RequestNumber),
-    Session(ClientId, Nonce),
-}
+pub(super) struct Question(pub(super) ClientProcess, pub(super) RequestNumber);
 
 impl Question {
-    fn asked(client: ClientId, message: &VerifiedClientMessage) -> Option<Question> {
-        match message {
-            VerifiedClientMessage::Read(number, _) => Some(Question::Read(client, *number)),
-            VerifiedClientMessage::Session(nonce) => Some(Question::Session(client, *nonce)),
-            _ => None,
-        }
+    fn asked(client: ClientProcess, message: &VerifiedClientMessage) -> Option<Question> {
+        let VerifiedClientMessage::Read(number, _) = message else { return None };
+        Some(Question(client, *number))
     }
 
-    pub(super) fn answered(client: ClientId, message: &ToClient) -> Option<Question> {
-        match message {
-            ToClient::ReadAnswer { number, .. } => Some(Question::Read(client, *number)),
-            ToClient::Session { nonce, .. } => Some(Question::Session(client, *nonce)),
-            _ => None,
-        }
+    pub(super) fn answered(client: ClientProcess, message: &ToClient) -> Option<Question> {
+        let ToClient::ReadAnswer { number, .. } = message else { return None };
+        Some(Question(client, *number))
     }
 }
 
@@ -54,48 +42,6 @@ pub(super) struct Submission {
     pub(super) operations: Vec<Blob>,
     /// The highest number that any client had learned from a result.
     pub(super) known: u64,
-    /// Whether an earlier request of the session had a result.
-    pub(super) is_second: bool,
-}
-
-/// Sessions of a client, as its signed requests show them.
-#[derive(Default)]
-pub(super) struct Sessions {
-    present: Option<SessionId>,
-    ended: BTreeSet<SessionId>,
-    /// Number of accepted results in this session, by operation, sequence number and result.
-    taken: BTreeMap<(Blob, Seq, Blob), usize>,
-    /// Whether a request of this session had a result.
-    pub(super) has_result: bool,
-    /// Former sessions, of which no operation may be executed after these numbers (CL-9).
-    settled: BTreeMap<SessionId, Seq>,
-}
-
-impl Sessions {
-    /// Records a request of a session. Returns false if the session has ended.
-    pub(super) fn enter(&mut self, session: SessionId) -> bool {
-        if self.present != Some(session) {
-            self.end();
-            self.present = Some(session);
-        }
-        !self.ended.contains(&session)
-    }
-
-    pub(super) fn end(&mut self) {
-        self.ended.extend(self.present.take());
-        self.taken.clear();
-        self.has_result = false;
-    }
-
-    /// Records a result. If its request followed another one with a result, it settles all former sessions.
-    fn record_result(&mut self, is_second: bool, seq: Seq) {
-        self.has_result = true;
-        if is_second {
-            for session in &self.ended {
-                self.settled.entry(*session).or_insert(seq);
-            }
-        }
-    }
 }
 
 fn list_all() -> KvOperation {
@@ -181,19 +127,19 @@ impl Checker {
         &mut self,
         id: ReplicaId,
         executed: u64,
-        client: ClientId,
+        to: ClientProcess,
         message: &ToClient,
     ) {
+        let client = to.client;
         let is_correct = match message {
             ToClient::Reply(reply) => {
                 let (number, seq) = (reply.number.0, reply.seq.0);
                 match &reply.outcome {
                     ReplyOutcome::Executed(result) => {
-                        self.replay.answer(client, number).is_none_or(|answer| {
-                            (answer.operation, answer.seq) == (reply.operation, seq)
-                                && answer.result == *result
-                        }) && (self.replay.answer(client, number).is_some()
-                            || self.replay.executed() < seq)
+                        let answer = self.replay.answer(client, reply.operation, number);
+                        answer.map_or(self.replay.executed() < seq, |answer| {
+                            answer.seq == seq && answer.result == *result
+                        })
                     }
                     ReplyOutcome::Refused(_) => {
                         self.replay.executed() < seq || self.replay.was_refused(client, number, seq)
@@ -207,11 +153,14 @@ impl Checker {
                     expected == *result && (since..=executed).contains(&changed.0)
                 })
             }
-            ToClient::Session { acknowledged, highest, .. } => {
-                let index = usize::try_from(client.0).unwrap_or(usize::MAX);
+            ToClient::Session { executed: reported, bound, .. } => {
                 let summary = self.replay.summary(executed);
-                let session = summary.and_then(|summary| summary.sessions.get(index));
-                session.is_none_or(|session| *session == (acknowledged.0, highest.0))
+                let sessions = summary.and_then(|summary| summary.sessions.get(client.0 as usize));
+                reported.0 == executed
+                    && sessions.is_none_or(|(floor, _)| bound.0 == floor.0.midpoint(executed))
+            }
+            ToClient::Refused(_, number, Refusal::Expired) => {
+                self.may_report_expiry(to, *number, executed)
             }
             ToClient::Proved { .. } => {
                 self.replay.executed() < executed || self.replay.may_read_all(client, executed)
@@ -223,12 +172,11 @@ impl Checker {
             ToClient::Receipt(_, receipt) => {
                 let Receipt { client: whose, number, seq, operation, result, by } = receipt.body;
                 self.receipts.insert((by, whose, number.0, seq.0, operation, result));
-                let answer = self.replay.answer(whose, number.0);
+                let answer = self.replay.answer(whose, operation, number.0);
                 by == id
                     && whose == client
                     && answer.is_some_and(|answer| {
-                        (answer.operation, answer.seq) == (operation, seq.0)
-                            && Digest::of(&answer.result) == result
+                        answer.seq == seq.0 && Digest::of(&answer.result) == result
                     })
             }
         };
@@ -239,9 +187,9 @@ impl Checker {
         }
     }
 
-    /// Checks that a replica refuses a request for its key or its numbers only if it may answer reads (CL-12).
+    /// Checks that a replica refuses a request for its key only if it may answer reads (CL-12).
     pub(super) fn check_refusal(&mut self, id: ReplicaId, replica: &Replica, message: &ToClient) {
-        if let ToClient::Refused(_, _, Refusal::Unlisted | Refusal::BeyondWindow { .. }) = message {
+        if let ToClient::Refused(_, _, Refusal::Unlisted) = message {
             let may_vote = *replica.participation() == Participation::Voting;
             self.check_may_answer_reads(id, replica.executed().0, may_vote);
         }
@@ -285,7 +233,7 @@ impl Checker {
     pub fn record_question(
         &mut self,
         id: ReplicaId,
-        client: ClientId,
+        client: ClientProcess,
         message: &VerifiedClientMessage,
     ) {
         let Some(question) = Question::asked(client, message) else { return };
@@ -317,16 +265,17 @@ impl Checker {
     }
 
     /// Checks the outcome that a client accepted.
-    pub fn check_outcome(&mut self, client: ClientId, ticket: Ticket, outcome: &TicketOutcome) {
+    pub fn check_outcome(
+        &mut self,
+        client: ClientProcess,
+        ticket: Ticket,
+        outcome: &TicketOutcome,
+    ) {
         let submission = self.tickets.get(&(client, ticket)).cloned().unwrap_or_default();
-        let Submission { operations, known, is_second } = submission;
+        let Submission { operations, known } = submission;
         match (ticket, outcome) {
             (Ticket::Submitted(..), TicketOutcome::Done(done)) => {
                 self.check_confirmation(client);
-                if let Some(last) = done.last() {
-                    let sessions = self.sessions.entry(client).or_default();
-                    sessions.record_result(is_second, last.seq);
-                }
                 for (operation, done) in operations.iter().zip(done) {
                     self.check_result(client, operation, known, done);
                 }
@@ -336,25 +285,11 @@ impl Checker {
                 for (operation, done) in operations.iter().zip(done) {
                     let numbers = self.check_result(client, operation, known, done);
                     if let Some(receipt) = receipts.next() {
-                        self.check_receipt(client, &numbers, done, receipt);
-                    }
-                }
-            }
-            (Ticket::Submitted(..), TicketOutcome::Superseded { outcomes }) => {
-                for (operation, fate) in operations.iter().zip(outcomes) {
-                    match fate {
-                        OperationOutcome::Done(done) => {
-                            self.check_result(client, operation, known, done);
-                        }
-                        OperationOutcome::Superseded { number, executed, done } => {
-                            self.check_superseded(client, number.0, *executed, done);
-                        }
-                        OperationOutcome::Refused(refusal) => self.check_refusals(client, *refusal),
+                        self.check_receipt(client.client, &numbers, done, receipt);
                     }
                 }
             }
             (_, TicketOutcome::Unknown { declined: Some(refusal) })
-            | (_, TicketOutcome::Refused { reason: refusal, .. })
             | (_, TicketOutcome::ReadFailure(ReadFailure::Declined(refusal))) => {
                 self.check_refusals(client, *refusal);
             }
@@ -382,7 +317,7 @@ impl Checker {
     /// include everything that was known before, and exist.
     fn check_revision(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         number: RequestNumber,
         known: u64,
         answers: &ReplicaResponses,
@@ -409,7 +344,7 @@ impl Checker {
     /// since the submission will do.
     fn check_read(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         operation: &Blob,
         known: u64,
         answer: &ReadResponse,
@@ -475,26 +410,27 @@ impl Checker {
         }
     }
 
-    /// Checks that an operation of the client's current session had this result, after `known` was
+    /// Checks that an operation of this very process had this result, after `known` was
     /// executed.
     ///
     /// Returns the request numbers under which it may have been executed.
     fn check_result(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         operation: &Blob,
         known: u64,
         done: &Done,
     ) -> Vec<u64> {
         self.highest_learned = self.highest_learned.max(done.seq.0);
-        let sessions = self.sessions.entry(client).or_default();
-        let name = sessions.present.map(|session| replay::name(session, operation));
-        let answered = |name| self.replay.answered(client, name, done.seq, &done.result).collect();
+        let process = self.processes.entry(client).or_default();
+        let name = process.names.get(operation).copied();
+        let answered =
+            |name| self.replay.answered(client.client, name, done.seq, &done.result).collect();
         let numbers: Vec<u64> =
             name.filter(|_| done.seq.0 > known).map(answered).unwrap_or_default();
         // Each execution may be accepted for one operation only.
         let result = (operation.clone(), done.seq, done.result.clone());
-        let taken = sessions.taken.entry(result).or_default();
+        let taken = process.taken.entry(result).or_default();
         *taken += 1;
         if *taken > numbers.len() {
             let problem =
@@ -503,25 +439,6 @@ impl Checker {
         }
         name.into_iter().for_each(|name| self.check_replies(client, name, done));
         numbers
-    }
-
-    /// Checks that an operation of another session was executed under this number (CL-3).
-    fn check_superseded(&mut self, client: ClientId, number: u64, operation: Digest, done: &Done) {
-        self.check_replies(client, operation, done);
-        let session = self.sessions.get(&client).and_then(|sessions| sessions.present);
-        let is_own = |request: &Blob| {
-            session.is_some_and(|session| replay::name(session, request) == operation)
-        };
-        let is_correct = self.replay.answer(client, number).is_some_and(|answer| {
-            (answer.operation, answer.seq) == (operation, done.seq.0)
-                && answer.result == done.result
-        });
-        if !is_correct || self.queries.values().any(is_own) {
-            let problem = format!(
-                "{client:?} took {done:?} under number {number} for a result of another session"
-            );
-            self.fail(Invariant::Clients, problem);
-        }
     }
 
     /// Reports that a client accepted an impossible result.
@@ -533,20 +450,6 @@ impl Checker {
     pub fn inspect_last(&mut self, id: ReplicaId, replica: &Replica) {
         if self.honest.contains(&id) {
             self.check_content(id, replica);
-        }
-    }
-
-    /// Checks that no operation of a former session was executed after it was settled (CL-9).
-    pub fn check_settled_sessions(&mut self) {
-        for (client, sessions) in &self.sessions {
-            for (session, seq) in &sessions.settled {
-                let last = self.replay.last_execution(*client, *session);
-                if last.is_some_and(|last| last > seq.0) {
-                    let problem =
-                        format!("{client:?} had settled {session:?} at {seq:?}, but {last:?}");
-                    return self.fail(Invariant::Clients, problem);
-                }
-            }
         }
     }
 

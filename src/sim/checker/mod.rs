@@ -18,6 +18,7 @@
 //! | `primaries` | complaints, terms, and the end of views |
 //! | `replay` | executes the agreed history again, with a simple model |
 //! | `clients` | models the clients; [`quorate_kv::model`] models the store |
+//! | `sessions` | models the sessions; each operation is signed and executed once |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
 //! | `acceptance` | clients accept only what enough members have told them |
@@ -36,6 +37,7 @@ mod primaries;
 mod promises;
 mod replay;
 mod risks;
+mod sessions;
 mod signatures;
 #[cfg(test)]
 mod tests;
@@ -49,11 +51,13 @@ pub use self::risks::Risks;
 use super::history::Event;
 use decisions::Deciders;
 use epochs::{EpochFacts, Epochs};
-use history::{MAX_ANSWERED, Question, Sessions, Submission};
+use history::{MAX_ANSWERED, Question, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
 use quorate_core::crypto::{Check, PublicKey, Scheme, SigningDomain};
-use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp,
+};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::NULL;
 use quorate_message::{
@@ -189,7 +193,7 @@ pub struct Checker {
     highest_executed: BTreeMap<ReplicaId, u64>,
     /// Numbers that a replica must execute before it answers a read (RD-3).
     read_positions: BTreeMap<(ReplicaId, Question), Vec<u64>>,
-    inboxes: BTreeMap<ClientId, acceptance::Inbox>,
+    inboxes: BTreeMap<ClientProcess, acceptance::Inbox>,
     promises: BTreeMap<ReplicaId, promises::Promises>,
     /// Replicas that answered each starting replica since its latest start.
     start_answers: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
@@ -205,10 +209,11 @@ pub struct Checker {
     /// Operations of clients, by digest.
     queries: BTreeMap<Digest, Blob>,
     /// What was submitted under each ticket.
-    tickets: BTreeMap<(ClientId, Ticket), Submission>,
+    tickets: BTreeMap<(ClientProcess, Ticket), Submission>,
     /// Highest number that a client has learned from a result.
     highest_learned: u64,
-    sessions: BTreeMap<ClientId, Sessions>,
+    /// The processes of correct clients.
+    processes: BTreeMap<ClientProcess, sessions::Process>,
     /// Contents of the receipts that replicas signed.
     receipts: BTreeSet<(ReplicaId, ClientId, u64, u64, Digest, Digest)>,
     checked: BTreeSet<Digest>,
@@ -268,7 +273,7 @@ impl Checker {
             queries: BTreeMap::new(),
             tickets: BTreeMap::new(),
             highest_learned: 0,
-            sessions: BTreeMap::new(),
+            processes: BTreeMap::new(),
             receipts: BTreeSet::new(),
             checked: BTreeSet::new(),
             replay,
@@ -382,15 +387,6 @@ impl Checker {
     /// Records a request that a client signed.
     pub fn record_request(&mut self, request: &Request) {
         self.signed_requests.insert((request.client, Digest::of(&wire::encode(request))));
-        if !self.sessions.entry(request.client).or_default().enter(request.session) {
-            let problem = format!("{:?} signed a request in an ended session", request.client);
-            self.fail(Invariant::Clients, problem);
-        }
-    }
-
-    pub fn record_client_restart(&mut self, client: ClientId) {
-        self.sessions.entry(client).or_default().end();
-        self.inboxes.remove(&client);
     }
 
     /// Records the operation of a read whose outcome no client reports.
@@ -399,10 +395,15 @@ impl Checker {
     }
 
     /// Records the operations that a client submitted under a ticket.
-    pub fn record_submission(&mut self, client: ClientId, ticket: Ticket, operations: Vec<Blob>) {
+    pub fn record_submission(
+        &mut self,
+        client: ClientProcess,
+        ticket: Ticket,
+        operations: Vec<Blob>,
+    ) {
         operations.iter().for_each(|operation| self.record_query(operation));
-        let is_second = self.sessions.entry(client).or_default().has_result;
-        let submission = Submission { operations, known: self.highest_learned, is_second };
+        self.processes.entry(client).or_default().submit(ticket, &operations);
+        let submission = Submission { operations, known: self.highest_learned };
         self.tickets.insert((client, ticket), submission);
     }
 
@@ -854,6 +855,7 @@ impl Checker {
             );
             if observation.executed.is_multiple_of(checkpoint_interval) {
                 self.check_content(id, replica);
+                self.check_session_entries(replica);
             }
         }
     }
@@ -931,6 +933,6 @@ fn summarize(replica: &Replica, clients: usize) -> StateSummary {
     StateSummary {
         time: agreed.time,
         chain: agreed.chain,
-        sessions: clients.map(|id| (state.floor(id).0, state.highest(id).0)).collect(),
+        sessions: clients.map(|id| (state.floor(id), state.sessions(id))).collect(),
     }
 }

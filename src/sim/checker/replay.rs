@@ -5,27 +5,21 @@
 
 use super::clients::Clients;
 use super::members::{Members, max_faulty};
-use quorate_core::types::{ClientId, Digest, Epoch, Seq, SessionId, Timestamp};
+use super::sessions::{ClientSessions, Session};
+use crate::Coverage;
+use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
 use quorate_message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
+use quorate_state::SessionSummary;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
-    /// Digest of the operation and its session.
-    pub operation: Digest,
     /// Sequence number at which it was executed.
     pub seq: u64,
     pub result: Blob,
-}
-
-#[derive(Clone, Default)]
-struct Session {
-    floor: u64,
-    highest: u64,
-    kept: BTreeMap<u64, usize>,
 }
 
 /// Agreed state after a sequence number, without the data.
@@ -35,8 +29,8 @@ pub struct StateSummary {
     pub time: Timestamp,
     /// Hash chain of the executed batches.
     pub chain: Digest,
-    /// Acknowledged number and highest executed number of each client of the genesis.
-    pub sessions: Vec<(u64, u64)>,
+    /// The floor and the sessions of each client of the genesis, the least recently used first.
+    pub sessions: Vec<(Seq, Vec<SessionSummary>)>,
 }
 
 pub struct Replay {
@@ -45,19 +39,21 @@ pub struct Replay {
     clients: BTreeMap<u64, Clients>,
     executed: u64,
     summaries: Vec<StateSummary>,
-    sessions: Vec<Session>,
+    sessions: Vec<ClientSessions>,
     store: Store,
-    answers: BTreeMap<(ClientId, u64), Answer>,
+    /// The results by client, digest of the operation and number.
+    answers: BTreeMap<(ClientId, Digest, u64), Answer>,
     refused: BTreeSet<(ClientId, u64, u64)>,
-    /// When an operation of each session was last executed.
-    last_executions: BTreeMap<(ClientId, SessionId), u64>,
+    /// The executed numbers of each process in order, each with the number that its request acknowledged.
+    pub(super) executions: BTreeMap<ClientProcess, Vec<(u64, u64)>>,
+    pub(super) events: Coverage,
 }
 
 impl Replay {
     /// Starts a model with an empty history.
     pub fn new(genesis: &Genesis) -> Replay {
         let clients = genesis.clients.len();
-        let sessions = vec![(0, 0); clients];
+        let sessions = vec![(Seq(0), Vec::new()); clients];
         let chain = genesis.cluster().0;
         let summary = StateSummary { time: Timestamp(0), chain, sessions };
         Replay::from(Members::new(genesis), summary)
@@ -69,7 +65,7 @@ impl Replay {
     }
 
     fn from(members: Members, summary: StateSummary) -> Replay {
-        let sessions = vec![Session::default(); summary.sessions.len()];
+        let sessions = vec![ClientSessions::default(); summary.sessions.len()];
         let store = Store::new(members.present().parameters.history_bytes);
         let clients = BTreeMap::from([(0, members.clients().clone())]);
         Replay {
@@ -81,7 +77,8 @@ impl Replay {
             store,
             answers: BTreeMap::new(),
             refused: BTreeSet::new(),
-            last_executions: BTreeMap::new(),
+            executions: BTreeMap::new(),
+            events: Coverage::default(),
         }
     }
 
@@ -137,7 +134,7 @@ impl Replay {
                 .sessions
                 .iter()
                 .take(before.sessions.len())
-                .map(|session| (session.floor, session.highest))
+                .map(ClientSessions::summary)
                 .collect(),
         };
         self.summaries.push(summary);
@@ -195,54 +192,41 @@ impl Replay {
         if !is_signed || request.operations.is_empty() {
             return;
         }
-        self.sessions.resize_with(self.sessions.len().max(index + 1), Session::default);
-        if !self.is_in_order(index, request) {
-            for number in numbers(request) {
-                self.refused.insert((client, number, self.executed));
-            }
-            return;
-        }
-        let session = &mut self.sessions[index];
-        session.floor = session.floor.max(request.acknowledged.0);
-        session.kept = session.kept.split_off(&(session.floor + 1));
+        self.sessions.resize_with(self.sessions.len().max(index + 1), ClientSessions::default);
+        let mut session = match self.sessions[index].open(request.session, self.executed) {
+            Ok(session) => session,
+            Err(event) => return self.events.count(event),
+        };
+        session.acknowledge(request.acknowledged.0);
+        let mut is_used = false;
         for (number, operation) in numbers(request).zip(&request.operations) {
-            self.operation(index, request, number, operation, time);
+            is_used |= self.operation(&mut session, request, number, operation, time);
+        }
+        let limits = *self.limits();
+        self.sessions[index].close(session, is_used, &limits, &mut self.events);
+        for (index, sessions) in self.sessions.iter_mut().enumerate() {
+            if self.members.clients().is_revoked(index) {
+                *sessions = ClientSessions::default();
+            }
         }
     }
 
-    /// Whether the request is within the limits; else all its operations are refused.
-    fn is_in_order(&self, index: usize, request: &Request) -> bool {
-        let bytes: usize = request.operations.iter().map(|operation| operation.len()).sum();
-        let count = request.operations.len() as u64;
-        let reach = self.sessions[index].highest.saturating_add(self.limits().client_window);
-        count <= self.limits().bundle_operations
-            && bytes as u64 <= self.limits().bundle_bytes
-            && request.first.0.checked_add(count - 1).is_some()
-            && request.acknowledged.0 < request.first.0
-            && request.acknowledged.0 <= reach
-    }
-
+    /// Returns whether the operation is executed.
     fn operation(
         &mut self,
-        index: usize,
+        session: &mut Session,
         request: &Request,
         number: u64,
         operation: &Blob,
         time: Timestamp,
-    ) {
+    ) -> bool {
         let client = request.client;
-        let session = &self.sessions[index];
-        if number <= session.floor || session.kept.contains_key(&number) {
-            return;
+        if !session.is_open(number) {
+            return false;
         }
-        let last = session.floor.saturating_add(self.limits().client_window);
-        let kept: usize = session.kept.values().sum();
-        // The last place is reserved for the lowest open number (CL-8).
-        let is_lowest = (session.floor + 1..number).all(|below| session.kept.contains_key(&below));
-        let room = if is_lowest { 1 } else { 2 } * self.limits().result_bytes;
-        if number > last || kept as u64 + room > self.limits().client_kept_bytes {
+        if !session.has_room(number, self.limits()) {
             self.refused.insert((client, number, self.executed));
-            return;
+            return false;
         }
         self.store.caller = self.members.clients().caller(client);
         let result: Blob = match SignedCommand::from_operation(operation) {
@@ -254,23 +238,17 @@ impl Replay {
                 None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
             },
         };
-        for (index, session) in self.sessions.iter_mut().enumerate() {
-            if self.members.clients().is_revoked(index) {
-                *session = Session::default();
-            }
-        }
-        let session = &mut self.sessions[index];
-        session.highest = session.highest.max(number);
-        session.kept.insert(number, result.len());
-        let name = name(request.session, operation);
-        let answer = Answer { operation: name, seq: self.executed, result };
-        self.answers.insert((client, number), answer);
-        self.last_executions.insert((client, request.session), self.executed);
+        session.keep(number, result.len());
+        let answer = Answer { seq: self.executed, result };
+        self.answers.insert((client, name(request, operation), number), answer);
+        let executions = self.executions.entry(request.process()).or_default();
+        executions.push((number, request.acknowledged.0));
+        true
     }
 
-    /// Returns the sequence number at which an operation of a session was last executed.
-    pub fn last_execution(&self, client: ClientId, session: SessionId) -> Option<u64> {
-        self.last_executions.get(&(client, session)).copied()
+    /// Returns the maximum entries that the sessions of all clients need in the state now.
+    pub fn session_entries(&self) -> usize {
+        self.sessions.iter().map(ClientSessions::entries).sum()
     }
 
     /// Returns the agreed state after a number, if that was executed.
@@ -309,8 +287,8 @@ impl Replay {
     }
 
     /// Returns the result of an operation by its request number.
-    pub fn answer(&self, client: ClientId, number: u64) -> Option<&Answer> {
-        self.answers.get(&(client, number))
+    pub fn answer(&self, client: ClientId, operation: Digest, number: u64) -> Option<&Answer> {
+        self.answers.get(&(client, operation, number))
     }
 
     /// Returns the request numbers under which this operation had this result at `seq`.
@@ -321,11 +299,9 @@ impl Replay {
         seq: Seq,
         result: &Blob,
     ) -> impl Iterator<Item = u64> {
-        let answers = self.answers.range((client, 0)..=(client, u64::MAX));
-        let is_this = move |answer: &Answer| {
-            (answer.operation, answer.seq, &answer.result) == (operation, seq.0, result)
-        };
-        answers.filter(move |(_, answer)| is_this(answer)).map(|((_, number), _)| *number)
+        let answers = self.answers.range((client, operation, 0)..=(client, operation, u64::MAX));
+        let is_this = move |answer: &Answer| (answer.seq, &answer.result) == (seq.0, result);
+        answers.filter(move |(_, answer)| is_this(answer)).map(|((.., number), _)| *number)
     }
 
     /// Whether the request number was refused at `seq`.
@@ -334,9 +310,9 @@ impl Replay {
     }
 }
 
-/// Digest of an operation and its session.
-pub fn name(session: SessionId, operation: &[u8]) -> Digest {
-    Digest::of(&[&session.0.to_le_bytes(), operation].concat())
+/// Digest of an operation of a request (CL-2).
+pub fn name(request: &Request, operation: &[u8]) -> Digest {
+    Digest::of(&[&wire::encode(&request.session), &request.key.0[..], operation].concat())
 }
 
 fn numbers(request: &Request) -> impl Iterator<Item = u64> + use<> {

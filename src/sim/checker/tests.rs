@@ -6,7 +6,7 @@ use super::*;
 use crate::history::Action;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::model::{Model, ModelSigner};
-use quorate_core::types::{Instant, Nonce, RequestNumber, SessionId, View};
+use quorate_core::types::{Instant, Nonce, ProcessId, RequestNumber, SessionId, View};
 use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_message::{
@@ -18,10 +18,12 @@ use quorate_replica::Record;
 use quorate_replica::To;
 use quorate_replica::ViewChangeReason;
 use quorate_session::{Done, TicketOutcome};
-use quorate_state::Tree;
+use quorate_state::{Refusal, Tree};
 
 const A: Digest = Digest([1; 32]);
 const B: Digest = Digest([2; 32]);
+
+const PROCESS: ClientProcess = ClientProcess { client: ClientId(0), process: ProcessId(1) };
 
 /// Seed of the administrator's key.
 const ADMIN: u8 = 9;
@@ -84,7 +86,7 @@ fn put(first: u64) -> Signed<Request> {
     let operation = KvOperation::put(b"key", b"value");
     let operations: List<Blob> = vec![Blob::from(operation.to_bytes())].into();
     let (client, first) = (ClientId(0), RequestNumber(first));
-    let (session, acknowledged) = (SessionId(1), RequestNumber(0));
+    let (session, acknowledged) = (SessionId::first(PROCESS.process), RequestNumber(0));
     let key = genesis().clients[0];
     sign(Request { client, key, session, first, acknowledged, operations })
 }
@@ -102,11 +104,19 @@ fn propose(batch: &Batch) -> PeerMessage {
 fn execute_put(checker: &mut Checker) -> Batch {
     let request = put(1);
     checker.record_request(&request.body);
+    sign_put(checker, &request.body);
     let batch = batch(vec![Item::Request(request)]);
     checker.record_batch(&propose(&batch));
     checker.record_decision(r(0), Seq(1), batch.digest());
     checker.check_execution(r(0), Seq(1), batch.digest());
     batch
+}
+
+/// A correct process submits and signs a request.
+fn sign_put(checker: &mut Checker, request: &Request) {
+    let ticket = Ticket::Submitted(request.first, request.first);
+    checker.record_submission(request.process(), ticket, request.operations.to_vec());
+    checker.check_signed_once(request);
 }
 
 fn restart(checker: &mut Checker, id: u16, executed: u64) {
@@ -173,7 +183,7 @@ fn reply(result: &str) -> ToClient {
         number: RequestNumber(1),
         view: View(0),
         seq: Seq(1),
-        operation: replay::name(SessionId(1), &put(1).body.operations[0]),
+        operation: replay::name(&put(1).body, &put(1).body.operations[0]),
         outcome: ReplyOutcome::Executed(Blob::from(result)),
     })
 }
@@ -195,18 +205,25 @@ fn accept_put_result(checker: &mut Checker) {
 
 /// The same, after replies of these replicas.
 fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
-    let inbox = checker.inboxes.entry(ClientId(0)).or_default();
+    let inbox = checker.inboxes.entry(PROCESS).or_default();
     inbox.confirmed_until.insert(Epoch::FIRST, Instant(1));
     let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
     correct.outcome = ReplyOutcome::Executed(put_result().to_bytes().into());
     for from in senders {
-        checker.record_delivery(ClientId(0), r(*from), &ToClient::Reply(correct.clone()));
+        checker.record_delivery(PROCESS, r(*from), &ToClient::Reply(correct.clone()));
     }
     let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
-    checker.record_submission(ClientId(0), ticket, put(1).body.operations.to_vec());
+    checker.record_submission(PROCESS, ticket, put(1).body.operations.to_vec());
     let result = put_result().to_bytes().into();
     let done = vec![Done { seq: Seq(1), result }];
-    checker.check_outcome(ClientId(0), ticket, &TicketOutcome::Done(done));
+    checker.check_outcome(PROCESS, ticket, &TicketOutcome::Done(done));
+}
+
+/// Replica 0 receives a quorum read, and answers it at this number.
+fn ask_and_answer(checker: &mut Checker, executed: u64) {
+    let read = VerifiedClientMessage::Read(RequestNumber(1), Blob::default());
+    checker.record_question(r(0), PROCESS, &read);
+    checker.check_read_position(r(0), executed, Question(PROCESS, RequestNumber(1)));
 }
 
 fn evidence(by: u16, other: Digest) -> Evidence {
@@ -379,7 +396,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a request executed twice", Invariant::Validity, |checker| {
         execute_put(checker);
         let mut summary = checker.replay.summary(1).cloned().expect("executed");
-        summary.sessions[0].1 += 1;
+        summary.sessions[0].1.clear();
         checker.latest_clock = Timestamp(1_000);
         checker.check_summary(r(0), 1, &summary);
     }),
@@ -593,20 +610,34 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a wrong reply", Invariant::Clients, |checker| {
         execute_put(checker);
-        checker.check_answer(r(0), 1, ClientId(0), &reply("a lie"));
+        checker.check_answer(r(0), 1, PROCESS, &reply("a lie"));
     }),
     ("a result of another session accepted by a client", Invariant::Clients, |checker| {
         execute_put(checker);
-        checker.record_client_restart(ClientId(0));
-        let mut again = put(1).body;
-        again.session = SessionId(2);
-        checker.record_request(&again);
+        let mut again = put(2).body;
+        again.session.born = Seq(2);
+        sign_put(checker, &again);
         accept_put_result(checker);
     }),
-    ("a request in an ended session", Invariant::Clients, |checker| {
+    ("an operation signed for a second session", Invariant::Clients, |checker| {
         execute_put(checker);
-        checker.record_client_restart(ClientId(0));
-        checker.record_request(&put(2).body);
+        let mut again = put(1).body;
+        again.session.born = Seq(2);
+        checker.check_signed_once(&again);
+    }),
+    ("an operation signed for a second number", Invariant::Clients, |checker| {
+        execute_put(checker);
+        checker.check_signed_once(&put(2).body);
+    }),
+    ("an operation executed twice", Invariant::Validity, |checker| {
+        execute_put(checker);
+        checker.replay.executions.entry(PROCESS).or_default().push((1, 0));
+        checker.check_executed_once();
+    }),
+    ("a false report of an expiry", Invariant::Clients, |checker| {
+        execute_put(checker);
+        let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Expired);
+        checker.check_answer(r(0), 1, PROCESS, &expired);
     }),
     ("a result older than its request", Invariant::Clients, |checker| {
         execute_put(checker);
@@ -645,7 +676,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         execute_put(checker);
         let get = Blob::from(KvOperation::get(b"key").to_bytes());
         let read = Ticket::Read(RequestNumber(1));
-        checker.record_submission(ClientId(0), read, vec![get.clone()]);
+        checker.record_submission(PROCESS, read, vec![get.clone()]);
         let result = Blob::from(nothing().to_bytes());
         let answer = ToClient::ReadAnswer {
             number: RequestNumber(1),
@@ -654,7 +685,7 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
             result,
             changed: Seq(0),
         };
-        checker.check_answer(r(0), 1, ClientId(0), &answer);
+        checker.check_answer(r(0), 1, PROCESS, &answer);
     }),
     ("a read answered by a replica that may not vote", Invariant::Clients, |checker| {
         checker.check_may_answer_reads(r(0), 4, false);
@@ -666,24 +697,22 @@ const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a read answered before a decided batch is executed", Invariant::Clients, |checker| {
         (0..2).for_each(|id| record_sent(checker, &commit(id, 0, 5, A)));
-        let nonce = Nonce(1);
-        checker.record_question(r(0), ClientId(0), &VerifiedClientMessage::Session(nonce));
-        checker.check_read_position(r(0), 4, Question::Session(ClientId(0), nonce));
+        ask_and_answer(checker, 4);
     }),
-    ("a wrong highest request number", Invariant::Clients, |checker| {
+    ("a wrong bound for born", Invariant::Clients, |checker| {
         execute_put(checker);
-        let (acknowledged, highest) = (RequestNumber(0), RequestNumber(9));
+        let (executed, bound) = (Seq(1), Seq(1));
         let (nonce, epoch, view) = (Nonce(1), Epoch::FIRST, View(0));
-        let answer = ToClient::Session { nonce, epoch, acknowledged, highest, view };
-        checker.check_answer(r(0), 1, ClientId(0), &answer);
+        let answer = ToClient::Session { nonce, epoch, executed, bound, view };
+        checker.check_answer(r(0), 1, PROCESS, &answer);
     }),
     ("a wrong result accepted by a client", Invariant::Clients, |checker| {
         execute_put(checker);
         let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
         let operations = put(1).body.operations.to_vec();
-        checker.record_submission(ClientId(0), ticket, operations);
+        checker.record_submission(PROCESS, ticket, operations);
         let done = Done { seq: Seq(1), result: Blob::from("a lie") };
-        checker.check_outcome(ClientId(0), ticket, &TicketOutcome::Done(vec![done]));
+        checker.check_outcome(PROCESS, ticket, &TicketOutcome::Done(vec![done]));
     }),
     ("a history that is not linearizable", Invariant::Clients, |checker| {
         let seen = Action::Get(Some(Some(Blob::from("never written"))));
@@ -776,7 +805,7 @@ fn reports_nothing_for_correct_behaviour() {
     let true_result = put_result().to_bytes();
     let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
     correct.outcome = ReplyOutcome::Executed(true_result.into());
-    checker.check_answer(r(0), 1, ClientId(0), &ToClient::Reply(correct));
+    checker.check_answer(r(0), 1, PROCESS, &ToClient::Reply(correct));
     let vote = prepare(1, 0, 1, batch.digest());
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
@@ -792,10 +821,10 @@ fn reports_nothing_for_correct_behaviour() {
     checker.check_may_answer_reads(r(0), 1, true);
     record_sent(&mut checker, &commit(0, 0, 2, A));
     record_signed(&mut checker, &commit(1, 0, 2, A));
-    let question = (ClientId(0), Nonce(1));
-    checker.record_question(r(0), question.0, &VerifiedClientMessage::Session(question.1));
+    let read = VerifiedClientMessage::Read(RequestNumber(1), Blob::default());
+    checker.record_question(r(0), PROCESS, &read);
     record_sent(&mut checker, &commit(1, 0, 2, A));
-    checker.check_read_position(r(0), 1, Question::Session(question.0, question.1));
+    checker.check_read_position(r(0), 1, Question(PROCESS, RequestNumber(1)));
     assert_eq!(checker.violation, None);
 }
 

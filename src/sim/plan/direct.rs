@@ -284,6 +284,6 @@ fn draw_fault(random: &mut Random, plan: &Plan) -> Fault {
         11 => Fault::CrashAll,
         12 => Fault::LoseDiskUnnoticed(replica),
         13 => Fault::Pause(replica, short),
-        _ => Fault::ClientLosesNumbers(client),
+        _ => Fault::ClientRestarts(client),
     }
 }

@@ -12,6 +12,7 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
 use quorate_message::Parameters;
 use quorate_replica::Settings;
+use quorate_state::REPLY_OVERHEAD;
 
 /// One in this many seeds uses real signatures.
 const REAL_SIGNATURES_EVERY: u64 = 100;
@@ -45,6 +46,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         parameters: parameters(random),
         settings: settings(random),
         clients: u32::try_from(random.between(1, 4)).unwrap_or(1),
+        siblings: 0,
         operations: 0,
         is_busy: false,
         max_pause: Span::milliseconds(300),
@@ -142,14 +144,30 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         if options.seed % 100 == 7 {
             // Clients send several requests at once, and the cluster has room for few results.
             plan.byzantine_behaviours = vec![(ReplicaId(0), "stale-proposer")];
-            plan.parameters.client_kept_bytes = 2 * plan.parameters.result_bytes;
+            plan.parameters.client_kept_bytes = 2 * (plan.parameters.result_bytes + REPLY_OVERHEAD);
         }
+    } else if options.control.is_none() && random.in_thousand(SHARED_KEYS) {
+        share_keys(random, &mut plan);
     }
     plan.faults.sort();
     if options.control.is_none() {
         plan.changes = draw_changes(options.seed, &plan, plan.heals_at);
     }
     plan
+}
+
+/// Runs in which processes share a client, per thousand.
+const SHARED_KEYS: u64 = 400;
+
+/// Lets several processes use one client that has few sessions, and restarts them.
+fn share_keys(random: &mut Random, plan: &mut Plan) {
+    plan.siblings = u32::try_from(random.between(1, 3)).unwrap_or(1).min(plan.clients - 1);
+    plan.parameters.client_sessions = one_of(random, &[1, 2, 2, 3, 3, 8]);
+    for _ in 0..random.between(1, 6) {
+        let process = u32::try_from(random.below(u64::from(plan.siblings) + 1)).unwrap_or(0);
+        let at = Instant(random.below(plan.heals_at.0));
+        plan.faults.push((at, Fault::ClientRestarts(ClientId(process))));
+    }
 }
 
 fn one_of<T: Copy + Default>(random: &mut Random, from: &[T]) -> T {
@@ -175,7 +193,8 @@ fn parameters(random: &mut Random) -> Parameters {
 /// Sets limits that values of a few hundred bytes reach.
 fn limits_in_bytes(random: &mut Random, parameters: &mut Parameters) {
     parameters.result_bytes = 3_072;
-    parameters.client_kept_bytes = parameters.result_bytes * random.between(2, 4);
+    parameters.client_kept_bytes =
+        (parameters.result_bytes + REPLY_OVERHEAD) * random.between(2, 4);
     parameters.bundle_bytes = 2_048;
     parameters.batch_bytes = random.between(2_500, 6_000);
 }
@@ -591,10 +610,9 @@ fn clock_fault(random: &mut Random, plan: &Plan, replica: ReplicaId, span: Span)
 fn client_fault(random: &mut Random, plan: &Plan, _: ReplicaId, span: Span) -> FaultSequence {
     let client = ClientId(u32::try_from(random.below(u64::from(plan.clients))).unwrap_or(0));
     match random.below(4) {
-        0 => vec![(NOW, Fault::ClientRestarts(client))],
-        1 => vec![(NOW, Fault::ClientLosesNumbers(client))],
+        0 | 1 => vec![(NOW, Fault::ClientRestarts(client))],
         2 => {
-            let again = |after: u64| (Span(span.0 / 8 * after), Fault::ClientLosesNumbers(client));
+            let again = |after: u64| (Span(span.0 / 8 * after), Fault::ClientRestarts(client));
             (0..random.between(2, 5)).map(again).collect()
         }
         _ => vec![(NOW, Fault::ClientGivesUp(client))],

@@ -79,10 +79,8 @@ pub enum Fault {
     /// Sets the rate of both clocks of a replica, in thousandths.
     ClockRate(ReplicaId, u64),
 
-    /// Restarts a client that kept its request numbers.
+    /// A correct client process is killed, and another one starts with the same keys.
     ClientRestarts(ClientId),
-    /// Restarts a client that lost its request numbers.
-    ClientLosesNumbers(ClientId),
     /// Makes a client give up its open requests.
     ClientGivesUp(ClientId),
 }
@@ -138,7 +136,6 @@ impl Fault {
             | Fault::Replay(_)
             | Fault::HealNetwork
             | Fault::ClientRestarts(_)
-            | Fault::ClientLosesNumbers(_)
             | Fault::ClientGivesUp(_) => vec![],
         }
     }

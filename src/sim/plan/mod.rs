@@ -63,9 +63,11 @@ pub enum ClientAttack {
     Revokes,
     /// Sends operations, reads and commands of all kinds, within and beyond its rights.
     ProbesRights,
+    /// Sends requests in many sessions, also expired ones and ones born in the future.
+    OpensSessions,
 }
 
-pub const CLIENT_ATTACKS: [ClientAttack; 10] = [
+pub const CLIENT_ATTACKS: [ClientAttack; 11] = [
     ClientAttack::Repeats,
     ClientAttack::RepeatsForever,
     ClientAttack::ReusesNumbers,
@@ -76,6 +78,7 @@ pub const CLIENT_ATTACKS: [ClientAttack; 10] = [
     ClientAttack::Unlisted,
     ClientAttack::Revokes,
     ClientAttack::ProbesRights,
+    ClientAttack::OpensSessions,
 ];
 
 /// Breaks the assumption of at most `f` faulty replicas. The checker must notice it.
@@ -97,8 +100,10 @@ pub struct Plan {
     /// Parameters in the genesis.
     pub parameters: Parameters,
     pub settings: Settings,
-    /// Number of correct clients.
+    /// Number of correct client processes.
     pub clients: u32,
+    /// Number of those that use the keys of the first one, besides that one.
+    pub siblings: u32,
     /// Number of operations of each correct client.
     pub operations: u64,
     /// Whether clients send further requests until all clients are served.

@@ -163,11 +163,9 @@ pub enum Event {
     /// A replica may vote after a start or in a new epoch.
     MayVote,
     TurnsFaulty,
-    /// A client that lost its request numbers knows them again.
-    SessionResumed,
 }
 
-pub const EVENTS: [Event; 11] = [
+pub const EVENTS: [Event; 10] = [
     Event::Never,
     Event::AsksForView,
     Event::EntersView,
@@ -178,7 +176,6 @@ pub const EVENTS: [Event; 11] = [
     Event::BeginsEpoch,
     Event::MayVote,
     Event::TurnsFaulty,
-    Event::SessionResumed,
 ];
 
 impl Trigger {

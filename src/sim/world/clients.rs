@@ -1,11 +1,11 @@
-//! Simulates correct clients: submits operations and checks their outcomes.
+//! Simulates the processes of correct clients: submits operations and checks their outcomes.
 
 use super::{Purpose, Task, World};
 use crate::history::{Action, Event};
 use crate::plan::Plan;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, Instant, Nonce, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
@@ -15,10 +15,9 @@ use quorate_kv::{
 use quorate_message::{ClientMessage, TimerReport, ToClient};
 use quorate_session as client;
 use quorate_session::{
-    Done, Freshness, OperationOutcome, Query, ReadFailure, ReadSource, Recipient, Session, Start,
-    Ticket, TicketOutcome,
+    Done, Freshness, Query, ReadFailure, ReadSource, Recipient, Session, Ticket, TicketOutcome,
 };
-use quorate_state::KeyRange;
+use quorate_state::{KeyRange, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -54,8 +53,9 @@ impl Pending {
     }
 }
 
-/// A correct client.
+/// A process of a correct client.
 pub(super) struct Client {
+    id: ClientProcess,
     session: Session<Signatures>,
     random: Random,
     /// Number of operations still to submit.
@@ -71,8 +71,6 @@ pub(super) struct Client {
     revision: u64,
     /// The client knows the changes up to this revision from its watch.
     watched: u64,
-    /// Whether the client lost its request numbers or gave up a request.
-    is_irregular: bool,
 }
 
 impl Client {
@@ -81,8 +79,7 @@ impl Client {
     }
 
     pub(super) fn describe(&self) -> String {
-        let ready = self.session.is_ready();
-        format!("{} left, {:?} pending, ready={ready}", self.left, self.pending.keys())
+        format!("{} left, {:?} pending", self.left, self.pending.keys())
     }
 
     /// Draws an operation, with its key and its form in the client's history.
@@ -118,22 +115,18 @@ impl Client {
 }
 
 impl World {
-    /// Returns the id of a correct client.
+    /// Returns the client whose keys a correct process uses.
     pub(super) fn client_id(&self, index: usize) -> ClientId {
         let before = if self.plan.hostile_first { self.plan.hostile.len() } else { 0 };
-        ClientId(u32::try_from(before + index).unwrap_or(0))
-    }
-
-    /// Returns the index of a correct client; none for a hostile one.
-    pub(super) fn client_index(&self, id: ClientId) -> Option<usize> {
-        (0..self.clients.len()).find(|index| self.client_id(*index) == id)
+        let own = if index <= self.plan.siblings as usize { 0 } else { index };
+        ClientId(u32::try_from(before + own).unwrap_or(0))
     }
 
     pub(super) fn add_client(&mut self, index: usize, mut random: Random) {
-        let id = self.client_id(index);
-        let session = self.session(id, Start::New, &mut random);
+        let (id, session) = self.start_process(index, &mut random);
         let at = Instant(random.below(500_000));
         self.clients.push(Client {
+            id,
             session,
             random,
             left: self.plan.operations,
@@ -144,12 +137,16 @@ impl World {
             learned: Seq::GENESIS,
             revision: 1,
             watched: 1,
-            is_irregular: false,
         });
         self.schedule_at(at, Task::SubmitRequest { client: index });
     }
 
-    fn session(&self, id: ClientId, start: Start, random: &mut Random) -> Session<Signatures> {
+    fn start_process(
+        &self,
+        index: usize,
+        random: &mut Random,
+    ) -> (ClientProcess, Session<Signatures>) {
+        let id = self.client_id(index);
         let key = usize::from(self.plan.replicas) + usize::try_from(id.0).unwrap_or(0);
         let setup = client::Setup {
             client: id,
@@ -165,7 +162,8 @@ impl World {
             timeout: self.plan.timeout,
             ..client::Settings::default()
         };
-        Session::new(self.now, setup, settings, start, Nonce(random.any()))
+        let process = ProcessId(u128::from(random.any()));
+        (ClientProcess { client: id, process }, Session::new(setup, settings, process))
     }
 
     pub(super) fn tick_client(&mut self, index: usize) {
@@ -174,20 +172,27 @@ impl World {
         self.process_client_output(index);
     }
 
-    pub(super) fn deliver_to_client(&mut self, from: ReplicaId, index: usize, message: ToClient) {
-        let (now, id) = (self.now, self.client_id(index));
-        let session = &mut self.clients[index].session;
-        let (known, was_ready) = (session.epoch().number(), session.is_ready());
-        self.checker.record_delivery(id, from, &message);
-        // Rejected messages have no effect on the session.
-        if session.on_message(now, from, message.clone()).is_ok() {
-            self.checker.check_accepted(id, known, &message);
+    /// Delivers a message to its process. Replies also reach the other processes of the client, which must not
+    /// accept them (CL-2).
+    pub(super) fn deliver_to_client(
+        &mut self,
+        from: ReplicaId,
+        to: ClientProcess,
+        message: ToClient,
+    ) {
+        for index in 0..self.clients.len() {
+            let Client { id, ref mut session, .. } = self.clients[index];
+            if id != to && (id.client != to.client || !matches!(message, ToClient::Reply(_))) {
+                continue;
+            }
+            let known = session.epoch().number();
+            self.checker.record_delivery(id, from, &message);
+            // Rejected messages have no effect on the session.
+            if session.on_message(self.now, from, message.clone()).is_ok() {
+                self.checker.check_accepted(id.client, known, &message);
+            }
+            self.process_client_output(index);
         }
-        if !was_ready && session.is_ready() {
-            self.checker.record_client_step(id, now, session.epoch());
-            self.checker.check_resumed(id, session.acknowledged());
-        }
-        self.process_client_output(index);
     }
 
     /// Submits a further request, unless too many are open.
@@ -288,7 +293,6 @@ impl World {
             }
             _ => client.session.submit(now, vec![bytes]),
         };
-        // A session that lost its request numbers must learn them first.
         let Ok(ticket) = submitted else { return };
         let is_extra = client.left == 0;
         client.left = client.left.saturating_sub(1);
@@ -304,7 +308,7 @@ impl World {
             && matches!(ticket, Ticket::Read(_));
         let pending = Pending { steps, submitted: now, min_seq, is_extra, purpose, asks_revision };
         client.pending.insert(ticket, pending);
-        let id = self.client_id(index);
+        let id = self.clients[index].id;
         self.checker.record_submission(id, ticket, operations);
     }
 
@@ -317,7 +321,7 @@ impl World {
         let operation = Blob::from(KvOperation::Watch(watch).to_bytes());
         let Ok(ticket) = client.session.ask(now, Query::Change, operation.clone()) else { return };
         client.pending.insert(ticket, Pending::extra(now, Purpose::Check));
-        self.checker.record_submission(self.client_id(index), ticket, vec![operation]);
+        self.checker.record_submission(self.clients[index].id, ticket, vec![operation]);
     }
 
     /// Renews each lease once when a replica reports its end. The renewal races with the reports.
@@ -340,13 +344,13 @@ impl World {
         let (client, now) = (&mut self.clients[index], self.now);
         let Ok(ticket) = client.session.submit(now, operations.clone()) else { return false };
         client.pending.insert(ticket, Pending::extra(now, purpose));
-        self.checker.record_submission(self.client_id(index), ticket, operations);
+        self.checker.record_submission(self.clients[index].id, ticket, operations);
         self.process_client_output(index);
         true
     }
 
     fn process_client_output(&mut self, index: usize) {
-        let id = self.client_id(index);
+        let id = self.clients[index].id;
         self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
@@ -381,20 +385,10 @@ impl World {
     fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: TicketOutcome) {
         let Some(pending) = self.clients[index].pending.remove(&ticket) else { return };
         self.clients[index].answered += 1;
-        let id = self.client_id(index);
+        let id = self.clients[index].id;
         self.checker.check_outcome(id, ticket, &outcome);
         let results: Vec<Option<Blob>> = match outcome {
             TicketOutcome::Done(done) => self.collect_results(index, done),
-            TicketOutcome::Superseded { outcomes } if self.clients[index].is_irregular => {
-                self.coverage.count("bundle executed in part");
-                let results = outcomes.into_iter().map(|fate| match fate {
-                    OperationOutcome::Done(done) => {
-                        self.collect_results(index, vec![done]).remove(0)
-                    }
-                    OperationOutcome::Superseded { .. } | OperationOutcome::Refused(_) => None,
-                });
-                results.collect()
-            }
             TicketOutcome::Receipted { done, receipts } => {
                 let event = if receipts.is_ok() { "receipts" } else { "no receipts" };
                 self.coverage.count(event);
@@ -441,14 +435,9 @@ impl World {
             ) if pending.steps.is_empty() => {
                 return self.coverage.count("read not proved");
             }
-            // Late requests of the former session used the numbers, or the client gave up too many
-            // requests. So it must learn its numbers again.
-            TicketOutcome::Unknown { declined: Some(_) }
-            | TicketOutcome::ReadFailure(ReadFailure::Declined(_))
-            | TicketOutcome::NotSent
-                if self.clients[index].is_irregular =>
-            {
-                self.coverage.count("session restarted");
+            TicketOutcome::Unknown { declined: Some(Refusal::Expired) }
+            | TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Expired)) => {
+                self.coverage.count("session expired under a request");
                 return self.record_unanswered(pending);
             }
             TicketOutcome::Unknown { .. }
@@ -512,7 +501,7 @@ impl World {
         let Ok(ticket) = client.session.ask(now, Query::Past, operation.clone()) else { return };
         client.pending.insert(ticket, Pending { asks_revision: false, ..pending });
         self.coverage.count("read at a revision");
-        self.checker.record_submission(self.client_id(index), ticket, vec![operation]);
+        self.checker.record_submission(self.clients[index].id, ticket, vec![operation]);
     }
 
     fn collect_results(&mut self, index: usize, done: Vec<Done>) -> Vec<Option<Blob>> {
@@ -532,7 +521,6 @@ impl World {
         let now = self.now;
         let client = &mut self.clients[index];
         client.session.abandon(now, ticket);
-        client.is_irregular = true;
         if !pending.is_extra {
             client.left += 1;
         }
@@ -566,20 +554,16 @@ impl World {
         tickets.into_iter().for_each(|ticket| self.forget_pending(index, ticket));
     }
 
-    /// Restarts a client. `keeps_count` tells whether it kept its request numbers.
-    pub(super) fn restart_client(&mut self, id: ClientId, keeps_count: bool) {
-        let index = usize::try_from(id.0).unwrap_or(usize::MAX);
-        if index >= self.clients.len() {
+    /// Kills a process, and starts another one with the same keys.
+    pub(super) fn restart_client(&mut self, nth: ClientId) {
+        let index = usize::try_from(nth.0).unwrap_or(usize::MAX);
+        let Some(mut random) = self.clients.get_mut(index).map(|client| client.random.fork())
+        else {
             return;
-        }
-        let id = self.client_id(index);
+        };
         self.forget_all_pending(index);
-        let client = &mut self.clients[index];
-        let mut random = client.random.fork();
-        let start = if keeps_count { client.session.resume_point() } else { Start::Lost };
-        client.is_irregular |= start == Start::Lost;
-        self.clients[index].session = self.session(id, start, &mut random);
-        self.checker.record_client_restart(id);
+        let (id, session) = self.start_process(index, &mut random);
+        (self.clients[index].id, self.clients[index].session) = (id, session);
         self.process_client_output(index);
     }
 
@@ -592,7 +576,6 @@ impl World {
         for ticket in tickets {
             if self.clients[index].session.abandon(now, ticket) {
                 self.coverage.count("ticket abandoned");
-                self.clients[index].is_irregular = true;
                 self.forget_pending(index, ticket);
             }
         }

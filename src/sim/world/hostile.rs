@@ -8,7 +8,9 @@ use super::{Task, World};
 use crate::plan::{ClientAttack, ClientEdit};
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Span};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+};
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
@@ -33,6 +35,7 @@ pub(super) struct Hostile {
     random: Random,
     left: u64,
     number: u64,
+    session: SessionId,
 }
 
 impl World {
@@ -47,12 +50,13 @@ impl World {
         let left = match attack {
             ClientAttack::Vanishes => 1,
             ClientAttack::RepeatsForever => u64::MAX,
-            ClientAttack::ProbesRights => MAX_PROBES,
+            ClientAttack::ProbesRights | ClientAttack::OpensSessions => MAX_PROBES,
             _ => MAX_ATTACKS,
         };
         let keys = vec![(id, self.plan.signatures.signer(key))];
         let pause = Span::milliseconds(random.below(2_000));
-        self.hostile.push(Hostile { id, attack, keys, random, left, number: 1 });
+        let session = SessionId::first(ProcessId(0));
+        self.hostile.push(Hostile { id, attack, keys, random, left, number: 1, session });
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
     }
 
@@ -143,6 +147,15 @@ impl World {
                 self.send_hostile_read(nth, number, &all);
                 self.hostile[nth].number += 1;
             }
+            ClientAttack::OpensSessions => {
+                let latest = self.checker.executed();
+                let Hostile { random, session, .. } = &mut self.hostile[nth];
+                session.process = ProcessId(u128::from(random.below(6)));
+                let births = [session.born.0, latest + 1, latest + 3, latest / 2, u64::MAX];
+                session.born = Seq(random.pick(&births).copied().unwrap_or(0));
+                let first = random.between(1, 3);
+                self.send_hostile_request(nth, first, 0, "session", &all);
+            }
             ClientAttack::Unlisted | ClientAttack::Revokes => {
                 self.send_hostile_request(nth, number, 0, "mine", &all);
                 self.hostile[nth].number += 1;
@@ -153,7 +166,8 @@ impl World {
 
     /// Sends a quorum read or a proved read, within or beyond the client's rights.
     fn send_hostile_read(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
-        let Hostile { id, ref mut random, .. } = self.hostile[nth];
+        let Hostile { id, session, ref mut random, .. } = self.hostile[nth];
+        let from = ClientProcess { client: id, process: session.process };
         let prefix = random.pick(&["h/", "h/a", "h/b", "h/c"]).expect("several prefixes");
         let list = KvOperation::list_prefix(prefix.as_bytes(), 0);
         // The model knows the size only at the latest number.
@@ -164,7 +178,7 @@ impl World {
         self.checker.record_query(&operation);
         let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
         let message = Rc::new(read(number, operation));
-        to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
+        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
     }
 
     /// Returns an operation that revokes another client. At most one administrator signs, perhaps twice.
@@ -210,7 +224,7 @@ impl World {
         let body = Request {
             client: id,
             key: signer.key(),
-            session: SessionId(nth as u64),
+            session: hostile.session,
             first: RequestNumber(first),
             acknowledged: RequestNumber(acknowledged),
             operations: vec![operation].into(),
@@ -218,8 +232,9 @@ impl World {
         if hostile.attack != ClientAttack::Unlisted {
             self.checker.record_request(&body);
         }
+        let from = body.process();
         let request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
         let message = Rc::new(ClientMessage::Request(request));
-        to.iter().for_each(|to| self.send_to_replica(id, *to, &message));
+        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
     }
 }

@@ -86,8 +86,7 @@ impl World {
             | Fault::HoldMessages(_)
             | Fault::Replay(_)
             | Fault::HealNetwork => self.inject_network_fault(fault),
-            Fault::ClientRestarts(client) => self.restart_client(*client, true),
-            Fault::ClientLosesNumbers(client) => self.restart_client(*client, false),
+            Fault::ClientRestarts(client) => self.restart_client(*client),
             Fault::ClientGivesUp(client) => self.abandon_requests(*client),
         }
     }

@@ -46,7 +46,7 @@ use crate::{Coverage, Options, Report};
 use quorate_core::model::public_keys;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Digest, Epoch, Instant, ReplicaId, Span, View};
+use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Span, View};
 use quorate_message::{ClientMessage, Genesis, Reject, ToClient, UnverifiedBatch, VerifiedGenesis};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
@@ -87,8 +87,8 @@ enum Purpose {
 /// A task that the simulation runs at its time.
 enum Task {
     DeliverToReplica { from: ReplicaId, to: Host, packet: Rc<Packet> },
-    DeliverFromClient { client: usize, to: Host, message: Rc<ClientMessage> },
-    DeliverToClient { from: ReplicaId, client: usize, message: Box<ToClient> },
+    DeliverFromClient { client: ClientProcess, to: Host, message: Rc<ClientMessage> },
+    DeliverToClient { from: ReplicaId, client: ClientProcess, message: Box<ToClient> },
     TickReplica { host: Host },
     CloseConnection { from: ReplicaId, to: Host },
     TickByzantine { host: Host },

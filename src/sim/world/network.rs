@@ -7,7 +7,7 @@ use crate::checker::Vote;
 use crate::plan::{Fate, MessageInfo, NetworkConditions, Plan};
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, Span};
+use quorate_core::types::{ClientId, ClientProcess, Epoch, Instant, ReplicaId, Span};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ClientMessage, PeerMessage, Reject, ToClient, VerifiedPeerMessage, Verifier,
@@ -47,8 +47,8 @@ impl Packet {
 /// A message that a rule holds.
 pub(super) enum Held {
     Peer(ReplicaId, ReplicaId, Rc<Packet>),
-    Asked(ClientId, ReplicaId, Rc<ClientMessage>),
-    Answered(ReplicaId, ClientId, Box<ToClient>),
+    Asked(ClientProcess, ReplicaId, Rc<ClientMessage>),
+    Answered(ReplicaId, ClientProcess, Box<ToClient>),
 }
 
 /// The twin to which another participant is connected.
@@ -420,11 +420,11 @@ impl World {
     /// Sends a client's message to a replica.
     pub(super) fn send_to_replica(
         &mut self,
-        client: ClientId,
+        client: ClientProcess,
         to: ReplicaId,
         message: &Rc<ClientMessage>,
     ) {
-        if self.links.cut_clients.contains(&(client, to)) || self.links.drops_message() {
+        if self.links.cut_clients.contains(&(client.client, to)) || self.links.drops_message() {
             return;
         }
         match self.phases.fate(MessageInfo::from_client(message), None, Some(to)) {
@@ -439,17 +439,22 @@ impl World {
             let at = self.links.arrival_time(self.now);
             self.deliver_from_client_at(at, client, to, message);
         }
+        let is_request = matches!(**message, ClientMessage::Request(_));
+        if is_request && self.links.random.in_thousand(self.links.conditions.replayed) {
+            let late = Span::milliseconds(self.links.random.between(500, 5_000));
+            self.coverage.count("fault replayed request");
+            self.deliver_from_client_at(self.now.plus(late), client, to, message);
+        }
     }
 
     pub(super) fn deliver_from_client_at(
         &mut self,
         at: Instant,
-        client: ClientId,
+        client: ClientProcess,
         to: ReplicaId,
         message: &Rc<ClientMessage>,
     ) {
-        let client = usize::try_from(client.0).unwrap_or(0);
-        for to in self.links.hosts_of(to, client) {
+        for to in self.links.hosts_of(to, client.client.0 as usize) {
             let message = Rc::clone(message);
             self.schedule_at(at, Task::DeliverFromClient { client, to, message });
         }
@@ -457,13 +462,12 @@ impl World {
 
     pub(super) fn deliver_from_client(
         &mut self,
-        client: usize,
+        from: ClientProcess,
         to: Host,
         message: Rc<ClientMessage>,
     ) {
         let Some(verifier) = self.verifier_of(to).filter(|_| !self.is_paused(to)) else { return };
         self.messages += 1;
-        let from = ClientId(u32::try_from(client).unwrap_or(0));
         match verifier.client(ClientMessage::clone(&message)) {
             Ok(message) => {
                 self.checker.record_question(self.nodes[to].id, from, &message);
@@ -473,16 +477,16 @@ impl World {
         }
     }
 
-    fn send_to_client(&mut self, from: Host, to: ClientId, message: ToClient) {
+    fn send_to_client(&mut self, from: Host, to: ClientProcess, message: ToClient) {
         let node = &mut self.nodes[from];
         let id = node.id;
         let messages = match &mut node.byzantine {
             None => vec![message],
             Some((byzantine, behaviour)) => {
-                behaviour.on_reply(Outbound { sender: byzantine, to, message })
+                behaviour.on_reply(Outbound { sender: byzantine, to: to.client, message })
             }
         };
-        if self.links.cut_clients.contains(&(to, id)) {
+        if self.links.cut_clients.contains(&(to.client, id)) {
             return;
         }
         for message in messages {
@@ -507,12 +511,10 @@ impl World {
         &mut self,
         at: Instant,
         from: ReplicaId,
-        to: ClientId,
+        to: ClientProcess,
         message: Box<ToClient>,
     ) {
-        if let Some(client) = self.client_index(to) {
-            self.schedule_at(at, Task::DeliverToClient { from, client, message });
-        }
+        self.schedule_at(at, Task::DeliverToClient { from, client: to, message });
     }
 }
 

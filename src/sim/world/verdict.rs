@@ -72,7 +72,8 @@ impl World {
             self.compare_states();
         }
         (0..self.clients.len()).for_each(|index| self.forget_all_pending(index));
-        self.checker.check_settled_sessions();
+        self.checker.check_executed_once();
+        self.coverage.merge(self.checker.session_events());
         let undecided = self.checker.judge_histories();
         if undecided > 0 {
             self.coverage.add("history too large to judge", undecided);

@@ -54,9 +54,9 @@ fn rejects_requests_with_impossible_numbers() {
     assert_eq!(judge(&cluster, 7, 7, &["a"]), Err(Reject::OutOfRange));
     assert_eq!(judge(&cluster, 7, end, &["a"]), Err(Reject::OutOfRange));
     assert_eq!(judge(&cluster, end, end - 1, &["a"]), Ok(()));
-    assert_eq!(judge(&cluster, end, 0, &["a", "b"]), Err(Reject::OutOfRange));
-    assert_eq!(judge(&cluster, end - 1, 0, &["a", "b"]), Ok(()));
-    assert_eq!(judge(&cluster, end - 2, 0, &["a"; 4]), Err(Reject::OutOfRange));
+    assert_eq!(judge(&cluster, end, end - 1, &["a", "b"]), Err(Reject::OutOfRange));
+    assert_eq!(judge(&cluster, end - 1, end - 2, &["a", "b"]), Ok(()));
+    assert_eq!(judge(&cluster, end - 2, end - 3, &["a"; 4]), Err(Reject::OutOfRange));
 }
 
 /// K7: whether the client has the key is judged by the replicated state.

@@ -66,16 +66,13 @@ pub(super) fn micros(time: Duration) -> u64 {
 fn kind(error: &Error) -> &'static str {
     match error {
         Error::Service(_) => "refused by the service",
-        Error::Refused(_) => "refused by the cluster",
         Error::Unknown { .. } => "unknown outcome",
         Error::NotSent { .. } => "not sent",
         Error::NoQuorum { .. } => "no quorum",
         Error::NotAuthorised(_) => "not authorised",
-        Error::PartlyExecuted { .. } => "partly executed",
         Error::ReadFailure(_) => "read failed",
         Error::InvalidRequest(_) => "invalid request",
         Error::Unreadable => "invalid answer",
-        Error::SessionFile(_) => "request numbers unavailable",
         Error::Closed => "client closed",
     }
 }

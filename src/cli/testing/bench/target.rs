@@ -150,9 +150,6 @@ impl Target {
     }
 
     /// Configuration and keys of a client.
-    ///
-    /// In an existing cluster, the client uses its session file, so that its next user can continue
-    /// with the request numbers. In a temporary cluster it queries the replicas.
     pub(super) fn client_builder(&self, id: u32) -> Result<ClientBuilder, Failure> {
         let client = ClientId(id);
         if self.processes.is_none() {

@@ -212,14 +212,13 @@ fn require_free_ports(layout: &Layout) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a gateway with the cluster's second client, and prints how to use it.
+/// Starts a gateway with the cluster's first client, and prints how to use it.
 #[cfg(feature = "gateway")]
 async fn serve_etcd(layout: &Layout) -> Result<(), Failure> {
-    let config = layout.clients.get(1).ok_or_else(|| {
-        Failure::local(
-            "the cluster has one client, but the gateway needs another: choose another --dir",
-        )
-    })?;
+    let config = layout
+        .clients
+        .first()
+        .ok_or_else(|| Failure::local("the cluster has no client: choose another --dir"))?;
     let builder = ClientBuilder::from_file(config)?;
     let cluster = builder.directory().cluster();
     let client = builder.connect().await?;

@@ -15,7 +15,6 @@ const FAULTS: &[&str] = &[
     "Bridge",
     "ClientGivesUp",
     "ClientRestarts",
-    "ClientLosesNumbers",
     "ClockJump",
     "Crash",
     "CrashPrimary",
@@ -49,6 +48,7 @@ const FAULTS: &[&str] = &[
     "no room on disk",
     "refuses to start",
     "replayed message",
+    "replayed request",
     "rollback detected",
     "unsynced records lost",
 ];
@@ -94,6 +94,16 @@ const READS: &[&str] = &[
     "ticket timed out",
 ];
 
+const SESSIONS: &[&str] = &[
+    "born below the floor",
+    "born in the future",
+    "evicted",
+    "evicted before its request",
+    "expired under a request",
+    "not refreshed by a replay",
+    "replaced before its request",
+];
+
 const SHOWN: &[&str] = &[
     "checkpoint certificate",
     "commit certificate",
@@ -113,7 +123,6 @@ const REJECTS: &[&str] = &[
     "BadTime",
     "BadViewChange",
     "BelowWindow",
-    "BeyondWindow",
     "ChangingViews",
     "Conflict",
     "Duplicate",
@@ -153,6 +162,7 @@ pub fn expected() -> Vec<String> {
         .chain(prefixed("run", RUNS))
         .chain(prefixed("event", EVENTS))
         .chain(prefixed("reject", REJECTS))
+        .chain(prefixed("session", SESSIONS))
         .chain(prefixed("shown", SHOWN))
         .chain(READS.iter().map(|name| (*name).to_string()))
         .collect()

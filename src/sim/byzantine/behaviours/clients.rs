@@ -1,7 +1,7 @@
 //! False answers to clients.
 
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
-use quorate_core::types::{RequestNumber, Span};
+use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
@@ -55,8 +55,14 @@ impl Behaviour for WrongResults {
                     1 => sender.random.below(200),
                     _ => u64::MAX - sender.random.below(2),
                 };
-                let (acknowledged, highest) = (RequestNumber(number / 2), RequestNumber(number));
-                vec![ToClient::Session { nonce, epoch, acknowledged, highest, view }]
+                let bound = sender.random.pick(&[0, number, u64::MAX]).copied().unwrap_or(0);
+                vec![ToClient::Session {
+                    nonce,
+                    epoch,
+                    executed: Seq(number),
+                    bound: Seq(bound),
+                    view,
+                }]
             }
             other => vec![other],
         }
@@ -192,17 +198,13 @@ impl Behaviour for Denier {
     }
 }
 
-/// Refuses requests for false reasons: unlisted client, used numbers, no room.
+/// Refuses requests for false reasons: unlisted client, expired session, no room.
 pub(super) struct Refuser;
 
 impl Behaviour for Refuser {
     fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
-        let refusals = [
-            Refusal::Unlisted,
-            Refusal::Acknowledged,
-            Refusal::BeyondWindow { last: RequestNumber(1) },
-            Refusal::TooMuchKept { bytes: 1, limit: 1 },
-        ];
+        let refusals =
+            [Refusal::Unlisted, Refusal::Expired, Refusal::TooMuchKept { bytes: 1, limit: 1 }];
         let refusal = sender.random.pick(&refusals).copied().unwrap_or(Refusal::Unlisted);
         match message {
             ToClient::Reply(mut reply) if sender.random.in_thousand(500) => {

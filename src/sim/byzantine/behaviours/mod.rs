@@ -131,6 +131,11 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             primary::StaleProposer::default()
         ),
         role!(
+            "request-replayer",
+            "forwards old requests again, and as primary adds them to its batches",
+            primary::RequestReplayer::default()
+        ),
+        role!(
             "slow-primary",
             Primary,
             "as primary, delays proposals for almost as long as the others tolerate",

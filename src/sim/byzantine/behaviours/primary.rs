@@ -1,9 +1,10 @@
 //! False proposals of a primary.
 
 use super::{Behaviour, ByzantineReplica, Delayed, Outbound};
-use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::types::{
+    ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
+};
 use quorate_core::wire::{Blob, List};
-use quorate_message::batch::ItemKey;
 use quorate_message::{Batch, Commit, Item, PeerMessage, PrePrepare, Prepare, Request, Signed};
 use std::collections::BTreeMap;
 
@@ -269,14 +270,76 @@ pub(super) fn reserve_the_end(Outbound { sender, message, .. }: Outbound) -> Vec
 
 /// Proposes the first version of each request, however often its client signs it again.
 #[derive(Default)]
-pub(super) struct StaleProposer(BTreeMap<ItemKey, Item>);
+pub(super) struct StaleProposer(BTreeMap<(ClientId, SessionId, RequestNumber), Item>);
 
 impl Behaviour for StaleProposer {
     fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         let Some((body, batch)) = own(sender, &message) else { return vec![message] };
-        let first = |item: &Item| self.0.entry(item.key()).or_insert_with(|| item.clone()).clone();
+        let first = |item: &Item| {
+            let Item::Request(Signed { body, .. }) = item else { return item.clone() };
+            self.0
+                .entry((body.client, body.session, body.first))
+                .or_insert_with(|| item.clone())
+                .clone()
+        };
         let items = batch.items().iter().map(first).collect();
         vec![propose(sender, body, Batch::new(batch.time(), items))]
+    }
+}
+
+/// Replays the requests of earlier batches: forwards them as a backup, and proposes them as the primary.
+#[derive(Default)]
+pub(super) struct RequestReplayer {
+    seen: BTreeMap<Digest, Signed<Request>>,
+    /// The batch that all recipients get in place of the one with this digest.
+    proposed: BTreeMap<Digest, Batch>,
+}
+
+/// Maximum remembered requests, and maximum remembered batches.
+const MAX_REPLAYED: usize = 256;
+
+impl RequestReplayer {
+    fn remember(&mut self, message: &PeerMessage) {
+        let PeerMessage::Propose(_, Some(batch)) = message else { return };
+        if let Some(Item::Request(request)) = batch.items().first()
+            && self.seen.len() < MAX_REPLAYED
+        {
+            self.seen.entry(batch.digest()).or_insert_with(|| request.clone());
+        }
+    }
+
+    fn pick(&self, sender: &mut ByzantineReplica) -> Option<Signed<Request>> {
+        let index = usize::try_from(sender.random.below(self.seen.len().max(1) as u64)).ok()?;
+        self.seen.values().nth(index).cloned()
+    }
+
+    /// The batch with an old request in front, within the limit of items.
+    fn with_old_request(&self, sender: &mut ByzantineReplica, batch: &Batch) -> Batch {
+        let Some(old) = self.pick(sender).map(Item::Request) else { return batch.clone() };
+        let others = batch.items().iter().filter(|item| item.key() != old.key()).cloned();
+        let max_items = usize::try_from(sender.epoch.parameters.batch_items).unwrap_or(usize::MAX);
+        Batch::new(batch.time(), [old.clone()].into_iter().chain(others).take(max_items).collect())
+    }
+}
+
+impl Behaviour for RequestReplayer {
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
+        if matches!(message, PeerMessage::Status(_)) {
+            sender.received.iter().for_each(|received| self.remember(received));
+            return self
+                .pick(sender)
+                .map(PeerMessage::Relay)
+                .into_iter()
+                .chain([message])
+                .collect();
+        }
+        let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+        if !self.proposed.contains_key(&body.digest) && self.proposed.len() < MAX_REPLAYED {
+            let replayed = self.with_old_request(sender, batch);
+            self.proposed.insert(body.digest, replayed);
+        }
+        self.remember(&message);
+        vec![propose(sender, body, self.proposed.get(&body.digest).unwrap_or(batch).clone())]
     }
 }
 
