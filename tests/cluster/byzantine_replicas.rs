@@ -74,14 +74,15 @@ async fn run_behaviour(behaviour: &str) {
     })
     .await;
 
-    // The primary is paused until the others ask for view 1.
+    // The primary is paused until the others complain.
     processes.pause(0);
     let writes = tokio::spawn({
         let client = client.clone();
         async move { write_and_read(&client, "in a view change").await }
     });
-    until("the correct backups leave view 0", async || {
-        [2, 3].into_iter().all(|id| status(&processes, id).is_some_and(|status| status.view > 0))
+    until("the correct backups complain", async || {
+        let has_complained = |status: Status| status.last_view_change.is_some();
+        [2, 3].into_iter().all(|id| status(&processes, id).is_some_and(has_complained))
     })
     .await;
     processes.resume(0);
