@@ -3,6 +3,7 @@
 mod check;
 mod cluster;
 mod compare;
+mod failover;
 mod links;
 mod long_tests;
 mod options;
@@ -21,7 +22,7 @@ struct Task {
     run: fn(&Options) -> Result,
 }
 
-const TASKS: [Task; 7] = [
+const TASKS: [Task; 8] = [
     check::TASK,
     links::TASK,
     long_tests::SOAK,
@@ -29,6 +30,7 @@ const TASKS: [Task; 7] = [
     long_tests::FUZZ,
     compare::TASK,
     recovery::TASK,
+    failover::TASK,
 ];
 
 fn main() -> ExitCode {
