@@ -42,13 +42,45 @@ fn term_of_a_slow_primary_ends_without_a_checkpoint() {
     assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
 
+/// VC-20: the primary answers just before a timeout, which starts only when the clients ask the backups.
+#[test]
+fn time_before_the_backups_hear_of_a_request_counts() {
+    let mut solo = Solo::with(4, 1, parameters(), settings());
+    for seq in 1..=2 {
+        solo.pass(Span::milliseconds(2_900));
+        let batch = solo.batch(seq);
+        solo.decide(0, seq, &batch);
+    }
+    assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
+}
+
+/// VC-1: the faulty primary sends old decisions instead of its new-view.
+#[test]
+fn executions_do_not_extend_the_wait_for_a_new_view() {
+    let mut solo = Solo::new(3);
+    solo.others_complain(1);
+    solo.pass(Span::milliseconds(900));
+    solo.decide_up_to(1);
+    let complaints = solo.pass(Span::milliseconds(100)).complaints();
+    assert_eq!(complaints, [(2, ViewChangeReason::NewViewTimeout)]);
+}
+
+/// VC-21, M-6: the statuses of the new primary wait behind its large new-view.
+#[test]
+fn new_primary_has_the_whole_timeout() {
+    let settings = Settings { view_change_timeout: Span::seconds(10), ..settings() };
+    let mut solo = Solo::with(4, 3, parameters(), settings);
+    solo.others_complain(1);
+    assert_eq!(solo.pass(Span::seconds(9)).complaints(), []);
+}
+
 /// VC-20.
 #[test]
 fn idle_time_does_not_count() {
-    let mut world = cluster(4);
+    let mut world = World::new(4);
     for number in 1..=3 {
         world.order(number..=number);
-        world.pass(TERM.times(5));
+        world.pass(Settings::default().term);
     }
     assert_eq!(world.views(), [View(0); 4]);
 }

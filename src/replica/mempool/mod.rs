@@ -84,8 +84,13 @@ impl Mempool {
             self.remove_invalid_items(replica);
         }
         if executed.changed_timers {
+            // A correct replica has one report at a time. With several, a faulty one could fill its places at
+            // the primary, and let another report starve at a backup.
             self.pool.remove_void_of_replicas(|item| match item {
-                Item::TimerReport(report) => !executor.accepts_report(&report.body),
+                Item::TimerReport(report) => {
+                    executed.reporters.contains(&report.body.replica)
+                        || !executor.accepts_report(&report.body)
+                }
                 Item::Request(_) | Item::NextKey(_) => false,
             });
         }

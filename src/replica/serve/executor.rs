@@ -7,7 +7,9 @@
 use crate::epoch::next_epoch::NextEpoch;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, RequestNumber, Seq, Timestamp};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Timestamp,
+};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
@@ -74,6 +76,8 @@ pub struct Executed {
     pub expired: BTreeSet<ClientId>,
     /// Whether the batch changed clients.
     pub changed_clients: bool,
+    /// The replicas whose timer reports had an effect.
+    pub reporters: BTreeSet<ReplicaId>,
     /// Whether the batch started, stopped or reported timers.
     pub changed_timers: bool,
     /// The state, if this batch completes a checkpoint interval.
@@ -202,6 +206,9 @@ impl Executor {
         let mut work = BTreeMap::new();
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
+            executed
+                .reporters
+                .extend(self.accepts_report(&report.body).then_some(report.body.replica));
             self.report_timers(&report.body, work.entry(report.body.replica).or_default());
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last });

@@ -170,7 +170,8 @@ impl Replica {
     /// this replica's view-change.
     fn help_with_view(&mut self, from: ReplicaId, status: &Status) {
         let evidence = self.watchdog.accusations.against(self.committee.primary(status.view));
-        if let Some(evidence) = evidence.filter(|_| status.view < self.wanted_view()).cloned() {
+        let has_complained = self.wanted_view() > self.views.last_entered().max(status.view);
+        if let Some(evidence) = evidence.filter(|_| has_complained).cloned() {
             self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
         }
         let is_there = status.view > self.view() || (status.view == self.view() && status.active);

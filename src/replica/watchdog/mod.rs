@@ -109,7 +109,7 @@ impl Watchdog {
             return Some((replica.now, why));
         }
         if !views.is_active() {
-            return Some((self.last_progress.plus(timeout), ViewChangeReason::NewViewTimeout));
+            return Some((self.restarted.plus(timeout), ViewChangeReason::NewViewTimeout));
         }
         if self.term_left == Span::ZERO && self.grace_left == Span::ZERO {
             return Some((replica.now, ViewChangeReason::EndOfTerm));
@@ -134,7 +134,8 @@ impl Watchdog {
     fn why_primary_is_gone(&self, replica: &Observation<'_>) -> Option<ViewChangeReason> {
         let (views, primary) = (replica.views, replica.views.primary());
         let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
-        let lags = || replica.now.since(replica.peers.caught_up_at(primary)) > max_lag;
+        // Later, its statuses may wait behind a large new-view.
+        let lags = || self.restarted.since(replica.peers.caught_up_at(primary)) > max_lag;
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
         } else if self.accusations.skips(views.current()) {
@@ -164,10 +165,11 @@ impl Watchdog {
 
     /// Notes that a batch was executed, a state fetched, or a full window opened.
     ///
-    /// The time since the previous one counts towards the term, but at most one timeout. After a longer
-    /// pause, either the cluster was idle, or VC-1 applies.
+    /// The time since the previous one counts towards the term, up to the limit of VC-2. A backup cannot
+    /// tell an idle cluster from one whose clients have not given up on the primary yet.
     pub(crate) fn on_progress(&mut self, pool: &Pool, now: Instant) {
-        let busy = now.since(self.last_progress).min(self.timeouts.view_change());
+        let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
+        let busy = now.since(self.last_progress).min(longest);
         self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
         self.term_left = self.term_left.minus(busy);
         self.last_progress = now;
