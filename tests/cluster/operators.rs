@@ -300,12 +300,8 @@ fn json_output_is_one_object_for_each_outcome() {
     processes.kill(3);
     // No quorum is left, so each command waits until its timeout.
     let json_without_quorum = |arguments: &[&str]| json_within("2s", arguments);
-    until_found("a write that was sent before its timeout", || {
-        let result = json_without_quorum(&["put", "key", "2"]);
-        let expected = [named("unknown_outcome", 3), named("not_sent", 3)];
-        assert!(expected.contains(&result), "{result:?}");
-        (result == named("unknown_outcome", 3)).then_some(())
-    });
+    let unsent = json_without_quorum(&["put", "key", "2"]);
+    assert_eq!(unsent, named("not_sent", 3), "a session needs a quorum to begin");
     assert_eq!(json_without_quorum(&["get", "key"]), named("no_quorum", 3));
     assert_eq!(json_without_quorum(&["status"]), (None, Some(3)));
     processes.kill(0);
