@@ -9,7 +9,9 @@ use quorate_config::NewClient;
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{Change, Command as Changes, CommandRefusal, SignedCommand};
-use quorate_state::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights, Touched};
+use quorate_state::{
+    ClientChange, ClientKeys, ClientRecord, Denial, KeyRange, Right, Rights, Touched,
+};
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -226,7 +228,12 @@ impl Check {
         let (_, record) = find(&clients, name)?;
         let is_written = *access == Access::Write;
         let touched = Touched { keys: KeyRange::single(key.as_bytes()), is_written };
-        record.require(|| vec![touched]).map_err(Failure::refused)?;
+        if !record.rights.allow(&touched) {
+            return Err(Failure::refused(Denial::Forbidden {
+                keys: touched.keys,
+                is_write: is_written,
+            }));
+        }
         let decides = |right: &&Right| {
             right.keys.contains(key.as_bytes()) && if is_written { right.write } else { right.read }
         };

@@ -318,9 +318,9 @@ impl Lease {
     }
 }
 
-/// Whether a renewal failed because of an outage or the client's maximum rate (CM-8).
+/// Whether a renewal failed because of an outage or the client's maximum rate (WK-2).
 ///
-/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (CM-9).
+/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (WK-2).
 fn should_retry_renewal(error: &Error) -> bool {
     error.is_outage()
         || matches!(error, Error::Service(KvRefusal::Denied(Denial::RateLimited { .. })))

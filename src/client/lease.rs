@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Maximum length of a queue that a waiter reads whole. Such a read is free of charge (CM-9).
+/// Maximum length of a queue that a waiter reads whole. Such a read is within the allowance (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
 /// Pause before a repetition, after too few replicas have answered.
@@ -205,8 +205,8 @@ impl KeyValueClient {
             head.items.sort_by_key(|item| item.created);
             return Ok(Place::of(name, &entry.key, &head.items, revision));
         }
-        // A long queue changes too often for quorum reads, and each ordered read of it counts as many
-        // operations (CM-9). A read at a revision is never ordered (RD-9), but scans deleted keys, too.
+        // A long queue changes too often for quorum reads, and each ordered read of it adds to the
+        // client's debt (WK-2). A read at a revision is never ordered (RD-9), but scans deleted keys, too.
         match self.search_queue(name, entry, revision, revision).await {
             Err(Error::Service(KvRefusal::TooMuch)) => {
                 self.search_queue(name, entry, 0, revision).await

@@ -115,7 +115,9 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Full { .. } | KvRefusal::Quota { .. } => no_space(),
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(Denial::RateLimited { .. }) => too_many_requests(),
-        KvRefusal::Denied(Denial::QueryTooLarge { .. }) => request_too_large(),
+        KvRefusal::Denied(Denial::QueryTooLarge { .. } | Denial::TooMuchWork) => {
+            request_too_large()
+        }
         KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {
             tracing::warn!(%refusal, "the cluster refused a request");
             permission_denied()

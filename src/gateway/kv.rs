@@ -6,10 +6,11 @@ use super::api::mvccpb::KeyValue;
 use super::convert::{self, signed};
 use super::{Gateway, errors};
 use quorate_client::ListResult;
-use quorate_client::{KeyValueClient, ReadMode};
+use quorate_client::{Error, KeyValueClient, ReadMode};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    Action, Content, Field, Item, KvOperation, KvOutcome, MAX_OPERATION_BYTES, Range, Sort,
+    Action, Content, Field, Item, KvOperation, KvOutcome, KvRefusal, MAX_OPERATION_BYTES, Range,
+    Sort,
 };
 use quorate_state::KeyRange;
 use std::pin::Pin;
@@ -68,7 +69,12 @@ impl<'a> Parts<'a> {
     async fn read(&self, range: Range) -> Result<ListResult, Status> {
         let _permit = READS.acquire().await;
         let read = errors::patiently(|| self.client.range(range.clone(), ReadMode::Quorum)).await;
-        Ok(read.map_err(|error| errors::of(&error))?.found)
+        match read {
+            Ok(read) => Ok(read.found),
+            // A key has changed too often since the revision. Clients recover as after a compaction.
+            Err(Error::Service(KvRefusal::TooMuch)) => Err(errors::compacted()),
+            Err(error) => Err(errors::of(&error)),
+        }
     }
 
     /// The number of all keys in the range, also of those that a limit or filter leaves out.

@@ -1,43 +1,35 @@
 //! Evaluates an operation. Nothing is written until all of it has succeeded.
 
-use super::history::{self, Stop};
-use super::lease;
 use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
     KvRefusal, MAX_PAGE_BYTES, MAX_VALUE_BYTES, Put, Range, Relation, Sort, Target,
 };
 use super::records::{self, Record, Summary};
+use super::{history, lease};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
-use quorate_state::data::Snapshot;
+use quorate_state::data::{Snapshot, Value};
 use quorate_state::tree::KeyRange;
+use quorate_state::work::{self, ITEM, Work};
 use quorate_state::{Context, Space};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-
-/// Maximum keys that an operation reads.
-const MAX_READ: usize = 100_000;
-
-/// Maximum keys that an operation changes.
-const MAX_CHANGED: usize = 10_000;
-
-/// Maximum bytes of the records that an operation replaces.
-const MAX_REPLACED_BYTES: u64 = 64 << 20;
-
-/// Maximum bytes of the records that an operation writes. An action may keep a large value.
-const MAX_WRITTEN_BYTES: u64 = 4 << 20;
+use std::ops::Bound;
 
 /// Maximum bytes of all items that an operation returns.
 const MAX_RETURNED_BYTES: usize = MAX_VALUE_BYTES + (48 << 10);
 
-/// Maximum keys that an action counts. The caller goes on behind them.
-const MAX_COUNTED: u64 = 50_000;
+/// Maximum keys that a page counts or filters. The caller continues behind them.
+const MAX_SCANNED: usize = 50_000;
 
 /// Bytes of an outcome besides its items.
 const OUTCOME_BYTES: usize = 48;
 
 /// Bytes of an item besides its key and value.
 const ITEM_BYTES: usize = 48;
+
+/// The price of copying and encoding an item, besides its bytes.
+const RETURNED_ITEM: Work = Work(100);
 
 /// What an operation changes. The keys are in the order of the changes.
 #[derive(Default)]
@@ -57,9 +49,8 @@ pub(super) struct Evaluation<'a> {
     changes: Changes,
     /// The index in `changes` of each changed key.
     changed: BTreeMap<Blob, usize>,
-    replaced_bytes: u64,
-    written_bytes: u64,
-    read: usize,
+    /// The weight that each lease gains or loses.
+    weights: BTreeMap<u64, i64>,
     returned_bytes: usize,
 }
 
@@ -70,19 +61,8 @@ impl<'a> Evaluation<'a> {
         context: Option<&'a Context>,
         next: u64,
     ) -> Evaluation<'a> {
-        let (changes, changed) = Default::default();
-        let (replaced_bytes, written_bytes, read, returned_bytes) = (0, 0, 0, 0);
-        Evaluation {
-            view,
-            context,
-            next,
-            changes,
-            changed,
-            replaced_bytes,
-            written_bytes,
-            read,
-            returned_bytes,
-        }
+        let (changes, changed, weights) = Default::default();
+        Evaluation { view, context, next, changes, changed, weights, returned_bytes: 0 }
     }
 
     /// Executes an action that is not a nested transaction.
@@ -113,7 +93,7 @@ impl<'a> Evaluation<'a> {
         let block = blocks.get(index).ok_or(KvRefusal::Nesting)?;
         let mut has_matched = true;
         for compare in &block.compares {
-            has_matched = has_matched && self.compare(compare)?;
+            has_matched = has_matched && self.compare(compare);
         }
         let place = all.len();
         all.push(BlockOutcome { has_matched, outcomes: List::default() });
@@ -132,28 +112,16 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Whether a comparison holds for all its keys, in the state before the operation.
-    fn compare(&mut self, compare: &Compare) -> Result<bool, KvRefusal> {
+    fn compare(&self, compare: &Compare) -> bool {
         let mut is_empty = true;
-        let view = self.view;
-        for (_, record) in history::latest_in(view, &compare.keys) {
+        for (_, record) in history::latest_in(self.view, &compare.keys) {
             is_empty = false;
-            let bytes = match &compare.target {
-                Target::Value(value) => value.len().min(record.value.len()),
-                _ => 0,
-            };
-            let entries = usize::try_from(view.count_bytes(bytes)).unwrap_or(usize::MAX);
-            self.count_read(entries.saturating_add(1))?;
             if !holds(compare, &record) {
-                return Ok(false);
+                return false;
             }
         }
         let is_value = matches!(compare.target, Target::Value(_));
-        Ok(!is_empty || !is_value && holds(compare, &NOTHING))
-    }
-
-    fn count_read(&mut self, keys: usize) -> Result<(), KvRefusal> {
-        self.read += keys;
-        if self.read <= MAX_READ { Ok(()) } else { Err(KvRefusal::TooMuch) }
+        !is_empty || !is_value && holds(compare, &Record::NOTHING)
     }
 
     // Reading.
@@ -168,20 +136,27 @@ impl<'a> Evaluation<'a> {
             return self.select(range, history::latest_in(view, &range.keys).map(Ok));
         }
         // The changes of this operation are visible.
-        let places = self.changed.iter().filter(|(key, _)| range.keys.contains(key));
-        let changed =
-            places.map(|(key, place)| (key.clone(), self.changes.records[*place].1.clone()));
-        let changed: BTreeMap<Blob, Blob> = changed.collect();
-        self.count_read(self.changed.len())?;
-        let mut own =
-            changed.iter().map(|(key, record)| (&key[..], Record::from_bytes(record))).peekable();
-        let mut others = history::latest_in(view, &range.keys)
-            .filter(|(key, _)| !changed.contains_key(*key))
+        let until = range.keys.until.as_ref().map(|until| until.max(&range.keys.from));
+        let bounds =
+            (Bound::Included(&range.keys.from), until.map_or(Bound::Unbounded, Bound::Excluded));
+        let changed = self
+            .changed
+            .range::<Blob, _>(bounds)
+            .inspect(|(key, _)| view.count(work::step(key).times(2)));
+        let changed: Vec<(Blob, Blob)> =
+            changed.map(|(_, place)| self.changes.records[*place].clone()).collect();
+        let mut own = changed
+            .iter()
+            .map(|(key, record)| (&key[..], Record::of(view.counted(record))))
             .peekable();
+        let mut others = history::latest_in(view, &range.keys).peekable();
         let next = || match (own.peek(), others.peek()) {
-            (Some((one, _)), Some((other, _))) if one < other => own.next(),
-            (Some(_), None) => own.next(),
-            _ => others.next(),
+            (Some((one, _)), Some((other, _))) if one > other => others.next(),
+            (Some((one, _)), _) => {
+                others.next_if(|(other, _)| other == one);
+                own.next()
+            }
+            (None, _) => others.next(),
         };
         let records = std::iter::from_fn(next).filter(|(_, record)| record.version > 0);
         self.select(range, records.map(Ok))
@@ -191,36 +166,24 @@ impl<'a> Evaluation<'a> {
     fn select<'r>(
         &mut self,
         range: &Range,
-        records: impl Iterator<Item = Result<(&'r [u8], Record<'r>), Stop<'r>>>,
+        records: impl Iterator<Item = Result<(&'r [u8], Record<'r>), &'r [u8]>>,
     ) -> Result<KvOutcome, KvRefusal> {
         let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         let mut page = Page { items: Vec::new(), bytes: 0, next: None };
-        let (mut count, mut sorted, mut sorted_bytes) = (0, Vec::new(), 0);
+        let (mut count, mut sorted) = (0, Vec::new());
         // Only the caller's limit may cut a range that is sorted or counted as a whole.
         let is_whole = range.sort.is_some() || range.counts_all;
         for (index, found) in records.enumerate() {
-            // A filter may skip any number of keys, so the page can end before it is full.
-            if !is_whole
-                && index > 0
-                && self.read >= MAX_READ
-                && let Ok((key, _)) = found
-            {
-                page.next = Some(key.into());
-                break;
-            }
-            self.count_read(1)?;
             let (key, record) = match found {
                 Ok(found) => found,
-                Err(Stop::At(key)) => {
-                    if is_whole || *key == *range.keys.from {
-                        return Err(KvRefusal::TooMuch);
-                    }
+                Err(key) if is_whole || *key == *range.keys.from => return Err(KvRefusal::TooMuch),
+                Err(key) => {
                     page.next.get_or_insert(key.into());
                     break;
                 }
-                Err(Stop::Refused(refusal)) => return Err(refusal),
             };
-            if range.content == Content::Count && count >= MAX_COUNTED {
+            // A filter may skip any number of keys, so the page can end before it is full.
+            if index >= MAX_SCANNED && (!is_whole || range.content == Content::Count) {
                 page.next = Some(key.into());
                 break;
             }
@@ -229,12 +192,10 @@ impl<'a> Evaluation<'a> {
                 continue;
             }
             if let Some(sort) = &range.sort {
-                // Equal beginnings of long values would take long to compare.
-                sorted_bytes += if sort.by == Field::Value { record.value.len() } else { 0 };
-                if sorted_bytes > MAX_PAGE_BYTES {
-                    return Err(KvRefusal::TooMuch);
-                }
-                sorted.push((key, record));
+                // Counting each comparison would make the work depend on the sorting algorithm.
+                self.view.count(ITEM);
+                let value = if sort.by == Field::Value { record.value.read() } else { &[] };
+                sorted.push((key, value, record));
             } else if range.content != Content::Count
                 && page.next.is_none()
                 && !page.add(key, &record, range, limit)
@@ -246,7 +207,7 @@ impl<'a> Evaluation<'a> {
         }
         if let Some(sort) = &range.sort {
             sorted.sort_by(|one, other| sort.order(one, other));
-            for (key, record) in sorted {
+            for (key, _, record) in sorted {
                 if range.content == Content::Count || !page.add(key, &record, range, limit) {
                     break;
                 }
@@ -255,6 +216,7 @@ impl<'a> Evaluation<'a> {
         if is_whole && page.next.is_some() && page.items.len() < limit {
             return Err(KvRefusal::TooMuch);
         }
+        self.view.count(RETURNED_ITEM.times(page.items.len() as u64));
         self.returned_bytes += page.bytes + page.next.as_ref().map_or(0, |next| next.len());
         if self.returned_bytes > MAX_RETURNED_BYTES {
             return Err(KvRefusal::TooMuch);
@@ -283,7 +245,7 @@ impl<'a> Evaluation<'a> {
         let missing = || KvRefusal::Missing { key: key.clone() };
         let kept = before.as_ref().ok_or_else(missing);
         let value = match value {
-            Some(value) => &value[..],
+            Some(value) => Value::uncounted(value),
             None => kept.clone()?.value,
         };
         let lease = match lease {
@@ -297,10 +259,7 @@ impl<'a> Evaluation<'a> {
             value,
             ..self.stamp()
         };
-        if lease > 0 {
-            lease::require_room(self.view, before.as_ref(), &record)?;
-        }
-        self.change(key, before.as_ref(), &record)?;
+        self.change(key, before.as_ref(), &record);
         let previous = before.filter(|_| *returns_previous);
         let previous = previous.map(|before| self.previous(key, &before)).transpose()?;
         Ok(KvOutcome::Put { previous })
@@ -309,13 +268,13 @@ impl<'a> Evaluation<'a> {
     fn delete(&mut self, delete: &Delete) -> Result<KvOutcome, KvRefusal> {
         let (view, mut count, mut previous) = (self.view, 0, Vec::new());
         for (key, before) in history::latest_in(view, &delete.keys) {
+            view.count(ITEM.plus(work::step(key)));
             // An earlier action of the same transaction may have deleted it.
             if self.changed.contains_key(key) {
-                self.count_read(1)?;
                 continue;
             }
             count += 1;
-            self.change(&key.into(), Some(&before), &self.stamp())?;
+            self.change(&key.into(), Some(&before), &self.stamp());
             if delete.returns_previous {
                 previous.push(self.previous(key, &before)?);
             }
@@ -330,42 +289,23 @@ impl<'a> Evaluation<'a> {
             modified: self.next,
             index,
             owner: self.context.map_or(ClientId::NONE, |context| context.client),
-            ..NOTHING
+            ..Record::NOTHING
         }
     }
 
-    fn change(
-        &mut self,
-        key: &Blob,
-        before: Option<&Record<'_>>,
-        record: &Record<'_>,
-    ) -> Result<(), KvRefusal> {
-        let signed = |bytes: u64| i64::try_from(bytes).expect("a record is small");
-        if let Some(before) = before {
-            let bytes = history::present_bytes(key, before);
-            self.replaced_bytes += bytes;
-            *self.changes.bytes.entry(before.owner).or_default() -= signed(bytes);
-        }
-        if record.version > 0 {
-            let bytes = signed(history::present_bytes(key, record));
-            *self.changes.bytes.entry(record.owner).or_default() += bytes;
+    fn change(&mut self, key: &Blob, before: Option<&Record<'_>>, record: &Record<'_>) {
+        let written = Some(record).filter(|record| record.version > 0);
+        for (record, sign) in [(before, -1), (written, 1)] {
+            let Some(record) = record else { continue };
+            *self.changes.bytes.entry(record.owner).or_default() +=
+                sign * history::present_bytes(key, record);
+            if record.lease > 0 {
+                *self.weights.entry(record.lease).or_default() += sign * lease::weight(key, record);
+            }
         }
         let records = &mut self.changes.records;
         self.changed.insert(key.clone(), records.len());
         records.push((key.clone(), record.to_bytes()));
-        self.written_bytes += record.value.len() as u64;
-        if records.len() > MAX_CHANGED
-            || self.replaced_bytes > MAX_REPLACED_BYTES
-            || self.written_bytes > MAX_WRITTEN_BYTES
-        {
-            return Err(KvRefusal::TooMuch);
-        }
-        Ok(())
-    }
-
-    /// The changes, whatever room they need.
-    pub(super) fn into_changes(self) -> Changes {
-        self.changes
     }
 
     /// The changes, if there is room for them. A client that only deletes needs none.
@@ -380,24 +320,16 @@ impl<'a> Evaluation<'a> {
         if let Some(limit) = client.filter(|_| own > 0) {
             records::usage(self.view, context.client).require_room(own.unsigned_abs(), limit)?;
         }
+        for (lease, added) in self.weights.into_iter().filter(|(_, added)| *added > 0) {
+            lease::require_room(self.view, lease, added)?;
+        }
         Ok(self.changes)
     }
 }
 
-/// The record of a key that does not exist.
-const NOTHING: Record<'static> = Record {
-    created: 0,
-    modified: 0,
-    index: 0,
-    version: 0,
-    lease: 0,
-    owner: ClientId(0),
-    value: &[],
-};
-
 fn holds(compare: &Compare, record: &Record<'_>) -> bool {
     let order = match &compare.target {
-        Target::Value(value) => record.value.cmp(value),
+        Target::Value(value) => record.value.read_head(value.len() + 1).0.cmp(value),
         Target::Version(version) => record.version.cmp(version),
         Target::Created(created) => record.created.cmp(created),
         Target::Modified(modified) => record.modified.cmp(modified),
@@ -442,14 +374,17 @@ impl Filter {
     }
 }
 
+/// A key, its value if the order depends on that, and its record.
+type Sorted<'a> = (&'a [u8], &'a [u8], Record<'a>);
+
 impl Sort {
-    fn order(&self, one: &(&[u8], Record<'_>), other: &(&[u8], Record<'_>)) -> Ordering {
+    fn order(&self, one: &Sorted<'_>, other: &Sorted<'_>) -> Ordering {
         let order = match self.by {
             Field::Key => one.0.cmp(other.0),
-            Field::Value => one.1.value.cmp(other.1.value),
-            Field::Version => one.1.version.cmp(&other.1.version),
-            Field::Created => one.1.created.cmp(&other.1.created),
-            Field::Modified => one.1.modified.cmp(&other.1.modified),
+            Field::Value => one.1.cmp(other.1),
+            Field::Version => one.2.version.cmp(&other.2.version),
+            Field::Created => one.2.created.cmp(&other.2.created),
+            Field::Modified => one.2.modified.cmp(&other.2.modified),
         };
         if self.is_descending { order.reverse() } else { order }
     }

@@ -19,10 +19,11 @@ use super::records::{Record, SUMMARY, Summary, add_usage};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, Snapshot, data_key};
+use quorate_state::Context;
+use quorate_state::data::{Data, Snapshot, Value, data_key};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
-use quorate_state::{Context, Entry};
+use quorate_state::work::ITEM;
 use std::collections::BTreeMap;
 
 const PRESENT: u8 = 0x01;
@@ -36,15 +37,6 @@ const ENTRY_BYTES: u64 = 200;
 /// Changes that each operation removes from the history, if they are not needed any more.
 const MIN_REMOVED: usize = 16;
 
-/// Maximum changes that an operation removes from the history.
-const MAX_REMOVED: usize = 10_000;
-
-/// Maximum entries of the state that a range at an earlier revision reads.
-pub(super) const MAX_WORK: u64 = 200_000;
-
-/// Maximum changes of a key between the latest revision and the one that is read.
-const MAX_CHAIN: usize = 10_000;
-
 /// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Marks {
@@ -55,7 +47,7 @@ struct Marks {
 impl Marks {
     fn of(view: &Snapshot<'_>) -> Marks {
         let stored = view.get(&[MARKS]);
-        stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
+        stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
     }
 }
 
@@ -81,12 +73,12 @@ fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
 
 /// The present record of a key.
 pub(super) fn latest<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    view.get(&key_in(PRESENT, &[key])).map(|entry| Record::from_bytes(&entry.value))
+    view.get(&key_in(PRESENT, &[key])).map(Record::of)
 }
 
 /// The record of a deleted key.
 fn deleted<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    view.get(&key_in(DELETED, &[key])).map(|entry| Record::from_bytes(&entry.value))
+    view.get(&key_in(DELETED, &[key])).map(Record::of)
 }
 
 /// The present records of a range, in the order of their keys.
@@ -97,24 +89,18 @@ pub(super) fn latest_in<'v, 'a>(
     view.range(&present_range(keys)).map(record_of)
 }
 
-fn record_of<'a>((key, entry): (&'a [u8], &'a Entry)) -> (&'a [u8], Record<'a>) {
-    (&key[1..], Record::from_bytes(&entry.value))
-}
-
-/// Why a range ends early.
-pub(super) enum Stop<'a> {
-    /// It has read many entries. The rest begins at this key.
-    At(&'a [u8]),
-    /// The range cannot be read.
-    Refused(KvRefusal),
+fn record_of<'a>((key, value): (&'a [u8], Value<'a>)) -> (&'a [u8], Record<'a>) {
+    (&key[1..], Record::of(value))
 }
 
 /// The records of a range at an earlier revision, in the order of their keys.
+///
+/// If that is much work, it ends with the key at which the rest begins, as an error.
 pub(super) fn earlier_in<'v, 'a>(
     view: &'v Snapshot<'a>,
     keys: &KeyRange,
     revision: u64,
-) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), Stop<'a>>> + use<'v, 'a> {
+) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), &'a [u8]>> + use<'v, 'a> {
     let mut present = latest_in(view, keys).peekable();
     let mut deleted = view.range(&region_range(DELETED, keys)).map(record_of).peekable();
     let next = move || match (present.peek(), deleted.peek()) {
@@ -123,11 +109,10 @@ pub(super) fn earlier_in<'v, 'a>(
         _ => present.next(),
     };
     std::iter::from_fn(next).filter_map(move |(key, record)| {
-        if view.work() > MAX_WORK {
-            return Some(Err(Stop::At(key)));
+        if view.is_half_spent() {
+            return Some(Err(key));
         }
-        let found = earlier(view, key, record, revision).transpose()?;
-        Some(found.map(|record| (key, record)).map_err(Stop::Refused))
+        earlier(view, key, record, revision).map(|record| Ok((key, record)))
     })
 }
 
@@ -137,46 +122,27 @@ fn earlier<'a>(
     key: &[u8],
     mut record: Record<'a>,
     revision: u64,
-) -> Result<Option<Record<'a>>, KvRefusal> {
-    for _ in 0..MAX_CHAIN {
-        if record.modified <= revision {
-            return Ok(Some(record).filter(|record| record.version > 0));
-        }
-        match view.get(&change_key(&record, key)) {
-            Some(entry) if !entry.value.is_empty() => record = Record::from_bytes(&entry.value),
-            _ => return Ok(None),
-        }
+) -> Option<Record<'a>> {
+    while record.modified > revision {
+        record = Record::of(view.get(&change_key(&record, key))?);
     }
-    // The caller recovers as after a compaction: it reads the latest revision.
-    Err(KvRefusal::Compacted)
+    Some(record).filter(|record| record.version > 0)
 }
 
-/// Whether a key is as it was at a revision, with a value of at most so many bytes. Revision 0 is the latest.
-pub(super) fn is_latest(view: &Snapshot<'_>, key: &[u8], revision: u64, max_bytes: usize) -> bool {
-    let record = latest(view, key).or_else(|| deleted(view, key));
-    record.is_none_or(|record| {
-        record.value.len() <= max_bytes && (revision == 0 || record.modified <= revision)
-    })
+/// The keys of the service's data that are written when the store reaches a revision.
+fn changes_of(revision: u64) -> KeyRange {
+    KeyRange::prefix(&key_in(CHANGES, &[&revision.to_be_bytes()]))
 }
 
-/// The keys of the service's data that change with the next revision, if a read must wait for it. Replicas
+/// The keys of the service's data that are written with a revision, if a read must wait for it. Replicas
 /// that lag a little answer a read at the latest revision like the others.
-pub(super) fn next_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
+pub(super) fn awaited_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
     }
     let latest = Summary::of(view).revision;
     let must_wait = latest < revision && revision <= latest.saturating_add(MAX_SKIPPED);
-    must_wait.then(|| vec![KeyRange::single(&[SUMMARY])])
-}
-
-/// Keys of the service's data that change when a waiting watch may have an answer: with one of its keys and
-/// the marks, or with each revision if it waits for a certain one.
-pub(super) fn awaited(watch: &Watch) -> Vec<KeyRange> {
-    match watch.until {
-        0 => vec![present_range(&watch.keys), KeyRange::single(&[MARKS])],
-        _ => vec![KeyRange::single(&[SUMMARY])],
-    }
+    must_wait.then(|| vec![changes_of(revision)])
 }
 
 /// Maximum changes that a watch returns or skips at once, except for those of a single revision.
@@ -187,12 +153,12 @@ fn changes_after<'v, 'a>(
     view: &'v Snapshot<'a>,
     after: u64,
     end: u64,
-) -> impl Iterator<Item = (u64, &'a [u8], &'a [u8])> + use<'v, 'a> {
+) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
     let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
     let range = KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]));
-    view.range(&range).map(|(key, entry)| {
+    view.range(&range).map(|(key, before)| {
         let (place, key) = key[1..].split_at_checked(12).unwrap_or((&[0; 12], &[]));
-        (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, &*entry.value)
+        (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, before)
     })
 }
 
@@ -222,42 +188,42 @@ impl Unknown {
     }
 }
 
-/// Whether a watch has to wait for a change.
-pub(super) fn must_wait(view: &Snapshot<'_>, watch: &Watch) -> bool {
+/// The keys of the service's data that change before a watch has an answer. None if it has one.
+///
+/// A watch is rarely woken in vain: by its start revision, by a revision that it skips, and by two marks.
+pub(super) fn awaited(view: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange>> {
     let summary = Summary::of(view);
     if end_of(watch) <= summary.revision || watch.after.saturating_add(1) < summary.first {
-        return false;
+        return None;
     }
     if watch.until > 0 {
-        return true;
+        return Some(vec![changes_of(watch.until)]);
+    }
+    if watch.after > summary.revision {
+        return Some(vec![changes_of(watch.after)]);
     }
     // The history that it needs may be deleted soon. So it learns that it must catch up.
     if watch.after < Marks::of(view).earlier {
-        return false;
+        return None;
     }
-    let changes = changes_after(view, watch.after, end_of(watch)).take(MAX_EVENTS);
     let mut unknown = Unknown::new(watch);
-    let (mut scanned, mut is_new) = (0, false);
-    for (revision, key, _) in changes {
-        scanned += 1;
-        is_new |= watch.keys.contains(key) && unknown.includes(revision);
-    }
-    scanned < MAX_EVENTS && !is_new
+    let has_answer = (1..).zip(changes_after(view, watch.after, end_of(watch))).any(
+        |(scanned, (revision, key, _))| {
+            scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
+        },
+    );
+    (!has_answer).then(|| vec![present_range(&watch.keys), KeyRange::single(&[MARKS])])
 }
 
 /// Finds the changes that a watch asks for. The answer depends only on the history after the known
-/// revision. Refused if it would read more entries than `max_work`, or if the watch must catch up.
-pub(super) fn events(
-    view: &Snapshot<'_>,
-    watch: &Watch,
-    max_work: u64,
-) -> Result<KvOutcome, KvRefusal> {
+/// revision. Refused if the watch must catch up.
+pub(super) fn events(view: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
     let summary = Summary::of(view);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
     }
     let (mut last, mut scanned, mut unknown) = (watch.after, 0, Unknown::new(watch));
-    let (mut found, mut is_cut) = (Vec::new(), false);
+    let (mut found, mut found_bytes, mut is_cut) = (Vec::new(), 0, false);
     for (revision, key, before) in changes_after(view, watch.after, end_of(watch)) {
         let is_enough = watch.until == 0 && !found.is_empty() || scanned >= MAX_EVENTS;
         if is_enough && revision != last {
@@ -265,7 +231,9 @@ pub(super) fn events(
             break;
         }
         (last, scanned) = (revision, scanned + 1);
-        if watch.keys.contains(key) && unknown.includes(revision) {
+        // Looking up all keys of a large revision could exceed the cap. Those of one page cannot.
+        if found_bytes <= MAX_PAGE_BYTES && watch.keys.contains(key) && unknown.includes(revision) {
+            found_bytes += event_bytes(key);
             found.push((revision, key, before));
         }
     }
@@ -279,13 +247,9 @@ pub(super) fn events(
     let mut later: BTreeMap<&[u8], Option<Record<'_>>> = BTreeMap::new();
     let mut events = Vec::with_capacity(found.len());
     for (revision, key, before) in found.into_iter().rev() {
-        let before = (!before.is_empty()).then(|| Record::from_bytes(before));
-        let before = before.filter(|before| before.version > 0);
-        let after = match later.insert(key, before) {
-            Some(after) => after,
-            None if view.work() > max_work => return Err(KvRefusal::TooMuch),
-            None => at(view, key, revision)?,
-        };
+        view.count(ITEM);
+        let before = Some(Record::of(before)).filter(|before| before.version > 0);
+        let after = later.insert(key, before).unwrap_or_else(|| at(view, key, revision));
         events.push((revision, key, after, before));
     }
     Ok(first_events(events.into_iter().rev(), through))
@@ -294,13 +258,18 @@ pub(super) fn events(
 /// The key after a change and before it, with the revision.
 type Change<'a> = (u64, &'a [u8], Option<Record<'a>>, Option<Record<'a>>);
 
+/// The bytes of an event without its values.
+fn event_bytes(key: &[u8]) -> usize {
+    200 + 3 * key.len()
+}
+
 /// As many events as fit into an answer, and at least one.
 fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> KvOutcome {
     let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
     for (revision, key, after, before) in changes {
         let size = |record: &Option<Record<'_>>| record.map_or(0, |record| record.value.len());
         let has_previous = size(&after) + size(&before) <= MAX_PAGE_BYTES;
-        bytes += 200 + 3 * key.len() + size(&after) + if has_previous { size(&before) } else { 0 };
+        bytes += event_bytes(key) + size(&after) + if has_previous { size(&before) } else { 0 };
         if bytes > MAX_PAGE_BYTES && !events.is_empty() {
             return KvOutcome::Events { events: events.into(), through: revision - 1 };
         }
@@ -315,48 +284,43 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
 }
 
 /// The record of a key at an earlier revision.
-fn at<'a>(view: &Snapshot<'a>, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, KvRefusal> {
-    let record = latest(view, key).or_else(|| deleted(view, key));
-    let Some(record) = record else { return Ok(None) };
-    earlier(view, key, record, revision)
+fn at<'a>(view: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
+    earlier(view, key, latest(view, key).or_else(|| deleted(view, key))?, revision)
 }
 
 /// The bytes that an entry of the state takes.
-fn data_bytes(key: &[u8], value: &[u8]) -> u64 {
-    ENTRY_BYTES + (key.len() + value.len()) as u64
+fn data_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    ENTRY_BYTES + (key.len() + value_bytes) as u64
 }
 
 /// The bytes that a present key takes. A lease has another entry for it.
-pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> u64 {
-    let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, &[]) };
-    data_bytes(key, record.value) + of_lease
+pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> i64 {
+    let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, 0) };
+    (data_bytes(key, record.value.len()) + of_lease).cast_signed()
 }
 
-/// Changes a key, and keeps the previous record in the history.
-fn change(data: &mut Data<'_>, summary: &mut Summary, key: &[u8], next: &Record<'_>) {
+/// Changes a key, and keeps the previous record in the history. Returns that record.
+fn change(data: &mut Data<'_>, summary: &mut Summary, key: &[u8], bytes: &Blob) -> Blob {
+    let next = &Record::from_bytes(bytes);
     let is_written = next.version > 0;
-    let bytes = next.to_bytes();
     let present = key_in(PRESENT, &[key]);
-    let before = if is_written {
-        data.put(&present, bytes.clone()).map(|entry| entry.value)
-    } else {
-        data.remove(&present)
-    };
+    let before = if is_written { data.put(&present, bytes.clone()) } else { data.remove(&present) };
     let replaced = before.as_ref().map(|before| Record::from_bytes(before));
     lease::follow_key(data, key, replaced.as_ref(), next);
-    let deleted = key_in(DELETED, &[key]);
+    let deleted = || key_in(DELETED, &[key]);
     let before = before.or_else(|| {
-        let before = data.remove(&deleted)?;
-        summary.history_bytes = summary.history_bytes.saturating_sub(data_bytes(key, &before));
+        let before = data.remove(&deleted())?;
+        summary.history_bytes = summary.history_bytes.saturating_sub(data_bytes(key, before.len()));
         Some(before)
     });
     if !is_written {
-        summary.add_history(data_bytes(key, &bytes));
-        data.put(&deleted, bytes);
+        summary.add_history(data, data_bytes(key, bytes.len()));
+        data.put(&deleted(), bytes.clone());
     }
     let before = before.unwrap_or_default();
-    summary.add_history(data_bytes(key, &before));
-    data.put(&change_key(next, key), before);
+    summary.add_history(data, data_bytes(key, before.len()));
+    data.put(&change_key(next, key), before.clone());
+    before
 }
 
 /// Writes the changes of an operation. All have the next revision. Returns the bytes of the new records.
@@ -368,15 +332,44 @@ pub(super) fn write(
 ) -> u64 {
     let mut written = 0;
     for (key, next) in changes {
-        change(data, summary, key, &Record::from_bytes(next));
-        written += data_bytes(key, next);
+        change(data, summary, key, next);
+        written += data_bytes(key, next.len());
     }
     summary.revision += u64::from(!changes.is_empty());
-    for (client, added) in bytes_of_clients.iter().filter(|(_, added)| **added != 0) {
+    add_data_bytes(data, summary, bytes_of_clients);
+    written
+}
+
+/// Deletes present keys in the next revision, without looking them up first. Returns the bytes of the new records.
+pub(super) fn delete_all(
+    data: &mut Data<'_>,
+    summary: &mut Summary,
+    keys: &[Blob],
+    owner: ClientId,
+) -> u64 {
+    let (mut written, mut bytes_of_clients) = (0, BTreeMap::new());
+    for (index, key) in (0..).zip(keys) {
+        let next =
+            Record { modified: summary.revision + 1, index, owner, ..Record::NOTHING }.to_bytes();
+        let before = change(data, summary, key, &next);
+        let before = Record::from_bytes(&before);
+        *bytes_of_clients.entry(before.owner).or_default() -= present_bytes(key, &before);
+        written += data_bytes(key, next.len());
+    }
+    summary.revision += u64::from(!keys.is_empty());
+    add_data_bytes(data, summary, &bytes_of_clients);
+    written
+}
+
+fn add_data_bytes(
+    data: &mut Data<'_>,
+    summary: &mut Summary,
+    of_clients: &BTreeMap<ClientId, i64>,
+) {
+    for (client, added) in of_clients.iter().filter(|(_, added)| **added != 0) {
         summary.data_bytes = summary.data_bytes.saturating_add_signed(*added);
         add_usage(data, *client, *added, 0);
     }
-    written
 }
 
 /// Stores the summary, if it has changed.
@@ -394,9 +387,7 @@ pub(super) fn remove_old_changes(
     context: &Context,
     added_bytes: u64,
 ) {
-    // Without a first mark, each change would wake all watches: they wait for a change of that entry.
-    let has_none = || data.get(&[MARKS]).is_none();
-    if summary.unmarked_bytes > context.space.history / 4 || summary.revision == 2 && has_none() {
+    if summary.unmarked_bytes > context.space.history / 4 {
         let marks = Marks { earlier: Marks::of(&data.snapshot()).latest, latest: summary.revision };
         data.put(&[MARKS], wire::encode(&marks));
         summary.unmarked_bytes = 0;
@@ -404,9 +395,10 @@ pub(super) fn remove_old_changes(
     let all = region_range(CHANGES, &KeyRange::all());
     let revision_of = |key: &[u8]| u64::from_be_bytes(key[1..9].try_into().expect("8 bytes"));
     let (mut freed, mut removed) = (0, 0);
-    while removed < MIN_REMOVED || freed < 2 * added_bytes && removed < MAX_REMOVED {
+    while (removed < MIN_REMOVED || freed < 2 * added_bytes) && !data.snapshot().is_half_spent() {
+        let view = data.snapshot();
         if summary.history_bytes > context.space.history
-            && let Some((oldest, _)) = data.range(&all).next()
+            && let Some((oldest, _)) = view.range(&all).next()
         {
             let next = revision_of(oldest) + 1;
             summary.first = summary.first.max(next.min(summary.revision));
@@ -414,7 +406,7 @@ pub(super) fn remove_old_changes(
         if summary.first == 0 {
             return;
         }
-        let oldest = data.range(&all).take(MIN_REMOVED).map(|(key, _)| key.to_vec());
+        let oldest = view.range(&all).take(MIN_REMOVED).map(|(key, _)| key.to_vec());
         let is_old = |key: &Vec<u8>| revision_of(key) < summary.first;
         let old: Vec<Vec<u8>> = oldest.take_while(is_old).collect();
         if old.is_empty() {
@@ -431,8 +423,8 @@ fn remove_change(data: &mut Data<'_>, change: &[u8]) -> u64 {
     let key = &change[13..];
     let before = data.remove(change).unwrap_or_default();
     let deleted = key_in(DELETED, &[key]);
-    let is_same = |entry: &Entry| change_key(&Record::from_bytes(&entry.value), key) == change;
-    let tombstone =
-        data.get(&deleted).is_some_and(is_same).then(|| data.remove(&deleted)).flatten();
-    data_bytes(key, &before) + tombstone.map_or(0, |record| data_bytes(key, &record))
+    let is_same = |value| change_key(&Record::of(value), key) == change;
+    let is_deletion = data.snapshot().get(&deleted).is_some_and(is_same);
+    let tombstone = is_deletion.then(|| data.remove(&deleted)).flatten();
+    data_bytes(key, before.len()) + tombstone.map_or(0, |record| data_bytes(key, record.len()))
 }

@@ -7,7 +7,7 @@
 //!
 //! A lease is an agreed timer with the same number.
 
-use super::operation::{KvOutcome, KvRefusal, LeaseOperation, MAX_PAGE_BYTES};
+use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
 use super::records::{self, Record, Summary};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
@@ -16,6 +16,7 @@ use quorate_state::Context;
 use quorate_state::data::{Data, Snapshot};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
+use quorate_state::work::{BRANCH, CAP, KEY_BYTE, WRITE, Work};
 
 const LEASES: u8 = 0x04;
 const KEYS: u8 = 0x05;
@@ -32,12 +33,6 @@ const MAX_LEASES: u64 = 100_000;
 /// Maximum leases of a client.
 const MAX_LEASES_EACH: u64 = 10_000;
 
-/// Maximum keys of a lease.
-const MAX_KEYS: u64 = 10_000;
-
-/// Maximum KiB of the values of a lease. All are written to the history at once when it ends.
-const MAX_KIB: u64 = 64 << 10;
-
 /// A lease, as encoded in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Lease {
@@ -49,19 +44,23 @@ struct Lease {
     ttl: Span,
     /// The agreed time of the last renewal.
     renewed: Timestamp,
-    /// The number of its keys.
-    keys: u64,
-    /// The KiB of their values, each rounded down.
-    kib: u64,
+    /// The sum of [`weight`] for its keys.
+    weight: u64,
 }
 
-fn kib_of(value: &[u8]) -> u64 {
-    (value.len() >> 10) as u64
+/// The work of deleting a key when its lease expires, if each nibble of the key had a branch.
+///
+/// Keys can become deeper after they were attached, but not longer. The expiry walks to the key three times: among
+/// the keys of the lease, the present keys and the deleted keys. The value is removed, and written to the history.
+pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
+    let of_byte = BRANCH.times(3 * 2).plus(KEY_BYTE.times(5));
+    let of_key = WRITE.times(4).plus(BRANCH.times(80)).plus(of_byte.times(key.len() as u64));
+    of_key.plus(Work(2 * record.value.len() as u64)).0.cast_signed()
 }
 
 fn find(view: &Snapshot<'_>, lease: u64) -> Option<Lease> {
-    let entry = view.get(&key_in(LEASES, &[&lease.to_be_bytes()]))?;
-    wire::decode(&entry.value, wire::MAX_BYTES).ok()
+    let value = view.get(&key_in(LEASES, &[&lease.to_be_bytes()]))?;
+    wire::decode(value.read(), wire::MAX_BYTES).ok()
 }
 
 fn store(data: &mut Data<'_>, lease: u64, record: &Lease) {
@@ -98,17 +97,10 @@ pub(super) fn require(view: &Snapshot<'_>, lease: u64, context: &Context) -> Res
     require_usable(view, lease, context).map(drop)
 }
 
-/// Requires that the lease of a record has room for it.
-pub(super) fn require_room(
-    view: &Snapshot<'_>,
-    before: Option<&Record<'_>>,
-    next: &Record<'_>,
-) -> Result<(), KvRefusal> {
-    let before = before.filter(|before| before.lease == next.lease);
-    let is_larger = before.is_none_or(|before| kib_of(before.value) < kib_of(next.value));
-    let Some(lease) = find(view, next.lease).filter(|_| is_larger) else { return Ok(()) };
-    let has_room = lease.kib < MAX_KIB && (before.is_some() || lease.keys < MAX_KEYS);
-    if has_room { Ok(()) } else { Err(KvRefusal::TooMuch) }
+/// Requires that a lease with this much more weight can still expire in one revision.
+pub(super) fn require_room(view: &Snapshot<'_>, lease: u64, added: i64) -> Result<(), KvRefusal> {
+    let weight = find(view, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
+    if Work(weight) <= CAP { Ok(()) } else { Err(KvRefusal::TooMuch) }
 }
 
 /// Updates the leases of a key after it has changed.
@@ -118,13 +110,13 @@ pub(super) fn follow_key(
     before: Option<&Record<'_>>,
     next: &Record<'_>,
 ) {
-    let size_of = |record: &Record<'_>| (record.lease, kib_of(record.value));
+    let size_of = |record: &Record<'_>| (record.lease, weight(key, record));
     let (before, next) = (before.map(size_of).unwrap_or_default(), size_of(next));
     if before == next {
         return;
     }
     let has_moved = before.0 != next.0;
-    for ((lease, kib), sign) in [(before, -1), (next, 1)] {
+    for ((lease, weight), sign) in [(before, -1), (next, 1)] {
         if lease == 0 {
             continue;
         }
@@ -136,33 +128,19 @@ pub(super) fn follow_key(
         }
         let found = find(&data.snapshot(), lease);
         if let Some(found) = found {
-            let keys = found.keys.saturating_add_signed(if has_moved { sign } else { 0 });
-            let kib = found.kib.saturating_add_signed(sign * kib.cast_signed());
-            store(data, lease, &Lease { keys, kib, ..found });
+            let weight = found.weight.saturating_add_signed(sign * weight);
+            store(data, lease, &Lease { weight, ..found });
         }
     }
 }
 
-/// The keys of a lease, in order.
+/// The keys of a lease, in order. Its weight limits them to a third of a result.
 pub(super) fn keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.to_be_bytes()]));
-    view.range(&keys).map(|(key, _)| key[9..].into()).collect()
+    view.range(&keys).map(|(key, _)| view.counted(&key[9..]).read().into()).collect()
 }
 
-/// The first keys of a lease, as many as a result can hold.
-fn first_keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
-    let mut keys = keys_of(view, lease);
-    let mut bytes = 0;
-    let fits = |key: &&Blob| {
-        bytes += key.len() + 8;
-        bytes <= MAX_PAGE_BYTES
-    };
-    let count = keys.iter().take_while(fits).count();
-    keys.truncate(count);
-    keys
-}
-
-/// Deletes a lease that has no keys any more.
+/// Deletes a lease. The caller deletes its keys.
 pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
     summary.leases = summary.leases.saturating_sub(1);
     if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
@@ -200,7 +178,7 @@ pub(super) fn execute(
             summary.leases += 1;
             let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
             let (client, is_shared) = (context.client, context.may_do_everything);
-            (id, Lease { client, is_shared, ttl, renewed: context.time, keys: 0, kib: 0 })
+            (id, Lease { client, is_shared, ttl, renewed: context.time, weight: 0 })
         }
         LeaseOperation::KeepAlive(id) => {
             (id, Lease { renewed: context.time, ..require_usable(&data.snapshot(), id, context)? })
@@ -210,13 +188,13 @@ pub(super) fn execute(
             let Lease { ttl, renewed, .. } = require_visible(&view, id, context)?;
             let age = context.time.0.saturating_sub(renewed.0);
             let remaining = Span(ttl.0.saturating_sub(age));
-            return Ok(KvOutcome::Lease { ttl, remaining, keys: first_keys_of(&view, id).into() });
+            return Ok(KvOutcome::Lease { ttl, remaining, keys: keys_of(&view, id).into() });
         }
         LeaseOperation::List => {
             let view = data.snapshot();
             let all = view.range(&KeyRange::prefix(&[LEASES]));
-            let visible = all.filter(|(_, entry)| {
-                let lease = wire::decode(&entry.value, wire::MAX_BYTES);
+            let visible = all.filter(|(_, value)| {
+                let lease = wire::decode(value.read(), wire::MAX_BYTES);
                 lease.is_ok_and(|lease| is_visible(&lease, context))
             });
             let ids =

@@ -42,7 +42,14 @@ use evaluate::{Changes, Evaluation};
 use quorate_core::types::ClientId;
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
+use quorate_state::work::ITEM;
 use quorate_state::{Context, Data, Denial, RawService, Snapshot};
+
+/// Bytes of the operation that renews a lease.
+const RENEWAL_BYTES: usize = 16;
+
+/// A malformed operation counts as one action for so many bytes, because it may fail to decode at its very end.
+const BYTES_PER_MALFORMED_PART: usize = 32;
 
 /// The key-value store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,24 +58,15 @@ pub struct KeyValue;
 impl RawService for KeyValue {
     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
         let bytes = operation.len() as u64;
-        let result = checked(operation).map(|operation| apply(&operation, bytes, context, data));
+        let operation = counted(operation, &data.snapshot());
+        let result = operation.map(|operation| apply(&operation, bytes, context, data));
         result.unwrap_or_else(KvResult::Refused).to_bytes()
     }
 
     fn query(&self, _client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
-        let result = checked(operation).and_then(|operation| query(&operation, data));
+        let result = counted(operation, data).and_then(|operation| query(&operation, data));
         let done = |(revision, outcome)| KvResult::Done { revision, outcome };
         result.map_or_else(KvResult::Refused, done).to_bytes()
-    }
-
-    fn is_cheap(&self, operation: &[u8], data: &Snapshot<'_>, max_bytes: usize) -> bool {
-        match checked(operation) {
-            Ok(KvOperation::Revision | KvOperation::Size) => true,
-            Ok(KvOperation::Do(Action::Range(range))) if range.keys.is_single() => {
-                history::is_latest(data, &range.keys.from, range.revision, max_bytes)
-            }
-            _ => false,
-        }
     }
 
     fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
@@ -89,7 +87,8 @@ impl RawService for KeyValue {
     }
 
     fn is_renewal(&self, operation: &[u8]) -> bool {
-        matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))
+        operation.len() == RENEWAL_BYTES
+            && matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))
     }
 
     fn statistics(&self, data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {
@@ -104,11 +103,11 @@ impl RawService for KeyValue {
     }
 
     fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
-        match checked(operation).ok()? {
-            KvOperation::Watch(watch) => {
-                history::must_wait(data, &watch).then(|| history::awaited(&watch))
+        match counted(operation, data).ok()? {
+            KvOperation::Watch(watch) => history::awaited(data, &watch),
+            KvOperation::Do(Action::Range(range)) => {
+                history::awaited_revision(data, range.revision)
             }
-            KvOperation::Do(Action::Range(range)) => history::next_revision(data, range.revision),
             _ => None,
         }
     }
@@ -118,21 +117,28 @@ impl RawService for KeyValue {
         let before = Summary::of(&data.snapshot());
         let mut summary = before;
         let written = end_lease(timer, &mut summary, context, data);
-        history::remove_old_changes(data, &mut summary, context, written);
+        data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, written));
         history::save(data, &before, &summary);
     }
 
     fn refusal(&self, denial: Denial) -> Vec<u8> {
-        KvResult::Refused(KvRefusal::Denied(denial)).to_bytes()
+        let refusal = match denial {
+            Denial::TooMuchWork => KvRefusal::TooMuch,
+            denial => KvRefusal::Denied(denial),
+        };
+        KvResult::Refused(refusal).to_bytes()
     }
 }
 
 /// The keys for which the proof of a query is complete. None if the query cannot be proved.
 fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
     let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
+    // The data may be a replica's unverified claim, and there is no meter. So no history may be read.
+    if !range.is_provable() {
+        return None;
+    }
     let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
-    let keys = evaluate::proved_keys(&range, outcome.ok()?);
-    range.is_provable().then_some(keys)
+    Some(evaluate::proved_keys(&range, outcome.ok()?))
 }
 
 /// The keys for which the proof of a query is complete, and all their items, whatever the query returns
@@ -150,6 +156,15 @@ fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
     Ok(operation)
 }
 
+/// Like [`checked`], and counts that work.
+fn counted(bytes: &[u8], data: &Snapshot<'_>) -> Result<KvOperation, KvRefusal> {
+    let operation = KvOperation::from_bytes(bytes).map_err(|_| KvRefusal::Unreadable);
+    let parts =
+        operation.as_ref().map_or(bytes.len() / BYTES_PER_MALFORMED_PART, KvOperation::count_parts);
+    data.count(ITEM.times(parts as u64));
+    operation.and_then(|operation| operation.check().map(|()| operation))
+}
+
 /// Answers a query, with the latest revision if it asks for that.
 fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome), KvRefusal> {
     if !operation.is_read() {
@@ -165,7 +180,7 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome
         KvOperation::Do(action) => evaluation.act(action),
         KvOperation::Txn(blocks) => evaluation.transaction(blocks),
         KvOperation::Watch(watch) => {
-            let found = history::events(data, watch, u64::MAX);
+            let found = history::events(data, watch);
             data.ignore_changes();
             found
         }
@@ -208,7 +223,7 @@ fn apply(
         }
     };
     // Others may have made these changes. So this client does not pay for their removal.
-    data.without_charge(|data| history::remove_old_changes(data, &mut summary, context, bytes));
+    data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, bytes));
     history::save(data, &before, &summary);
     let done = |outcome| KvResult::Done { revision: summary.revision, outcome };
     outcome.map_or_else(KvResult::Refused, done)
@@ -216,16 +231,11 @@ fn apply(
 
 /// Deletes a lease and its keys, in one revision. Returns the bytes that this adds to the history.
 fn end_lease(id: u64, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
-    let view = data.snapshot();
-    let mut evaluation = Evaluation::new(&view, Some(context), summary.revision + 1);
-    for key in lease::keys_of(&view, id) {
-        // The limits of an operation must not keep a lease alive.
-        let _ = evaluation.act(&Action::delete(&key));
-    }
-    let changes = evaluation.into_changes();
-    let written = history::write(data, summary, &changes.records, &changes.bytes);
+    // The weight of the lease limits this work. The cap must not keep a lease alive.
+    data.lift_cap();
+    let keys = lease::keys_of(&data.snapshot(), id);
     lease::remove(data, summary, id);
-    written
+    history::delete_all(data, summary, &keys, context.client)
 }
 
 fn evaluate(
@@ -240,7 +250,7 @@ fn evaluate(
         KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
         KvOperation::Revision | KvOperation::Lease(_) => KvOutcome::Revision,
         KvOperation::Size => summary.size(),
-        KvOperation::Watch(watch) => history::events(view, watch, history::MAX_WORK)?,
+        KvOperation::Watch(watch) => history::events(view, watch)?,
         KvOperation::Compact(revision) => {
             if *revision <= summary.first {
                 return Err(KvRefusal::Compacted);

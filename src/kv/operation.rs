@@ -417,16 +417,14 @@ pub enum KvRefusal {
     /// A client without write access asked for a lease.
     #[error("a read-only client cannot have leases: ask for write access to the keys of the lease")]
     ReadOnly,
-    /// The history of this revision was deleted, or a key has changed too often since the revision.
-    #[error(
-        "the history of this revision was deleted, or a key has changed too often since: read the \
-         current keys"
-    )]
+    /// The history of this revision was deleted.
+    #[error("the history of this revision was deleted: read the current keys")]
     Compacted,
     /// The revision does not exist yet.
     #[error("this revision does not exist yet")]
     Future,
-    /// The operation reads or changes too much at once.
+    /// The operation reads or changes too much at once, or a lease would have too many keys. For a read at an
+    /// earlier revision or a watch, the keys may have changed too often since.
     #[error("the operation reads or changes too much: split it")]
     TooMuch,
     /// The data would exceed the limit of the cluster.
@@ -576,6 +574,12 @@ impl KvOperation {
     fn compares(&self) -> impl Iterator<Item = &Compare> {
         let blocks = if let KvOperation::Txn(blocks) = self { &blocks[..] } else { &[][..] };
         blocks.iter().flat_map(|block| &block.compares)
+    }
+
+    /// The number of its blocks, comparisons and actions.
+    pub(super) fn count_parts(&self) -> usize {
+        let blocks = if let KvOperation::Txn(blocks) = self { blocks.len() } else { 0 };
+        blocks + self.compares().count() + self.actions().count()
     }
 
     /// The keys that the operation may read and write.

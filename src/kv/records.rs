@@ -4,7 +4,7 @@ use super::operation::{Item, KvOutcome, KvRefusal};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, Snapshot};
+use quorate_state::data::{Data, Snapshot, Value};
 use quorate_state::namespace::key_in;
 
 pub(super) const SUMMARY: u8 = 0x00;
@@ -31,7 +31,7 @@ impl Summary {
     /// Reads the summary.
     pub fn of(view: &Snapshot<'_>) -> Summary {
         let stored = view.get(&[SUMMARY]);
-        let summary = stored.and_then(|entry| wire::decode(&entry.value, wire::MAX_BYTES).ok());
+        let summary = stored.and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
         summary.unwrap_or(Summary {
             revision: 1,
             first: 0,
@@ -42,7 +42,8 @@ impl Summary {
         })
     }
 
-    pub(super) fn add_history(&mut self, bytes: u64) {
+    pub(super) fn add_history(&mut self, data: &Data<'_>, bytes: u64) {
+        data.count_history(bytes);
         self.history_bytes += bytes;
         self.unmarked_bytes += bytes;
     }
@@ -66,7 +67,7 @@ impl Summary {
 }
 
 /// A key's value and history. In the state, its fields have fixed places, and the value follows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// The revision at which the key was created.
     pub created: u64,
@@ -80,17 +81,35 @@ pub struct Record<'a> {
     pub lease: u64,
     /// The client that wrote the key last.
     pub owner: ClientId,
-    pub value: &'a [u8],
+    pub value: Value<'a>,
 }
 
 /// Bytes of a record before its value.
 const RECORD_BYTES: usize = 40;
 
 impl<'a> Record<'a> {
+    /// The record of a key that does not exist.
+    pub(super) const NOTHING: Record<'a> = Record {
+        created: 0,
+        modified: 0,
+        index: 0,
+        version: 0,
+        lease: 0,
+        owner: ClientId(0),
+        value: Value::uncounted(&[]),
+    };
+
+    /// Decodes a record that was counted when it was written or replaced.
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> Record<'a> {
+        Record::of(Value::uncounted(bytes))
+    }
+
     /// Decodes a record of the state. A damaged one is read as some other record: the replica must notice
     /// the damage at the next checkpoint, and not stop before.
-    pub(super) fn from_bytes(bytes: &'a [u8]) -> Record<'a> {
-        let (head, value) = bytes.split_at_checked(RECORD_BYTES).unwrap_or((&[0; 40], bytes));
+    pub(super) fn of(stored: Value<'a>) -> Record<'a> {
+        let has_head = stored.len() >= RECORD_BYTES;
+        let (head, value) = stored.read_head(if has_head { RECORD_BYTES } else { 0 });
+        let head: &[u8; RECORD_BYTES] = head.try_into().unwrap_or(&[0; RECORD_BYTES]);
         let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
         let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
         Record {
@@ -111,13 +130,13 @@ impl<'a> Record<'a> {
         }
         bytes.extend(self.index.to_le_bytes());
         bytes.extend(self.owner.0.to_le_bytes());
-        bytes.extend(self.value);
+        bytes.extend(self.value.read());
         bytes.into()
     }
 
     /// The record with its key.
     pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
-        let value = if has_value { self.value.into() } else { Blob::default() };
+        let value = if has_value { self.value.read().into() } else { Blob::default() };
         let Record { created, modified, version, lease, .. } = *self;
         Item { key: key.into(), value, created, modified, version, lease }
     }
@@ -145,7 +164,7 @@ impl Usage {
 /// The usage of a client.
 pub(super) fn usage(view: &Snapshot<'_>, client: ClientId) -> Usage {
     let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
-    stored.and_then(|entry| wire::decode(&entry.value, 16).ok()).unwrap_or_default()
+    stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
 }
 
 /// Changes the usage of a client.

@@ -1,5 +1,7 @@
 //! Tests of the store alone, against a model, and in a state.
 
+mod work;
+
 use super::*;
 use crate::model::Store as Model;
 use crate::random_operations as operations;
@@ -8,6 +10,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::random::Random;
 use quorate_core::types::{ProcessId, RequestNumber, Seq, SessionId, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
+use quorate_state::work::{CAP, Meter, Work};
 use quorate_state::{
     ExecutionOutcome, Kept, Limits, Moment, RequestRef, Space, State, Tree, answer_from_proof,
 };
@@ -32,10 +35,16 @@ impl Solo {
     }
 
     fn run(&mut self, operation: &KvOperation) -> KvResult {
+        self.run_within(CAP, operation).unwrap_or(refused(KvRefusal::TooMuch))
+    }
+
+    fn run_within(&mut self, cap: Work, operation: &KvOperation) -> Option<KvResult> {
         self.seq += 1;
-        let mut data = Data::new(&mut self.tree, Seq(self.seq));
-        let result = KeyValue.apply(&self.context, &operation.to_bytes(), &mut data);
-        KvResult::from_bytes(&result).expect("a valid result")
+        let (changes, meter) = (&mut Vec::new(), Meter::new(cap));
+        let mut data = Data::new(&mut self.tree, changes, &meter, Seq(self.seq), CLIENT);
+        let result =
+            data.attempt(|data| KeyValue.apply(&self.context, &operation.to_bytes(), data))?;
+        Some(KvResult::from_bytes(&result).expect("a valid result"))
     }
 
     fn put(&mut self, key: &str, value: &str) -> KvResult {
@@ -161,17 +170,6 @@ fn key_can_be_read_at_each_revision() {
 }
 
 #[test]
-fn revision_before_too_many_changes_of_a_key_counts_as_compacted() {
-    let mut store = Solo::new();
-    store.context.space.history = 64 << 20;
-    (0..10_002).for_each(|_| drop(store.put("busy", "")));
-    for read in [KvOperation::Do(all_at(2)), watch_after(1)] {
-        assert_eq!(store.query(&read), refused(KvRefusal::Compacted));
-    }
-    assert_eq!(store.query(&get_at("busy", 9)).items().len(), 1);
-}
-
-#[test]
 fn compacted_history_is_removed_and_cannot_be_read() {
     let mut store = Solo::new();
     for round in 0..50 {
@@ -252,26 +250,24 @@ fn long_range_is_read_in_pages() {
     assert_eq!(pages, 3);
 }
 
-/// The counts use up all but 100 of the keys that an operation may read.
 #[test]
-fn filtered_range_ends_its_page_at_the_read_limit() {
+fn filtered_range_ends_its_page_after_many_keys() {
     let mut store = Solo::new();
-    (0..900).for_each(|key| drop(store.put(&format!("{key:03}"), "")));
-    let all = Range::of(KeyRange::all());
-    let filter = Some(Filter { modified: (901, u64::MAX), created: (0, u64::MAX) });
-    let read = |counts_all| {
-        let mut actions =
-            vec![Action::Range(Range { content: Content::Count, ..all.clone() }); 111];
-        actions.push(Action::Range(Range { filter, counts_all, ..all.clone() }));
-        store.query(&KvOperation::Txn(vec![always(&actions)].into()))
-    };
-    let result = read(false);
-    let KvResult::Done { outcome: KvOutcome::Txn(blocks), .. } = result else {
-        panic!("{result:?}")
-    };
-    let page = KvOutcome::Range { items: List::default(), count: 0, next: Some("100".into()) };
-    assert_eq!(blocks[0].outcomes.last(), Some(&page));
-    assert_eq!(read(true), refused(KvRefusal::TooMuch), "a total count cannot be paged");
+    let record = records::Record { version: 1, ..records::Record::NOTHING }.to_bytes();
+    for key in 0..=50_000_u16 {
+        store.tree.put(&entry_key(&key.to_be_bytes()), record.clone(), Seq(1));
+    }
+    let filter = Some(Filter { modified: (1, u64::MAX), created: (0, u64::MAX) });
+    for (counts_all, count, next) in
+        [(false, 0, Some(50_000_u16.to_be_bytes()[..].into())), (true, 50_001, None)]
+    {
+        let range = Range { filter, counts_all, ..Range::of(KeyRange::all()) };
+        let outcome = KvOutcome::Range { items: List::default(), count, next };
+        assert_eq!(
+            store.query(&KvOperation::Do(Action::Range(range))),
+            KvResult::Done { revision: 0, outcome }
+        );
+    }
 }
 
 /// Each action skips the keys that an earlier one has deleted.
@@ -283,30 +279,10 @@ fn transaction_cannot_pass_over_its_changes_again_and_again() {
     let all = KeyRange::all();
     let delete = Action::Delete(Delete { keys: all.clone(), returns_previous: false });
     for next in [delete.clone(), Action::Range(Range::of(all))] {
-        let then = [delete.clone()].into_iter().chain(vec![next; 50]).collect();
+        let then = [delete.clone()].into_iter().chain(vec![next; 127]).collect();
         let transaction = KvOperation::Txn(vec![Block { then, ..Block::default() }].into());
         assert_eq!(store.run(&transaction), refused(KvRefusal::TooMuch));
     }
-}
-
-#[test]
-fn result_has_room_for_keys_of_large_lease() {
-    let mut store = Solo::new();
-    store.context.space.data = 8 << 20;
-    store.run(&KvOperation::Lease(LeaseOperation::Grant(7, MIN_TTL)));
-    for key in 0..2_000 {
-        let key = format!("{key:0>900}");
-        let (key, value) = (key.as_bytes().into(), Some(Blob::default()));
-        let put = Put { key, value, lease: Some(7), returns_previous: false };
-        assert!(matches!(store.run(&KvOperation::Do(Action::Put(put))), KvResult::Done { .. }));
-    }
-    let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
-    assert!(revoked.to_bytes().len() <= MAX_PAGE_BYTES + 100);
-    let KvResult::Done { outcome: KvOutcome::Lease { keys, .. }, .. } = revoked else {
-        panic!("{revoked:?}")
-    };
-    assert!(keys.len() > 1_000);
-    assert_eq!(store.summary().data_bytes, 0);
 }
 
 /// An answer has room for one large value, and may end within a revision.
@@ -584,12 +560,12 @@ fn values_of_a_lease_are_limited() {
         store.run(&KvOperation::Do(Action::Put(put)))
     };
     let is_done = |result: KvResult| matches!(result, KvResult::Done { .. });
-    assert!((0..66).all(|key| is_done(write(key, 1, Some(7)))));
-    assert!((0..64).all(|key| is_done(write(key, MAX_VALUE_BYTES, None))));
-    assert_eq!(write(64, MAX_VALUE_BYTES, None), refused(KvRefusal::TooMuch));
-    assert_eq!(write(65, MAX_VALUE_BYTES, Some(7)), refused(KvRefusal::TooMuch));
+    assert!((0..49).all(|key| is_done(write(key, 1, Some(7)))));
+    assert!((0..47).all(|key| is_done(write(key, MAX_VALUE_BYTES, None))));
+    assert_eq!(write(47, MAX_VALUE_BYTES, None), refused(KvRefusal::TooMuch));
+    assert_eq!(write(48, MAX_VALUE_BYTES, Some(7)), refused(KvRefusal::TooMuch));
     assert!(is_done(write(0, 1, None)));
-    assert!(is_done(write(64, MAX_VALUE_BYTES, None)));
+    assert!(is_done(write(47, MAX_VALUE_BYTES, None)));
 }
 
 /// A client with few rights takes the number of another client's lease that has ended.

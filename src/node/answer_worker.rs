@@ -5,7 +5,7 @@
 //! makes one answer at a time and charges its cost to the recipient's budget. A recipient that is
 //! over its budget, or reads too slowly, waits while the others are served.
 
-use super::budget::{Budgets, cost_of_message};
+use super::budget::{Budgets, cost_of_message, measure};
 use super::event::party_of;
 use super::interceptor::Interceptor;
 use super::outboxes::Outboxes;
@@ -83,12 +83,15 @@ impl Worker {
             }
             let mut sent = 0;
             let mut send = |message| sent += self.outboxes.send(message);
-            self.budgets.measure(party_of(to).into(), || {
-                for message in answer.make() {
+            let (work, time) = measure(|| {
+                let (work, messages) = answer.make_counted();
+                for message in messages {
                     self.interceptor.on_send(message, &mut send);
                 }
+                work
             });
-            self.budgets.charge(party_of(to).into(), cost_of_message(sent));
+            self.budgets
+                .charge(party_of(to).into(), time.plus(cost_of_message(sent)).max(work.time()));
         }
     }
 

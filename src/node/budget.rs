@@ -25,17 +25,15 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, RateLimit, Span};
 use quorate_message::ActiveEpoch;
 use quorate_net::Party;
+use quorate_state::work::CLIENT_SHARE;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-/// A replica may use one fourth of a processor.
+/// A replica may use one fourth of a processor. The requests that it relays have the share of a client.
 const REPLICA_SHARE: u64 = 4;
-
-/// A client may use one eighth of a processor; so may the requests that one replica relays.
-const CLIENT_SHARE: u64 = 8;
 
 /// Extra processor time for one sender, each time the event loop becomes idle.
 const IDLE_GRANT: Span = Span::microseconds(500);
@@ -173,9 +171,8 @@ impl Budgets {
 
     /// Runs some work on this thread, and charges a sender for the processor time.
     pub(super) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
-        let before = processor_time();
-        let done = work();
-        self.charge(source, processor_time().minus(before));
+        let (done, time) = measure(work);
+        self.charge(source, time);
         done
     }
 
@@ -264,6 +261,12 @@ fn regain_factor(source: Source) -> u64 {
         Source::Relayed(_) | Source::Client(_) => CLIENT_SHARE,
         Source::Forwarded(_) => 2 * CLIENT_SHARE,
     }
+}
+
+/// Runs some work on this thread, and returns its result with its processor time.
+pub(super) fn measure<T>(work: impl FnOnce() -> T) -> (T, Span) {
+    let before = processor_time();
+    (work(), processor_time().minus(before))
 }
 
 /// Processor time used by this thread. It does not include pauses, nor the time of other processes.

@@ -42,9 +42,6 @@ const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Minimum time between two updates of the published status.
 const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
 
-/// Processor time that a client pays when its question needs a search in the history.
-const SEARCH_COST: Span = Span::microseconds(100);
-
 /// Processor time that a client pays for each operation beyond twice its window (LI-6). Every replica must
 /// execute or refuse the operation.
 const EXCESS_OPERATION_COST: Span = Span::microseconds(16);
@@ -437,8 +434,8 @@ impl EventLoop {
         if matches!(notice, Notice::Entered(_)) {
             self.publish_due = now;
         }
-        if let Notice::Searched(client) = notice {
-            self.budgets.charge(Source::Client(*client), SEARCH_COST);
+        if let Notice::Worked(client, time) = notice {
+            self.budgets.charge(Source::Client(*client), *time);
         }
         if let Notice::ExceededWindow(client, operations) = notice {
             self.budgets.charge(Source::Client(*client), EXCESS_OPERATION_COST.times(*operations));

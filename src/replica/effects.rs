@@ -12,7 +12,7 @@ use crate::serve::deferred::DeferredAnswer;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Timestamp, View,
+    ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
 };
 use quorate_message::{
     Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, NewView,
@@ -165,8 +165,8 @@ pub struct Compaction {
 pub enum Notice {
     /// A message was rejected for this reason.
     Rejected(Option<ReplicaId>, Reject),
-    /// This replica has searched the history for a client that waits for a change.
-    Searched(ClientId),
+    /// A client's query took this much more work in this step than a plain read (LI-2).
+    Worked(ClientId, Span),
     /// A client has sent this number of operations, while more than twice its window waits.
     ExceededWindow(ClientId, u64),
     /// A batch was decided in this view.

@@ -32,6 +32,11 @@
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
+#[cfg(panic = "abort")]
+compile_error!(
+    "a replica stops expensive operations by unwinding: build it with panic = \"unwind\""
+);
+
 mod agreement;
 mod effects;
 mod epoch;

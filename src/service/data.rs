@@ -1,8 +1,6 @@
 //! A service's keys and values.
 
 use crate::{KeyRange, MAX_KEY_BYTES, ServiceError, Touched, codec};
-use quorate_core::types::Span;
-use quorate_core::wire::Blob;
 use quorate_state::{self as raw, Right, Rights};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -67,7 +65,7 @@ impl<'a> Snapshot<'a> {
     /// The value of a key.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Option<T> {
         let is_allowed = self.guard.allows(Touched::read(KeyRange::single(key.as_ref())));
-        self.decode(&self.raw().get(key.as_ref()).filter(|_| is_allowed)?.value)
+        self.decode(self.raw().get(key.as_ref()).filter(|_| is_allowed)?)
     }
 
     /// The keys and values in a range, in the order of the keys.
@@ -79,7 +77,7 @@ impl<'a> Snapshot<'a> {
         self.raw()
             .range(keys)
             .take_while(move |_| is_allowed)
-            .map_while(|(key, entry)| Some((key, self.decode(&entry.value)?)))
+            .map_while(|(key, value)| Some((key, self.decode(value)?)))
     }
 
     fn raw(&self) -> &raw::Snapshot<'a> {
@@ -89,9 +87,9 @@ impl<'a> Snapshot<'a> {
         }
     }
 
-    fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Option<T> {
-        self.raw().count_bytes(bytes.len());
-        let value = codec::decode(bytes);
+    fn decode<T: DeserializeOwned>(&self, stored: raw::Value<'_>) -> Option<T> {
+        self.raw().count(raw::work::ITEM);
+        let value = codec::decode(stored.read());
         if value.is_none() {
             self.guard.fail(ServiceError::UnreadableValue);
         }
@@ -104,17 +102,12 @@ impl<'a> Snapshot<'a> {
 /// Changes are visible immediately. If the operation fails, all of them are rolled back.
 pub struct Data<'a> {
     raw: raw::Data<'a>,
-    /// The previous values of the changed keys, oldest first.
-    undo: Vec<(Blob, Option<Blob>)>,
-    /// Timers to start, or to stop, if the operation succeeds.
-    timers: Vec<(u64, Option<Span>)>,
     guard: Guard,
 }
 
 impl<'a> Data<'a> {
     pub(crate) fn new(raw: &'a mut raw::Data<'_>, declared: Vec<Touched>) -> Data<'a> {
-        let (undo, timers) = (Vec::new(), Vec::new());
-        Data { raw: raw.reborrow(), undo, timers, guard: Guard::new(declared) }
+        Data { raw: raw.reborrow(), guard: Guard::new(declared) }
     }
 
     /// The value of a key, as in [`Snapshot::get`].
@@ -148,50 +141,35 @@ impl<'a> Data<'a> {
         if !self.guard.allows(Touched::written(KeyRange::single(key))) {
             return Err(ServiceError::UndeclaredKey);
         }
-        let previous = self.raw.put(key, codec::encode_readable(value)?);
-        self.undo.push((key.into(), previous.map(|entry| entry.value)));
+        self.raw.put(key, codec::encode_readable(value)?);
         Ok(())
     }
 
     /// Deletes a key, if it exists.
     pub fn remove(&mut self, key: impl AsRef<[u8]>) {
-        if self.guard.allows(Touched::written(KeyRange::single(key.as_ref())))
-            && let Some(previous) = self.raw.remove(key.as_ref())
-        {
-            self.undo.push((key.as_ref().into(), Some(previous)));
+        if self.guard.allows(Touched::written(KeyRange::single(key.as_ref()))) {
+            self.raw.remove(key.as_ref());
         }
     }
 
     /// Starts or restarts the timer with this number.
     ///
     /// [`Service::timer_expired`](crate::Service::timer_expired) is never called before the duration has
-    /// passed, but may be called seconds later.
+    /// passed, but may be called seconds later. The client that first started the timer pays for that call.
     pub fn start_timer(&mut self, timer: u64, duration: Duration) {
-        self.timers.push((timer, Some(duration.into())));
+        self.raw.start_timer(timer, duration.into());
     }
 
     /// Stops a timer, if it runs.
     pub fn stop_timer(&mut self, timer: u64) {
-        self.timers.push((timer, None));
+        self.raw.stop_timer(timer);
     }
 
     /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them back.
     pub(crate) fn finish(self, should_commit: bool) -> Result<(), ServiceError> {
-        let Data { mut raw, undo, timers, guard: Guard { failure, .. } } = self;
-        if should_commit && failure.get().is_none() {
-            for (timer, span) in timers {
-                match span {
-                    Some(span) => raw.start_timer(timer, span),
-                    None => raw.stop_timer(timer),
-                }
-            }
-        } else {
-            for (key, previous) in undo.into_iter().rev() {
-                match previous {
-                    Some(value) => drop(raw.put(&key, value)),
-                    None => drop(raw.remove(&key)),
-                }
-            }
+        let Data { mut raw, guard: Guard { failure, .. } } = self;
+        if !should_commit || failure.get().is_some() {
+            raw.roll_back();
         }
         failure.into_inner().map_or(Ok(()), Err)
     }

@@ -88,6 +88,7 @@ impl<S: Service> Harness<S> {
     }
 
     fn next_batch(&mut self) -> Moment {
+        self.state.take_changed_keys();
         let seq = Seq(self.times.len() as u64);
         self.times.push(self.now);
         Moment { seq, time: self.now }

@@ -27,9 +27,13 @@ pub struct Context {
 ///   state outside [`Data`].
 /// - **Never panic.** Clients may send any value of your types, and a panic stops every replica. Use
 ///   checked arithmetic.
+/// - **Let accesses unwind.** A request that reads or writes too much is stopped by unwinding, and fails with
+///   [`Denial::TooMuchWork`](crate::Denial::TooMuchWork). Do not catch panics, and do not access the data in a
+///   destructor.
 /// - **Keep results stable.** Results and errors are part of the replicated state, and old and new code
 ///   run side by side during an upgrade. Return enums, not messages. To change the behaviour, store a
-///   version in the data, and let an operation raise it after all replicas are upgraded.
+///   version in the data, and let an operation raise it after all replicas are upgraded. The same holds for the
+///   keys that you access, because replicas must count the same work.
 /// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
 /// - **Box large variants** in the lists of operations and queries. One byte of a request can become one
 ///   list element in memory.
@@ -80,5 +84,7 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// Called when a timer of [`Data::start_timer`] expires, with the agreed time since the Unix epoch.
+    ///
+    /// If it reads or writes too much, its changes are rolled back, and it is not called again.
     fn timer_expired(&self, _timer: u64, _time: Duration, _data: &mut Data<'_>) {}
 }

@@ -4,8 +4,8 @@
 use super::denial::Denial;
 use super::namespace::{SYSTEM, key_in};
 use super::rights::{MAX_RANGES, Rights, Touched};
-use super::sessions::Sessions;
 use super::tree::{KeyRange, Tree};
+use super::work::{ITEM, Meter, Work};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, MAX_CLIENTS, Seq, Span, Timestamp};
@@ -18,9 +18,8 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The clients that only administrators can add, after managers have added all others.
 const RESERVED_CLIENTS: usize = 1_000;
 
-/// How far a client may be ahead of its rate when it renews a lease. So it can do that while a faulty primary
-/// holds up the agreed time.
-const MAX_AHEAD_FOR_RENEWALS: Span = Span::seconds(60);
+/// The price of comparing the keys of an operation with one range of the client's rights.
+const RIGHT: Work = Work(10);
 
 /// The prefix of the clients' entries.
 const CLIENTS: &[u8] = b"service/client/";
@@ -71,11 +70,19 @@ impl ClientRecord {
     }
 
     /// Requires the rights to all keys that an operation touches.
-    pub fn require(&self, touched: impl FnOnce() -> Vec<Touched>) -> Result<(), Denial> {
+    pub(super) fn require(
+        &self,
+        meter: &Meter,
+        touched: impl FnOnce() -> Vec<Touched>,
+    ) -> Result<(), Denial> {
         if self.rights.are_unlimited() {
             return Ok(());
         }
-        match touched().into_iter().find(|touched| !self.rights.allow(touched)) {
+        let touched = touched();
+        meter.count(
+            ITEM.plus(RIGHT.times(self.rights.keys.len() as u64)).times(touched.len() as u64),
+        );
+        match touched.into_iter().find(|touched| !self.rights.allow(touched)) {
             None => Ok(()),
             Some(Touched { keys, is_written }) => {
                 Err(Denial::Forbidden { keys, is_write: is_written })
@@ -86,20 +93,6 @@ impl ClientRecord {
     /// Whether a request that this key signed is the client's.
     pub fn signs_with(&self, key: &PublicKey, time: Timestamp) -> bool {
         self.keys.iter().any(|keys| keys.signing == *key && keys.are_valid(time))
-    }
-}
-
-/// Requires that a client does not exceed its maximum rate (CM-8).
-pub(super) fn require_rate(
-    sessions: &Sessions,
-    time: Timestamp,
-    is_renewal: impl FnOnce() -> bool,
-) -> Result<(), Denial> {
-    match sessions.require_paid(time) {
-        Err(retry_after) if retry_after > MAX_AHEAD_FOR_RENEWALS || !is_renewal() => {
-            Err(Denial::RateLimited { retry_after })
-        }
-        _ => Ok(()),
     }
 }
 
@@ -182,8 +175,8 @@ pub(super) fn last_change(tree: &Tree) -> Seq {
 /// A read-only operation that begins with these bytes asks for clients.
 const QUESTION: &[u8; 16] = b"quorate1 clients";
 
-/// Bytes after which an answer lists no more clients.
-const ENOUGH_BYTES: usize = 64 << 10;
+/// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put (WK-2).
+const ENOUGH_BYTES: usize = 8 << 10;
 
 /// Maximum keys of a client: the present ones, and former ones that are still valid.
 const MAX_KEYS: usize = 4;
@@ -321,8 +314,10 @@ impl<'a> Clients<'a> {
                 (*client, ClientRecord { rights: rights.clone(), ..self.present(*client)? })
             }
             ClientChange::Revoke(client) => {
-                let ClientRecord { name, .. } = self.present(*client)?;
-                (*client, ClientRecord { name, is_revoked: true, ..ClientRecord::default() })
+                let ClientRecord { name, rights, .. } = self.present(*client)?;
+                // The quota still slows down the expiry of its leases (WK-3).
+                let rights = Rights { max_bytes: rights.max_bytes, ..Rights::default() };
+                (*client, ClientRecord { name, keys: List::default(), rights, is_revoked: true })
             }
         };
         if !record.rights.are_valid() {
@@ -357,5 +352,22 @@ impl<'a> Clients<'a> {
 
     pub(super) fn into_changed(self) -> BTreeMap<ClientId, ClientRecord> {
         self.changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// WK-3
+    #[test]
+    fn revoked_client_keeps_only_its_quota() {
+        let (mut tree, client) = (Tree::new(), ClientId(0));
+        let quota = Rights { max_bytes: Some(9), ..Rights::default() };
+        let rights = Rights { is_manager: true, ..quota.clone() };
+        put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
+        let mut clients = Clients::new(&tree, Timestamp(0));
+        assert_eq!(clients.apply(&ClientChange::Revoke(client), true), Ok(()));
+        assert_eq!(clients.get(client).map(|record| record.rights), Some(quota));
     }
 }

@@ -2,18 +2,18 @@
 //!
 //! The first byte of a key in the tree tells whether it belongs to the system, the sessions or the
 //! service. Services see only their own keys, without that byte: through [`Data`] when they apply
-//! an operation, and through [`Snapshot`] when they answer a query.
+//! an operation, and through [`Snapshot`] when they answer a query. Both count their work (WK-1).
 
 use super::namespace::{DATA, key_in};
-use super::timers;
-use super::tree::{Entry, KeyRange, Tree};
-use quorate_core::types::{Seq, Span};
-use quorate_core::wire::Blob;
+use super::timers::{self, Timer};
+use super::tree::{Entries, KeyRange, Tree, Walk};
+use super::work::{self, CAP, FETCH, KEY_BYTE, Meter, READ, WRITE, Work};
+use quorate_core::types::{ClientId, Seq, Span};
+use quorate_core::wire::{self, Blob};
 use std::cell::Cell;
-use std::rc::Rc;
 
-/// Bytes of a written or compared value that take as long as another entry.
-const BYTES_PER_ENTRY: u64 = 1 << 10;
+/// The price of changing a timer. It is fixed, because timers lie among the system's entries.
+const TIMER: Work = WRITE.times(5);
 
 /// Maximum bytes of a service's key. The tree's limit also covers the first byte.
 pub const MAX_KEY_BYTES: usize = 1_023;
@@ -33,40 +33,82 @@ pub fn data_range(range: &KeyRange) -> KeyRange {
     KeyRange { from: from.into(), until: Some(until.into()) }
 }
 
-/// Read-only access to the service's data. It records when the data that was read last changed.
+/// A stored value. Its length is free, and its bytes count when they are read.
+#[derive(Clone, Copy, Debug)]
+pub struct Value<'a> {
+    bytes: &'a [u8],
+    meter: Option<&'a Meter>,
+}
+
+impl<'a> Value<'a> {
+    /// Bytes that were counted already, such as those of the operation.
+    pub const fn uncounted(bytes: &'a [u8]) -> Value<'a> {
+        Value { bytes, meter: None }
+    }
+
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    pub fn read(self) -> &'a [u8] {
+        if let Some(meter) = self.meter {
+            meter.count(FETCH);
+            meter.count_bytes(self.len());
+        }
+        self.bytes
+    }
+
+    /// Reads at most `count` bytes from the beginning. Returns them with the unread rest.
+    pub fn read_head(self, count: usize) -> (&'a [u8], Value<'a>) {
+        let (head, rest) = self.bytes.split_at(count.min(self.len()));
+        (Value { bytes: head, ..self }.read(), Value { bytes: rest, ..self })
+    }
+}
+
+/// Read-only access to the service's data. For a query, it records when the data that was read last changed.
 pub struct Snapshot<'a> {
     tree: &'a Tree,
+    meter: Option<&'a Meter>,
+    is_query: bool,
     changed: Cell<Seq>,
-    /// Counts the entries that were read.
-    work: Rc<Cell<u64>>,
 }
 
 impl<'a> Snapshot<'a> {
-    /// A snapshot of the service's data in this tree.
-    pub fn new(tree: &'a Tree) -> Snapshot<'a> {
-        Snapshot { tree, changed: Cell::new(Seq::GENESIS), work: Rc::default() }
-    }
-
-    /// The value of a key, with the sequence number at which it was written.
-    pub fn get(&self, key: &[u8]) -> Option<&'a Entry> {
-        let key = data_key(key);
-        let found = self.tree.get(&key);
-        count(&self.work);
-        self.note(match found {
-            Some(entry) => entry.changed,
-            None => self.tree.last_change(&KeyRange::single(&key)),
-        });
-        found
-    }
-
-    /// The entries of a range in the order of their keys.
+    /// A snapshot of the service's data in this tree, without a meter.
     ///
-    /// Only the entries taken from the iterator count as read, and one for the search.
+    /// Clients verify proofs on such a snapshot of a smaller tree. So a provable answer must not depend on the
+    /// counted work.
+    pub fn new(tree: &'a Tree) -> Snapshot<'a> {
+        Snapshot { tree, meter: None, is_query: true, changed: Cell::new(Seq::GENESIS) }
+    }
+
+    pub(super) fn metered(tree: &'a Tree, meter: &'a Meter) -> Snapshot<'a> {
+        Snapshot { meter: Some(meter), ..Snapshot::new(tree) }
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &[u8]) -> Option<Value<'a>> {
+        let (key, mut walk) = (data_key(key), Walk::default());
+        let found = self.tree.get_counting(&key, &mut walk);
+        self.count(READ.plus(KEY_BYTE.times(key.len() as u64)).plus(work::of_reading(walk)));
+        match found {
+            Some(entry) => self.note(|| entry.changed),
+            None => self.note(|| self.tree.last_change(&KeyRange::single(&key))),
+        }
+        found.map(|entry| self.counted(&entry.value))
+    }
+
+    /// The keys and values of a range in order. Only those taken from the iterator count as read.
     pub fn range<'v>(
         &'v self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Entry)> + use<'v, 'a> {
-        count(&self.work);
+    ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> + use<'v, 'a> {
+        let bounds = range.from.len() + range.until.as_ref().map_or(0, |until| until.len());
+        self.count(READ.plus(KEY_BYTE.times(bounds as u64)));
         let range = data_range(range);
         let entries = self.tree.range(&range);
         Reading { view: self, entries, range, progress: Progress::Nothing }
@@ -80,16 +122,27 @@ impl<'a> Snapshot<'a> {
         self.changed.get()
     }
 
-    /// Counts bytes that take time beside reading their entry. Returns as how many entries they count.
-    pub fn count_bytes(&self, bytes: usize) -> u64 {
-        let entries = bytes as u64 / BYTES_PER_ENTRY;
-        self.work.set(self.work.get() + entries);
-        entries
+    /// Counts work that the service does besides its accesses.
+    #[inline]
+    pub fn count(&self, work: Work) {
+        if let Some(meter) = self.meter {
+            meter.count(work);
+        }
     }
 
-    /// The number of entries that were read so far.
-    pub fn work(&self) -> u64 {
-        self.work.get()
+    /// Makes bytes of the service's own count like a stored value.
+    pub fn counted<'b>(&self, bytes: &'b [u8]) -> Value<'b>
+    where
+        'a: 'b,
+    {
+        Value { bytes, meter: self.meter }
+    }
+
+    /// Whether work that can continue later should stop, to stay clear of the cap.
+    ///
+    /// A query may first run under a lower cap. That must not change its answer, so it is not used here.
+    pub fn is_half_spent(&self) -> bool {
+        self.meter.is_some_and(|meter| meter.spent().times(2) > CAP)
     }
 
     /// States that later changes cannot affect the answer, because it is about an earlier version.
@@ -97,8 +150,11 @@ impl<'a> Snapshot<'a> {
         self.changed.set(Seq::GENESIS);
     }
 
-    fn note(&self, changed: Seq) {
-        self.changed.set(self.changed.get().max(changed));
+    /// Finding a stamp repeats a counted walk at most, so it does not count.
+    fn note(&self, changed: impl FnOnce() -> Seq) {
+        if self.is_query {
+            self.changed.set(self.changed.get().max(changed()));
+        }
     }
 }
 
@@ -110,120 +166,162 @@ enum Progress<'a> {
 }
 
 /// An iterator over a range. When dropped, it tells the view how far the range was read.
-struct Reading<'v, 'a, I> {
+struct Reading<'v, 'a> {
     view: &'v Snapshot<'a>,
-    entries: I,
+    entries: Entries<'a>,
     range: KeyRange,
     progress: Progress<'a>,
 }
 
-impl<'a, I: Iterator<Item = (&'a [u8], &'a Entry)>> Iterator for Reading<'_, 'a, I> {
-    type Item = (&'a [u8], &'a Entry);
+impl<'a> Iterator for Reading<'_, 'a> {
+    type Item = (&'a [u8], Value<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let Some((key, entry)) = self.entries.next() else {
-            self.progress = Progress::All;
-            return None;
-        };
-        count(&self.view.work);
-        self.progress = Progress::Through(key);
-        Some((&key[1..], entry))
+        let next = self.entries.next();
+        self.progress = next.map_or(Progress::All, |(key, _)| Progress::Through(key));
+        let step = next.map_or(Work(0), |(key, _)| work::step(key));
+        self.view.count(step.plus(work::of_reading(self.entries.take_walk())));
+        next.map(|(key, entry)| (&key[1..], self.view.counted(&entry.value)))
     }
 }
 
-impl<I> Drop for Reading<'_, '_, I> {
+impl Drop for Reading<'_, '_> {
     fn drop(&mut self) {
-        let until = match self.progress {
-            Progress::Nothing => return,
-            Progress::Through(key) => KeyRange::single(key).until,
-            Progress::All => self.range.until.clone(),
-        };
-        let read = KeyRange { from: self.range.from.clone(), until };
-        self.view.note(self.view.tree.last_change(&read));
+        self.view.note(|| {
+            let until = match self.progress {
+                Progress::Nothing => return Seq::GENESIS,
+                Progress::Through(key) => KeyRange::single(key).until,
+                Progress::All => self.range.until.clone(),
+            };
+            self.view.tree.last_change(&KeyRange { from: self.range.from.clone(), until })
+        });
     }
 }
 
-fn count(work: &Cell<u64>) {
-    work.set(work.get() + 1);
+/// A changed key of the tree, with the value that a rollback restores.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub(super) key: Vec<u8>,
+    previous: Option<Blob>,
 }
 
-/// Read and write access to the service's data for one operation.
+/// Read and write access to the service's data for one operation or timer expiry.
 pub struct Data<'a> {
     tree: &'a mut Tree,
+    changes: &'a mut Vec<Change>,
+    /// The number of changes that earlier operations have made.
+    earlier_changes: usize,
+    meter: &'a Meter,
     seq: Seq,
-    /// Counts the entries that were read, changed or removed.
-    work: Rc<Cell<u64>>,
+    /// The client that pays for the timers that are started (WK-3).
+    payer: ClientId,
 }
 
 impl<'a> Data<'a> {
-    /// Access to the service's data in this tree. Writes are marked with `seq`.
-    pub fn new(tree: &'a mut Tree, seq: Seq) -> Data<'a> {
-        Data { tree, seq, work: Rc::default() }
+    /// Access to the service's data in this tree. Writes are marked with `seq`, and appended to `changes`.
+    pub fn new(
+        tree: &'a mut Tree,
+        changes: &'a mut Vec<Change>,
+        meter: &'a Meter,
+        seq: Seq,
+        payer: ClientId,
+    ) -> Data<'a> {
+        Data { tree, earlier_changes: changes.len(), changes, meter, seq, payer }
     }
 
-    /// The value of a key, with the sequence number at which it was written.
-    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        count(&self.work);
-        self.tree.get(&data_key(key))
-    }
-
-    /// The entries of a range in the order of their keys.
-    pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = (&[u8], &Entry)> {
-        self.tree.range(&data_range(range)).map(|(key, entry)| {
-            count(&self.work);
-            (&key[1..], entry)
-        })
-    }
-
-    /// Sets the value of a key, and returns the previous entry.
-    ///
-    /// # Panics
-    /// If the key exceeds [`MAX_KEY_BYTES`]. Services must refuse longer keys from clients.
-    pub fn put(&mut self, key: &[u8], value: impl Into<Blob>) -> Option<Entry> {
-        assert!(key.len() <= MAX_KEY_BYTES, "the service accepted a key of {} bytes", key.len());
-        let value = value.into();
-        self.work.set(self.work.get() + 1 + value.len() as u64 / BYTES_PER_ENTRY);
-        self.tree.put(&data_key(key), value, self.seq)
-    }
-
-    /// Deletes a key, and returns its value.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Blob> {
-        count(&self.work);
-        self.tree.remove(&data_key(key), self.seq)
-    }
-
-    /// Starts a timer, or starts it again. When it has ended, the service is told (TM-1).
-    pub fn start_timer(&mut self, timer: u64, span: Span) {
-        count(&self.work);
-        timers::start(self.tree, timer, span, self.seq);
-    }
-
-    /// Stops a timer.
-    pub fn stop_timer(&mut self, timer: u64) {
-        count(&self.work);
-        timers::stop(self.tree, timer, self.seq);
+    /// Runs the service. If it reaches the meter's cap, rolls back its changes and returns none.
+    pub fn attempt<T>(&mut self, service: impl FnOnce(&mut Data<'a>) -> T) -> Option<T> {
+        let result = self.meter.run(|| service(self));
+        if result.is_none() {
+            self.roll_back();
+        }
+        result
     }
 
     /// Read-only access, which lets `apply` share code with `query`.
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { work: Rc::clone(&self.work), ..Snapshot::new(self.tree) }
+        Snapshot { is_query: false, ..Snapshot::metered(self.tree, self.meter) }
     }
 
-    /// The same access with a shorter lifetime. Its work counts for this operation.
+    /// Sets the value of a key, and returns the previous one.
+    ///
+    /// # Panics
+    /// If the key exceeds [`MAX_KEY_BYTES`]. Services must refuse longer keys from clients.
+    pub fn put(&mut self, key: &[u8], value: impl Into<Blob>) -> Option<Blob> {
+        assert!(key.len() <= MAX_KEY_BYTES, "the service accepted a key of {} bytes", key.len());
+        self.replace(data_key(key), Some(value.into()))
+    }
+
+    /// Deletes a key, and returns its value.
+    pub fn remove(&mut self, key: &[u8]) -> Option<Blob> {
+        self.replace(data_key(key), None)
+    }
+
+    /// Starts a timer, or starts it again. When it has ended, the service is told (TM-1).
+    pub fn start_timer(&mut self, timer: u64, span: Span) {
+        let owner = timers::get(self.tree, timer).map_or(self.payer, |running| running.owner);
+        let started = wire::encode(&Timer::new(owner, span, self.seq));
+        self.replace(timers::key_of(timer), Some(started.into()));
+    }
+
+    /// Stops a timer.
+    pub fn stop_timer(&mut self, timer: u64) {
+        self.replace(timers::key_of(timer), None);
+    }
+
+    /// Undoes all changes of values and timers. That counts as work, too, but is never stopped.
+    pub fn roll_back(&mut self) {
+        self.lift_cap();
+        self.meter.forget_history();
+        for Change { key, previous } in
+            self.changes.split_off(self.earlier_changes).into_iter().rev()
+        {
+            self.replace(key, previous);
+        }
+        self.changes.truncate(self.earlier_changes);
+    }
+
+    /// Lets the rest of the operation exceed the cap. The service must have limited that work itself.
+    pub fn lift_cap(&self) {
+        self.meter.lift_cap();
+    }
+
+    /// Counts bytes that the operation adds to the service's history. Clients with a quota pay for them (WK-2).
+    pub fn count_history(&self, bytes: u64) {
+        self.meter.count_history(bytes);
+    }
+
+    /// Does work that no client pays for. It has no cap, and must stop at [`Snapshot::is_half_spent`].
+    pub fn upkeep(&mut self, work: impl FnOnce(&mut Data<'_>)) {
+        work(&mut Data { meter: &Meter::without_cap(), ..self.reborrow() });
+    }
+
+    /// The same access with a shorter lifetime.
     pub fn reborrow(&mut self) -> Data<'_> {
-        Data { tree: self.tree, seq: self.seq, work: Rc::clone(&self.work) }
+        Data { tree: self.tree, changes: self.changes, ..*self }
     }
 
-    /// Does work that the client of the operation has not caused.
-    pub fn without_charge(&mut self, work: impl FnOnce(&mut Data<'a>)) {
-        let before = self.work.get();
-        work(self);
-        self.work.set(before);
-    }
-
-    /// The number of entries that were read, changed or removed so far. Large values count as several.
-    pub(super) fn work(&self) -> u64 {
-        self.work.get()
+    /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
+    fn replace(&mut self, key: Vec<u8>, value: Option<Blob>) -> Option<Blob> {
+        let mut walk = Walk { seq: self.seq, ..Walk::default() };
+        let written = value.as_ref().map(|value| value.len());
+        let previous = match value {
+            Some(value) => self.tree.put_counting(&key, value, &mut walk).map(|entry| entry.value),
+            None => self.tree.remove_counting(&key, &mut walk),
+        };
+        let is_changed = written.is_some() || previous.is_some();
+        let access = match (key[0], is_changed) {
+            (DATA, true) => WRITE.plus(work::of_writing(walk)),
+            (DATA, false) => READ.plus(work::of_reading(walk)),
+            _ => TIMER,
+        };
+        let access = access.plus(KEY_BYTE.times(key.len() as u64));
+        if is_changed {
+            self.changes.push(Change { key, previous: previous.clone() });
+        }
+        self.meter.count(access);
+        self.meter.count_bytes(written.unwrap_or(0) + previous.as_ref().map_or(0, |old| old.len()));
+        previous
     }
 }
 
@@ -236,10 +334,14 @@ mod tests {
         view.range(range).map(|(key, _)| key.to_vec()).collect()
     }
 
+    fn change<T>(tree: &mut Tree, seq: u64, service: impl FnOnce(&mut Data<'_>) -> T) -> T {
+        service(&mut Data::new(tree, &mut Vec::new(), &Meter::without_cap(), Seq(seq), ClientId(0)))
+    }
+
     fn sample_data() -> Tree {
         let mut tree = Tree::new();
         for (at, key) in ["", "a", "b", "c"].iter().enumerate() {
-            Data::new(&mut tree, Seq(at as u64 + 1)).put(key.as_bytes(), "");
+            change(&mut tree, at as u64 + 1, |data| data.put(key.as_bytes(), ""));
         }
         tree
     }
@@ -250,28 +352,27 @@ mod tests {
         for namespace in [SYSTEM, SESSIONS, DATA + 1, 0xff] {
             tree.put(&key_in(namespace, &[b"b"]), Blob::from("foreign"), Seq(9));
         }
-        let mut data = Data::new(&mut tree, Seq(10));
-        assert_eq!(data.range(&KeyRange::all()).count(), 4);
         for key in [[SYSTEM, b'b'], [SESSIONS, b'b'], [DATA, b'b']] {
-            assert!(data.get(&key).is_none());
-            assert!(data.remove(&key).is_none());
+            assert!(Snapshot::new(&tree).get(&key).is_none());
+            assert!(change(&mut tree, 10, |data| data.remove(&key)).is_none());
         }
-        assert_eq!(keys(&data.snapshot(), &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
-        assert_eq!(keys(&data.snapshot(), &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
+        let view = Snapshot::new(&tree);
+        assert_eq!(keys(&view, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
+        assert_eq!(keys(&view, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
     }
 
     #[test]
     fn accepts_key_of_maximum_length() {
         let mut tree = Tree::new();
-        Data::new(&mut tree, Seq(1)).put(&[7; MAX_KEY_BYTES], "");
+        change(&mut tree, 1, |data| data.put(&[7; MAX_KEY_BYTES], ""));
         assert!(Snapshot::new(&tree).get(&[7; MAX_KEY_BYTES]).is_some());
     }
 
     #[test]
     #[should_panic(expected = "the service accepted a key of 1024 bytes")]
     fn put_panics_on_longer_key() {
-        Data::new(&mut Tree::new(), Seq(1)).put(&[7; MAX_KEY_BYTES + 1], "");
+        change(&mut Tree::new(), 1, |data| data.put(&[7; MAX_KEY_BYTES + 1], ""));
     }
 
     #[test]
@@ -302,7 +403,7 @@ mod tests {
     #[test]
     fn deletion_counts_as_change_of_missing_key() {
         let mut tree = sample_data();
-        Data::new(&mut tree, Seq(7)).remove(b"b");
+        change(&mut tree, 7, |data| data.remove(b"b"));
         let view = Snapshot::new(&tree);
         assert!(view.get(b"b").is_none());
         assert_eq!(view.changed(), Seq(7));
@@ -311,7 +412,7 @@ mod tests {
     #[test]
     fn complete_range_covers_deletion_at_its_end() {
         let mut tree = sample_data();
-        Data::new(&mut tree, Seq(7)).remove(b"c");
+        change(&mut tree, 7, |data| data.remove(b"c"));
         let view = Snapshot::new(&tree);
         assert_eq!(keys(&view, &KeyRange::between(b"a", b"d")).len(), 2);
         assert_eq!(view.changed(), Seq(7), "the deleted key belongs to the range");
@@ -321,7 +422,7 @@ mod tests {
     #[test]
     fn partial_range_covers_at_least_entries_taken() {
         let mut tree = sample_data();
-        Data::new(&mut tree, Seq(7)).put(b"a", "again");
+        change(&mut tree, 7, |data| data.put(b"a", "again"));
         let view = Snapshot::new(&tree);
         assert_eq!(view.range(&KeyRange::all()).take(2).count(), 2);
         assert_eq!(view.changed(), Seq(7));

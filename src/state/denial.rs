@@ -25,7 +25,7 @@ pub enum Denial {
         /// Whether the operation writes the keys.
         is_write: bool,
     },
-    /// The client exceeded its maximum rate, or its share of the replicas' work (CM-8, CM-9).
+    /// The client exceeded its maximum rate, or its share of the replicas' work (WK-2).
     #[error("rate limit exceeded; retry in {} ms", retry_after.0.div_ceil(1_000))]
     RateLimited {
         /// How long the client must wait, in agreed time.
@@ -50,6 +50,9 @@ pub enum Denial {
         /// The maximum.
         limit: u64,
     },
+    /// The operation or query reached the cap of work (WK-1).
+    #[error("the request reads or changes too much: split it")]
+    TooMuchWork,
 }
 
 fn describe_keys(keys: &KeyRange) -> String {

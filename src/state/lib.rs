@@ -2,11 +2,13 @@
 //!
 //! - [`RawService`] is a service on bytes. Applications use the crate `quorate-service` instead.
 //! - [`State`] executes requests. It holds the service's data and the clients' sessions.
+//! - [`work`] counts what the service does, so that clients pay for it.
 //! - [`tree`] is the authenticated map that stores the state, with snapshots and proofs.
 //!
 //! Everything here is deterministic: replicas that execute the same requests have the same state, byte
 //! for byte.
 
+mod accounts;
 pub mod clients;
 pub mod data;
 mod denial;
@@ -19,9 +21,10 @@ mod sessions;
 pub mod state;
 pub mod timers;
 pub mod tree;
+pub mod work;
 
 pub use clients::{ClientChange, ClientKeys, ClientRecord, ClientRefusal, Clients};
-pub use data::{Data, Snapshot};
+pub use data::{Data, Snapshot, Value};
 pub use denial::Denial;
 pub use reader::{Reader, Replies};
 pub use rights::{Right, Rights, Touched};
@@ -31,6 +34,7 @@ pub use state::{
     Executed, ExecutionOutcome, Limits, Moment, NotAState, NumberStatus, Refusal, RequestRef, State,
 };
 pub use tree::{Entry, KeyRange, Tree};
+pub use work::Work;
 
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
@@ -72,6 +76,8 @@ pub struct QueryOutput {
     /// The sequence number at which the data last changed. Matching answers must agree on it
     /// (RD-2).
     pub changed: Seq,
+    /// The work of answering (WK-1).
+    pub work: Work,
 }
 
 /// A replicated service whose operations and results are bytes.
@@ -117,19 +123,10 @@ pub trait RawService: Send + Sync {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 
-    /// Whether an operation renews something that ends otherwise, such as a lease. It may then exceed the
-    /// client's maximum rate for a while (CM-9).
+    /// Whether an operation renews something that ends otherwise, such as a lease. It is then accepted
+    /// despite the client's debt for a while (WK-2). This is not metered, so it must take constant time.
     fn is_renewal(&self, _operation: &[u8]) -> bool {
         false
-    }
-
-    /// Whether a query reads about one key, with a value of at most `max_bytes`. The replica answers such
-    /// queries at once, and others on another thread.
-    fn is_cheap(&self, operation: &[u8], data: &Snapshot<'_>, max_bytes: usize) -> bool {
-        let range = self.proof_range(operation).filter(KeyRange::is_single);
-        range.is_some_and(|range| {
-            data.get(&range.from).is_none_or(|entry| entry.value.len() <= max_bytes)
-        })
     }
 
     /// The keys whose changes a query waits for, if its answer is not known yet. None for most queries.

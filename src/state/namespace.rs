@@ -1,4 +1,4 @@
-//! The first byte of a key in the tree names its owner: the system, the sessions or the service.
+//! The first byte of a key in the tree names its owner: the system, the sessions, the service or the accounts.
 
 /// The first byte of system keys.
 pub const SYSTEM: u8 = 0x00;
@@ -8,6 +8,9 @@ pub const SESSIONS: u8 = 0x01;
 
 /// The first byte of the service's keys.
 pub const DATA: u8 = 0x02;
+
+/// The first byte of the clients' accounts.
+pub const ACCOUNTS: u8 = 0x03;
 
 /// A key of the tree: the first byte of its owner, and the concatenated parts.
 pub fn key_in(namespace: u8, parts: &[&[u8]]) -> Vec<u8> {

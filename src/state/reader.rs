@@ -5,6 +5,7 @@ use super::data::{Snapshot, data_range};
 use super::limits::Limits;
 use super::session::{Kept, Session};
 use super::tree::{KeyRange, Tree};
+use super::work::{ALLOWANCE, CAP, Meter, Work};
 use super::{Denial, QueryOutput, RawService};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
@@ -29,25 +30,47 @@ impl Reader {
 
     /// Answers a read-only operation (RD-2).
     pub fn query(&self, client: ClientId, operation: &[u8]) -> QueryOutput {
+        self.query_within(CAP, client, operation).unwrap_or_else(|| {
+            // The changes of the data that was not read are unknown.
+            let changed = self.tree.last_change(&data_range(&KeyRange::all()));
+            let changed = changed.max(clients::change_of(&self.tree, client));
+            QueryOutput { result: self.service.refusal(Denial::TooMuchWork), changed, work: CAP }
+        })
+    }
+
+    /// Like [`Reader::query`], but gives up if that is more work than the [`ALLOWANCE`].
+    pub fn query_if_cheap(&self, client: ClientId, operation: &[u8]) -> Option<QueryOutput> {
+        self.query_within(ALLOWANCE, client, operation)
+    }
+
+    fn query_within(&self, cap: Work, client: ClientId, operation: &[u8]) -> Option<QueryOutput> {
+        let meter = Meter::new(cap);
+        meter.run(|| {
+            let (result, changed) = self.answer(&meter, client, operation);
+            meter.count_bytes(result.len());
+            QueryOutput { result, changed, work: meter.spent() }
+        })
+    }
+
+    /// Returns the result of a query, and when its data last changed.
+    fn answer(&self, meter: &Meter, client: ClientId, operation: &[u8]) -> (Vec<u8>, Seq) {
         let bytes = operation.len() as u64;
         let limit = self.limits.operation_bytes;
         if bytes > limit {
-            let result = self.service.refusal(Denial::QueryTooLarge { bytes, limit });
-            return QueryOutput { result, changed: Seq::GENESIS };
+            return (self.service.refusal(Denial::QueryTooLarge { bytes, limit }), Seq::GENESIS);
         }
         if let Some(result) = clients::answer(&self.tree, operation) {
-            return QueryOutput { result, changed: clients::last_change(&self.tree) };
+            return (result, clients::last_change(&self.tree));
         }
         // The answer depends on the client's rights, too. So answers before and after a change of them
         // never match.
         let record_changed = clients::change_of(&self.tree, client);
-        if let Err(denial) = self.require_rights(client, operation) {
-            return QueryOutput { result: self.service.refusal(denial), changed: record_changed };
+        if let Err(denial) = self.admit(meter, client, operation) {
+            return (self.service.refusal(denial), record_changed);
         }
-        let view = Snapshot::new(&self.tree);
+        let view = Snapshot::metered(&self.tree, meter);
         let result = self.service.query(client, operation, &view);
-        let result = self.limits.bounded(result, &*self.service);
-        QueryOutput { result, changed: view.changed().max(record_changed) }
+        (self.limits.bounded(result, &*self.service), view.changed().max(record_changed))
     }
 
     /// Numbers about the service's data, for operators.
@@ -57,30 +80,28 @@ impl Reader {
 
     /// The ranges of the tree whose changes a query waits for. None if it can be answered now.
     ///
-    /// Also returns the number of entries that were read to find that out.
-    pub fn awaits(&self, client: ClientId, operation: &[u8]) -> (Option<Vec<KeyRange>>, u64) {
-        let view = Snapshot::new(&self.tree);
-        let is_allowed = self.require_rights(client, operation).is_ok();
-        let ranges = is_allowed.then(|| self.service.awaits(operation, &view)).flatten();
-        (ranges.map(|ranges| ranges.iter().map(data_range).collect()), view.work())
+    /// Also returns the work of finding that out.
+    pub fn awaits(&self, client: ClientId, operation: &[u8]) -> (Option<Vec<KeyRange>>, Work) {
+        let meter = Meter::new(CAP);
+        let ranges = meter.run(|| {
+            self.admit(&meter, client, operation).ok()?;
+            self.service.awaits(operation, &Snapshot::metered(&self.tree, &meter))
+        });
+        (ranges.flatten().map(|ranges| ranges.iter().map(data_range).collect()), meter.spent())
     }
 
-    /// Requires the client's rights to read what a query reads.
-    pub fn require_rights(&self, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
+    /// Counts the bytes of a query, and requires the client's rights to read what it reads.
+    fn admit(&self, meter: &Meter, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
+        meter.count_bytes(operation.len());
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
         let record = record.ok_or(Denial::Unlisted)?;
-        record.require(|| self.service.touches(client, operation))
+        record.require(meter, || self.service.touches(client, operation))
     }
 
     /// The keys of the tree that prove the answer; none if the operation cannot be proved.
     pub fn proved_range(&self, operation: &[u8]) -> Option<KeyRange> {
         let range = self.service.proved_range(operation, &Snapshot::new(&self.tree))?;
         Some(data_range(&range))
-    }
-
-    /// Whether the operation reads little, with a value of at most `max_bytes`.
-    pub fn reads_little(&self, operation: &[u8], max_bytes: usize) -> bool {
-        self.service.is_cheap(operation, &Snapshot::new(&self.tree), max_bytes)
     }
 }
 

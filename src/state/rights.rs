@@ -1,5 +1,5 @@
 //! What a client may do: read and write ranges of keys, and manage other clients (CM-4). How often it may
-//! do so (CM-8).
+//! do so (WK-2).
 
 use super::tree::KeyRange;
 use bincode::{Decode, Encode};

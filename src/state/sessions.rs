@@ -10,28 +10,15 @@ use super::namespace::{SESSIONS, key_in};
 use super::session::{Session, decode};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
-use quorate_core::types::{ClientId, ProcessId, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::types::{ClientId, ProcessId, RequestNumber, Seq, SessionId};
 use quorate_core::wire;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How far a client may be ahead of its rate.
-const MAX_AHEAD: Span = Span::seconds(1);
-
-/// Entries that each operation may read or change without a price.
-const FREE_ENTRIES: u64 = 50;
-
-/// The time for which a client pays for each further entry. It is several times what a replica needs, so a
-/// client can use only a part of the replicas' time.
-const ENTRY_PRICE: Span = Span(5);
 
 /// The part of the sessions that belongs to the client as a whole, as encoded in the tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 struct ClientSessionsRecord {
     /// The highest `born` of the evicted sessions.
     floor: Seq,
-    /// Until when the executed operations are enough: those of a client with a maximum rate, and those
-    /// that read or changed many entries (CM-9).
-    paid_until: Timestamp,
 }
 
 /// The sessions of one client.
@@ -185,26 +172,6 @@ impl Sessions {
             self.changed.insert(*process);
         }
         is_full
-    }
-
-    /// Requires that the client is not more than a second ahead of its rate. Else returns how long it must
-    /// wait.
-    pub(super) fn require_paid(&self, now: Timestamp) -> Result<(), Span> {
-        let ahead = self.record.paid_until.0.saturating_sub(now.0);
-        match ahead.saturating_sub(MAX_AHEAD.0) {
-            0 => Ok(()),
-            wait => Err(Span(wait)),
-        }
-    }
-
-    /// Counts an operation that has read or changed this number of entries.
-    pub(super) fn pay(&mut self, max_rate: Option<u32>, entries: u64, now: Timestamp) {
-        let of_rate = max_rate.map_or(0, |rate| Span::seconds(1).0 / u64::from(rate));
-        let of_work = entries.saturating_sub(FREE_ENTRIES).saturating_mul(ENTRY_PRICE.0);
-        if of_rate.max(of_work) > 0 {
-            let paid_until = self.record.paid_until.0.max(now.0);
-            self.record.paid_until = Timestamp(paid_until.saturating_add(of_rate.max(of_work)));
-        }
     }
 }
 

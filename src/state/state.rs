@@ -7,6 +7,7 @@
 //! | `00` | the system: entries of the protocol; below `service/`, the limits and the listed clients |
 //! | `01` | the clients' sessions ([`super::session`]) |
 //! | `02` | the service's data ([`super::data`]) |
+//! | `03` | the clients' debts |
 //!
 //! After sealing, the tree and its digest cover everything that affects later requests. Between
 //! two checkpoints, session changes are kept outside the tree, because that is faster. All
@@ -25,13 +26,15 @@
 //!    CL-8). A refusal is not stored.
 //! 4. If an operation was executed, the session is created or refreshed. That may evict another one (CL-15).
 
+mod metered;
 #[cfg(test)]
 mod tests;
 
 pub use super::limits::{Limits, Refusal};
 
+use super::accounts::Accounts;
 use super::clients::{self, ClientRecord, Clients, client_in, put_client};
-use super::data::{Data, data_range};
+use super::data::{Change, data_range};
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
 use super::session::{Kept, REPLY_OVERHEAD, Session};
@@ -123,6 +126,9 @@ pub struct State {
     service: Arc<dyn RawService>,
     limits: Limits,
     tree: Tree,
+    accounts: Accounts,
+    /// What the service has changed recently. Not part of the replicated state.
+    changes: Vec<Change>,
     cached: BTreeMap<ClientId, CachedClient>,
     /// The clients with newly expired numbers. Not part of the replicated state.
     expired: BTreeSet<ClientId>,
@@ -161,7 +167,16 @@ impl State {
     }
 
     fn with_tree(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> State {
-        State { service, limits, tree, cached: BTreeMap::new(), expired: BTreeSet::new() }
+        let (accounts, changes) = (Accounts::load(&tree), Vec::new());
+        State {
+            service,
+            limits,
+            tree,
+            accounts,
+            changes,
+            cached: BTreeMap::new(),
+            expired: BTreeSet::new(),
+        }
     }
 
     /// The tree as of the last seal, with later changes of the service's data. Session changes may
@@ -248,26 +263,21 @@ impl State {
     }
 
     /// Counts a replica's report of the end of a timer. It ends after `needed` reports (TM-3).
-    /// Returns the number of entries that this has read or changed.
     pub fn report_timer(
         &mut self,
         at: &Moment,
         id: u64,
         (replica, epoch, started): (ReplicaId, Epoch, Seq),
         needed: usize,
-    ) -> u64 {
+    ) {
         let timer = timers::get(&self.tree, id);
         let timer = timer.filter(|timer| timer.lacks_report(replica, epoch, started));
-        let Some(mut timer) = timer else { return 0 };
+        let Some(mut timer) = timer else { return };
         if timer.report(replica, epoch) < needed {
             timers::put(&mut self.tree, id, &timer, at.seq);
-            return 1;
+        } else {
+            self.expire_timer(at, id, timer);
         }
-        timers::stop(&mut self.tree, id, at.seq);
-        let context = self.context(at, ClientId::NONE);
-        let mut data = Data::new(&mut self.tree, at.seq);
-        self.service.timer_ended(&context, id, &mut data);
-        data.work()
     }
 
     /// A session that exists, cached or loaded. Otherwise returns whether it is expired.
@@ -316,7 +326,7 @@ impl State {
                 let outcome = match self.outcome_without_execution(&session, number) {
                     Some(outcome) => outcome,
                     None => {
-                        let result = self.apply(&context, &mut sessions, operation, &mut protocol);
+                        let result = self.apply(&context, operation, &mut protocol);
                         let Some(result) = result else { break };
                         let kept = Kept { operation: requested, seq: at.seq, result };
                         session.keep(number, kept.clone());
@@ -442,7 +452,6 @@ impl State {
     fn apply(
         &mut self,
         context: &Context,
-        sessions: &mut Sessions,
         operation: &Blob,
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
@@ -453,21 +462,7 @@ impl State {
             self.set_client(client, record, context.seq);
         }
         let result = result.or_else(|| clients::answer(&self.tree, operation));
-        let result = result.unwrap_or_else(|| {
-            let is_allowed = client.require(|| self.service.touches(context.client, operation));
-            let is_renewal = || self.service.is_renewal(operation);
-            match is_allowed
-                .and_then(|()| clients::require_rate(sessions, context.time, is_renewal))
-            {
-                Ok(()) => {
-                    let mut data = Data::new(&mut self.tree, context.seq);
-                    let result = self.service.apply(context, operation, &mut data);
-                    sessions.pay(client.rights.max_rate, data.work(), context.time);
-                    result
-                }
-                Err(denial) => self.service.refusal(denial),
-            }
-        });
+        let result = result.unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
         Some(self.limits.bounded(result, &*self.service).into())
     }
 

@@ -6,7 +6,7 @@
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
-use quorate_core::types::{Epoch, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{self, List, MAX_BYTES};
 
 /// The prefix of the timers' entries.
@@ -15,6 +15,8 @@ const TIMERS: &[u8] = b"service/timer/";
 /// A running timer.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Timer {
+    /// The client that pays for its expiry (WK-3).
+    pub owner: ClientId,
     /// How long it runs.
     pub span: Span,
     /// The batch that started it last.
@@ -26,6 +28,10 @@ pub struct Timer {
 }
 
 impl Timer {
+    pub(super) fn new(owner: ClientId, span: Span, started: Seq) -> Timer {
+        Timer { owner, span, started, epoch: Epoch::FIRST, reports: List::default() }
+    }
+
     /// Whether a replica's report about this start would count.
     pub fn lacks_report(&self, replica: ReplicaId, epoch: Epoch, started: Seq) -> bool {
         self.started == started && (self.epoch != epoch || !self.reports.contains(&replica))
@@ -39,11 +45,6 @@ impl Timer {
         self.reports.0.push(replica);
         self.reports.len()
     }
-}
-
-pub(super) fn start(tree: &mut Tree, id: u64, span: Span, started: Seq) {
-    let (epoch, reports) = (Epoch::FIRST, List::default());
-    put(tree, id, &Timer { span, started, epoch, reports }, started);
 }
 
 pub(super) fn put(tree: &mut Tree, id: u64, timer: &Timer, seq: Seq) {
@@ -77,7 +78,7 @@ pub(super) fn last_change(tree: &Tree) -> Seq {
     tree.last_change(&KeyRange::prefix(&key_in(SYSTEM, &[TIMERS])))
 }
 
-fn key_of(id: u64) -> Vec<u8> {
+pub(super) fn key_of(id: u64) -> Vec<u8> {
     key_in(SYSTEM, &[TIMERS, &id.to_be_bytes()])
 }
 

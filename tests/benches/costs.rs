@@ -259,7 +259,7 @@ fn sort_all_keys() -> Vec<u8> {
     KvOperation::Do(Action::Range(range)).to_bytes()
 }
 
-/// A decided batch whose operations each sort all keys, until the client exceeds its rate (CM-9).
+/// A decided batch whose operations each sort all keys, until the client exceeds its rate (WK-2).
 fn decided_scans(world: &World, seq: u64) -> PeerMessage {
     let request = world.request(3, 7, 0, &[&sort_all_keys()[..]; 256]);
     let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![Item::Request(request)]);

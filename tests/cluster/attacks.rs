@@ -186,7 +186,7 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// CM-9, X6: each operation sorts all keys, in the event loop of every replica.
+/// WK-2, X6: each operation sorts all keys, in the event loop of every replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(debug_assertions, ignore = "the price of an entry is set for optimised builds")]
 async fn writes_stay_fast_under_ordered_scans() {

@@ -199,28 +199,6 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
     assert_eq!(first, Some((1, ViewChangeReason::Starvation)));
 }
 
-/// TM-6: the primary orders its own expensive report before those of the correct replicas.
-#[test]
-fn expensive_report_does_not_crowd_out_the_reports_of_other_replicas() {
-    const LARGE: u64 = 8;
-    let mut solo = Solo::new(1);
-    let attach = |key: u64| {
-        let (key, value) = (key.to_be_bytes().to_vec().into(), Some("".into()));
-        Action::Put(Put { key, value, lease: Some(LARGE), returns_previous: false })
-    };
-    let mut operations = vec![grant(5), lease(LeaseOperation::Grant(LARGE, Span::seconds(5)))];
-    operations.extend((0..8_000).map(|key| KvOperation::Do(attach(key)).to_bytes()));
-    let operations: Vec<&[u8]> = operations.iter().map(Vec::as_slice).collect();
-    let bundles = (0..).step_by(256).zip(operations.chunks(256));
-    let requests = bundles.map(|(done, bundle)| solo.request(0, done + 1, done, bundle));
-    let batch = Batch::new(solo.wall(), requests.map(Item::Request).collect());
-    solo.decide(0, 1, &batch);
-    let reports = [(3, LARGE), (0, LARGE), (2, LEASE), (3, LEASE)];
-    let reports = reports.map(|(by, id)| Item::TimerReport(solo.timer_report(by, &[(id, Seq(1))])));
-    solo.decide(0, 2, &Batch::new(solo.wall(), reports.into()));
-    assert_eq!(solo.replica().state().timers_since(None).count(), 0);
-}
-
 /// TM-2: the replica measured the first start, and skips the renewal by a state transfer.
 #[test]
 fn renewal_within_a_state_transfer_restarts_the_measurement() {

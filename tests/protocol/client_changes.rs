@@ -188,7 +188,7 @@ fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
     assert!(matches!(put_at(1), KvResult::Done { .. }));
 }
 
-/// CM-9: a client may be one second ahead, and pays 5 µs for each entry after the first 50.
+/// WK-2: a client may be one second ahead, and pays eight times its work.
 #[test]
 fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let mut solo = Solo::new(1);
@@ -209,7 +209,7 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let range = Range { limit: 1, sort, ..Range::of(KeyRange::prefix(b"")) };
     let scans = vec![KvOperation::Do(Action::Range(range)).to_bytes(); 256];
     let results = results_of(1, 1, &scans);
-    assert_eq!(results.iter().position(is_refusal), Some(200), "200 scans cost one second");
+    assert_eq!(results.iter().position(is_refusal), Some(165), "each scan counts 0.8 ms");
     assert!(!is_refusal(&results_of(2, 1, &scans[..1])[0]), "other clients pay nothing");
 }
 

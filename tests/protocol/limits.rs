@@ -183,18 +183,19 @@ fn client_pays_for_operations_beyond_twice_its_window() {
 #[test]
 fn client_pays_for_long_search_of_history_that_finds_a_change() {
     let mut world = World::new(4);
-    let puts: Vec<Vec<u8>> = (0..200).map(|key| put(&key.to_string(), "")).collect();
+    let puts: Vec<Vec<u8>> = (0..250).map(|key| put(&format!("{key:0>99}"), "")).collect();
     let puts: Vec<&[u8]> = puts.iter().map(Vec::as_slice).collect();
     world.submit(&world.request(0, 1, 0, &puts), R0);
     world.deliver_all();
     let mut searches_after = |after| {
-        let watch = KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 });
+        let keys = KeyRange::single(format!("{:0>99}", 249).as_bytes());
+        let watch = KvOperation::Watch(Watch { keys, after, until: 0, skip: 0 });
         let read = ClientMessage::Read(RequestNumber(1), watch.to_bytes().into());
         let read = world.verifier.client(read).expect("a valid read");
         world.client_input(ClientId(1), R0, read);
-        world.notices_of(R0).filter(|notice| matches!(notice, Notice::Searched(_))).count()
+        world.notices_of(R0).filter(|notice| matches!(notice, Notice::Worked(..))).count()
     };
-    assert_eq!(searches_after(190), 0, "a short search is free");
+    assert_eq!(searches_after(248), 0, "a short search is free");
     assert_eq!(searches_after(1), 1);
 }
 

@@ -6,7 +6,7 @@ use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
 use quorate_replica::Agreed;
-use quorate_replica::{Participation, Settings};
+use quorate_replica::{Notice, Participation, Settings};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 use world::parameters;
@@ -63,7 +63,7 @@ fn quorum_read_does_not_wait_for_later_commits() {
 /// LI-1: a step answers a limited number of reads, so that other work is not delayed.
 #[test]
 fn waiting_reads_are_answered_in_several_steps() {
-    for value in ["x", &*"x".repeat(300_000)] {
+    for (value, in_one_step) in [("x", 64), (&*"x".repeat(300_000), 32)] {
         let mut solo = Solo::new(1);
         write(&mut solo, 1, &put("a", value));
         let batch = solo.batch_of(&[&solo.request(1, 2, 1, &[&put("b", "y")])]);
@@ -82,7 +82,7 @@ fn waiting_reads_are_answered_in_several_steps() {
             answers.push(answered(&solo.tick()));
         }
         assert_eq!(answers.iter().sum::<usize>(), 100);
-        assert_eq!(answers.iter().max(), Some(&64));
+        assert_eq!(answers.iter().max(), Some(&in_one_step));
         assert!(solo.replica().next_deadline() > solo.now);
     }
 }
@@ -346,34 +346,47 @@ fn read_at_future_revision_delays_no_other_read() {
     assert_eq!(answered(&read(&mut solo, &get("a"))), 1);
 }
 
-/// LI-2: each byte of the watched key has a neighbour, so the key lies 250 nodes deep.
+/// RD-8, LI-2: each byte of the watched key has a neighbour. Each examination of a watch searches their history.
 #[test]
-fn deep_watches_cost_little_while_idle_and_are_checked_less_often_while_busy() {
+fn watches_are_examined_only_when_their_keys_change() {
     let mut solo = Solo::new(1);
     let key = "k".repeat(250);
     let neighbours: Vec<_> = (0..250).map(|at| put(&format!("{}j", &key[..at]), "")).collect();
-    let mut operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
-    let watched = put(&key, "");
-    operations.push(&watched);
+    let operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
     solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
-    let watch = |key: &str| {
-        let keys = KeyRange::single(key.as_bytes());
-        KvOperation::Watch(Watch { keys, after: 252, until: 0, skip: 0 }).to_bytes()
-    };
-    for watched in std::iter::repeat_n(key.as_str(), 500).chain(["a", "b"]) {
-        assert_eq!(answered(&read(&mut solo, &watch(watched))), 0);
+    let examined =
+        |out: &Out| out.notices.iter().filter(|it| matches!(it, Notice::Worked(..))).count();
+    for watched in std::iter::repeat_n(key.as_str(), 200).chain(["a"]) {
+        let watch =
+            Watch { keys: KeyRange::single(watched.as_bytes()), after: 1, until: 0, skip: 0 };
+        assert_eq!(examined(&read(&mut solo, &KvOperation::Watch(watch).to_bytes())), 1);
     }
-    // Writes a key, then another one with a watch, and returns the milliseconds until it is answered.
-    let mut delay_after = |seq: u64, written: &str, watched: &str| {
-        solo.pass(Span::milliseconds(100));
-        for (seq, key) in [(seq, written), (seq + 1, watched)] {
-            let request = solo.request(1, seq, seq - 1, &[&put(key, "1")]);
-            solo.decide(0, seq, &solo.batch_of(&[&request]));
-        }
-        (1..100).find(|_| answered(&solo.pass(Span::milliseconds(1))) == 1).expect("an answer")
+    let mut write = |number: u64, key: &str| {
+        let request = solo.request(1, number, number - 1, &[&put(key, "1")]);
+        let mut out = solo.decide(0, number + 1, &solo.batch_of(&[&request]));
+        let in_first_step = answered(&out);
+        out.extend(solo.pass(Span::milliseconds(1)));
+        (examined(&out), answered(&out), in_first_step)
     };
-    assert!(delay_after(2, "x", "a") <= 3);
-    assert!(delay_after(4, &format!("{}j", &key[..249]), "b") >= 25);
+    assert_eq!(write(1, &format!("{}j", &key[..249])), (0, 0, 0));
+    assert_eq!(write(2, "a"), (1, 1, 1));
+    let (examined, answered, in_first_step) = write(3, &key);
+    assert!((examined, answered) == (200, 200) && in_first_step < 50, "{in_first_step}");
+}
+
+/// RD-8
+#[test]
+fn watch_of_a_later_revision_is_answered_when_the_store_reaches_it() {
+    let mut solo = Solo::new(1);
+    for (after, until) in [(3, 0), (1, 4)] {
+        let watch = Watch { keys: KeyRange::single(b"a"), after, until, skip: 0 };
+        read(&mut solo, &KvOperation::Watch(watch).to_bytes());
+    }
+    let waiting = [1, 2, 3].map(|seq| {
+        write(&mut solo, seq, &put("a", "1"));
+        solo.replica().waiting_watches()
+    });
+    assert_eq!(waiting, [2, 2, 0]);
 }
 
 /// Client 0 sends a quorum read.

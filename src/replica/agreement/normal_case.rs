@@ -376,6 +376,7 @@ impl Replica {
             self.agreed_timers.track_started(executor.state(), now);
             self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
         }
+        self.reads.wake_watches(&executed.changed_keys);
         self.send_replies(executed.answers);
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);

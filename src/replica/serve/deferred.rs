@@ -7,12 +7,13 @@
 use crate::outgoing::{Outgoing, Remote, To};
 use quorate_core::types::{ClientProcess, Epoch, ReplicaId};
 use quorate_message::{PeerMessage, ToClient};
+use quorate_state::Work;
 use std::fmt;
 
 /// An answer that is not computed yet.
 pub struct DeferredAnswer {
     to: Remote,
-    make: Box<dyn FnOnce() -> Vec<Outgoing> + Send>,
+    make: Box<dyn FnOnce() -> (Work, Vec<Outgoing>) + Send>,
 }
 
 impl DeferredAnswer {
@@ -20,9 +21,18 @@ impl DeferredAnswer {
         client: ClientProcess,
         make: impl FnOnce() -> Vec<ToClient> + Send + 'static,
     ) -> DeferredAnswer {
+        DeferredAnswer::to_query(client, move || (Work(0), make()))
+    }
+
+    /// Creates an answer that also returns the work that the state has counted for it (WK-1).
+    pub(crate) fn to_query(
+        client: ClientProcess,
+        make: impl FnOnce() -> (Work, Vec<ToClient>) + Send + 'static,
+    ) -> DeferredAnswer {
         let make = move || {
+            let (work, messages) = make();
             let outgoing = |message| Outgoing::Client(client, message);
-            make().into_iter().map(outgoing).collect()
+            (work, messages.into_iter().map(outgoing).collect())
         };
         DeferredAnswer { to: Remote::Client(client), make: Box::new(make) }
     }
@@ -35,7 +45,7 @@ impl DeferredAnswer {
     ) -> DeferredAnswer {
         let make = move || {
             let outgoing = |message| Outgoing::Peer(To::Peer(replica), epoch, Box::new(message));
-            make().into_iter().map(outgoing).collect()
+            (Work(0), make().into_iter().map(outgoing).collect())
         };
         DeferredAnswer { to: Remote::Replica(replica), make: Box::new(make) }
     }
@@ -46,6 +56,11 @@ impl DeferredAnswer {
 
     /// Computes the messages to send.
     pub fn make(self) -> Vec<Outgoing> {
+        self.make_counted().1
+    }
+
+    /// Computes the messages to send, and returns them with their counted work.
+    pub fn make_counted(self) -> (Work, Vec<Outgoing>) {
         (self.make)()
     }
 }

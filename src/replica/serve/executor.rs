@@ -21,12 +21,8 @@ use quorate_state::{
     ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
     RequestRef, State, Tree,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// Entries of the state that timer reports may read or change in one batch. Each member has an equal share,
-/// so a faulty one cannot crowd out the reports of the others (TM-6).
-const MAX_TIMER_WORK: u64 = 20_000;
 
 /// The protocol's own data in the replicated state. Clients read the first two fields with
 /// [`agreed_time`](quorate_message::epoch::agreed_time).
@@ -80,6 +76,8 @@ pub struct Executed {
     pub reporters: BTreeSet<ReplicaId>,
     /// Whether the batch started, stopped or reported timers.
     pub changed_timers: bool,
+    /// The keys of the tree that the service changed.
+    pub changed_keys: Vec<Vec<u8>>,
     /// The state, if this batch completes a checkpoint interval.
     pub checkpoint: Option<Tree>,
 }
@@ -203,17 +201,17 @@ impl Executor {
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last });
         }
-        let mut work = BTreeMap::new();
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
             executed
                 .reporters
                 .extend(self.accepts_report(&report.body).then_some(report.body.replica));
-            self.report_timers(&report.body, work.entry(report.body.replica).or_default());
+            self.report_timers(&report.body);
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last });
         }
         executed.expired = self.state.take_expired_clients();
+        executed.changed_keys = self.state.take_changed_keys();
         executed.changed_timers = self.state.last_timer_change() != last_timer_change;
         executed.changed_clients = self.state.last_client_change() != last_client_change;
         let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
@@ -236,18 +234,13 @@ impl Executor {
     }
 
     /// Executes a report of timers.
-    fn report_timers(&mut self, report: &TimerReport, work: &mut u64) {
+    fn report_timers(&mut self, report: &TimerReport) {
         let committee = self.configuration.committee();
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
         for (id, started) in &report.ended {
-            // The replica reports the others again.
-            if *work >= MAX_TIMER_WORK / committee.size() as u64 {
-                break;
-            }
-            let report = (report.replica, epoch, *started);
-            *work += self.state.report_timer(&moment, *id, report, needed);
+            self.state.report_timer(&moment, *id, (report.replica, epoch, *started), needed);
         }
     }
 

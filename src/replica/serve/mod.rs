@@ -14,6 +14,7 @@
 //! | `executor` | the replicated state, and the execution of a batch |
 //! | `clients` | requests and receipts (CL) |
 //! | `reads` | reads, and when they may be answered (RD) |
+//! | `watches` | the reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
 //! | `deferred` | responses that another thread prepares |
 
@@ -22,3 +23,4 @@ pub(crate) mod clients;
 pub(crate) mod deferred;
 pub(crate) mod executor;
 pub(crate) mod reads;
+mod watches;

@@ -10,6 +10,7 @@
 //! restart, the barrier comes from the log and from the start answers of other replicas.
 
 use super::deferred::DeferredAnswer;
+use super::watches::Watches;
 use crate::{Notice, Replica};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
@@ -17,7 +18,8 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{Reject, ToClient};
-use quorate_state::{KeyRange, Refusal};
+use quorate_state::work::{ALLOWANCE, Work};
+use quorate_state::{QueryOutput, Refusal};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum waiting queries of one client.
@@ -26,7 +28,7 @@ const MAX_QUERIES_EACH: usize = 1_024;
 /// Maximum waiting queries of all clients.
 const MAX_QUERIES: usize = 1 << 16;
 
-/// Maximum queries of all clients that wait for a change. All of them are checked in one step.
+/// Maximum queries of all clients that wait for a change.
 const MAX_WATCHES: usize = 1 << 14;
 
 /// Maximum bytes of the waiting queries of all clients.
@@ -35,11 +37,13 @@ const MAX_QUERY_BYTES: usize = 16 << 20;
 /// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
 const QUERY_TIMEOUT: Span = Span::seconds(10);
 
-/// Maximum queries answered in one step, so that they do not delay other inputs.
-const MAX_ANSWERS_PER_STEP: usize = 64;
+/// The work after which a step answers no more waiting queries, so that they do not delay other inputs. Watches
+/// have as much again.
+const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
-/// Maximum bytes of a value that the replica reads at once. Larger reads are deferred answers.
-const MAX_IMMEDIATE_BYTES: usize = 4 << 10;
+/// The work of a plain read. The price of its message covers it (LI-2), and any query counts at least as much
+/// in a step.
+const PLAIN_READ: Work = Work(16_000);
 
 /// A client's question about the latest state.
 pub(crate) enum Query {
@@ -67,27 +71,6 @@ struct PendingQuery {
     since: Instant,
 }
 
-/// A query that waits for a change of the data.
-struct PendingWatch {
-    pending: PendingQuery,
-    ranges: Vec<KeyRange>,
-    /// The last executed number for which it was checked.
-    checked: Seq,
-}
-
-/// Maximum entries that the service may read to find out that a query need not wait. More count as a search.
-const MAX_FREE_ENTRIES: u64 = 50;
-
-/// The time between two checks of all watches, for each watch. So they take a small part of the time.
-const TIME_PER_WATCH: Span = Span(4);
-
-/// The same for each ten tree nodes that a check visits. Clients decide how deep their keys lie.
-const TIME_PER_TEN_NODES: Span = Span(2);
-
-/// The same for each watch that still waits although its keys seemed to have changed. The service has
-/// searched its history.
-const TIME_PER_SEARCH: Span = Span(200);
-
 /// The read barrier, and the queries that wait for it.
 #[derive(Default)]
 pub(crate) struct Reads {
@@ -96,11 +79,8 @@ pub(crate) struct Reads {
     barriers: BTreeMap<View, Seq>,
     /// Waiting queries in order of arrival, and so of their barriers.
     pending: VecDeque<PendingQuery>,
-    /// Queries that wait for a change of the data, with the ranges that they wait for.
-    watches: Vec<PendingWatch>,
-    /// When the watches are checked next, and the last executed number when they were checked.
-    watches_due: Instant,
-    watches_checked: Seq,
+    /// Queries that wait for a change of the data.
+    watches: Watches<PendingQuery>,
     /// Number and bytes of the waiting queries of each client that has any.
     usage: BTreeMap<ClientId, (usize, usize)>,
     bytes: usize,
@@ -115,8 +95,16 @@ impl Reads {
     /// Returns when waiting queries or watches must be examined next.
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
         let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
-        let has_news = !self.watches.is_empty() && self.watches_checked < executed;
-        first.map(|_| now).into_iter().chain(has_news.then_some(self.watches_due)).min()
+        (first.is_some() || self.watches.has_woken()).then_some(now)
+    }
+
+    /// Wakes the watches that wait for one of these keys of the tree.
+    pub(crate) fn wake_watches(&mut self, changed_keys: &[Vec<u8>]) {
+        changed_keys.iter().for_each(|key| self.watches.wake(key));
+    }
+
+    pub(crate) fn wake_all_watches(&mut self) {
+        self.watches.wake_oldest(|_| true);
     }
 
     /// Returns since when a query waits for a number above this one.
@@ -209,6 +197,10 @@ impl Reads {
         }
     }
 
+    fn pop_watch(&mut self) -> Option<PendingQuery> {
+        self.watches.take_woken().inspect(|watch| self.note_released(watch))
+    }
+
     /// Takes the first waiting query if its barrier was executed.
     fn pop(&mut self, executed: Seq) -> Option<PendingQuery> {
         self.pending.front().filter(|pending| pending.barrier <= executed)?;
@@ -238,9 +230,7 @@ impl Replica {
         }
         let since = self.now.instant;
         if barrier <= executed {
-            if self.answer_query(from, query, since) {
-                self.out.notice(Notice::Searched(from.client));
-            }
+            self.answer_query(from, query, since);
             return Ok(());
         }
         let max_bytes = self.epoch.parameters.bundle_bytes;
@@ -252,68 +242,28 @@ impl Replica {
         })
     }
 
-    /// Answers the watches whose keys have changed.
-    fn answer_watches(&mut self) {
-        let now = self.now.instant;
-        if self.reads.watches.is_empty() || now < self.reads.watches_due {
-            return;
-        }
-        let mut watches = std::mem::take(&mut self.reads.watches).into_iter();
-        let (may_answer, executed) = (self.may_answer_reads(), self.executed());
-        let before = std::mem::replace(&mut self.reads.watches_checked, executed);
-        let (mut examined, mut visited, mut answered, mut searched) = (0, 0, 0, 0);
-        while answered < MAX_ANSWERS_PER_STEP
-            && let Some(mut watch) = watches.next()
-        {
-            examined += 1;
-            let tree = self.executor.state().tree();
-            let has_changed = |range: &KeyRange| {
-                let (has_changed, nodes) = tree.has_changed_since(range, watch.checked);
-                visited += nodes;
-                has_changed
-            };
-            let is_late = now.since(watch.pending.since) >= QUERY_TIMEOUT;
-            if may_answer && !is_late && !watch.ranges.iter().any(has_changed) {
-                watch.checked = executed;
-                self.reads.watches.push(watch);
-                continue;
-            }
-            answered += 1;
-            self.reads.note_released(&watch.pending);
-            let PendingQuery { from, query, since, .. } = watch.pending;
-            if may_answer && !is_late {
-                searched += u64::from(self.answer_query(from, query, since));
-            } else if !may_answer {
-                self.reject_query(from, &query);
-            }
-        }
-        let pause = TIME_PER_WATCH
-            .times(examined)
-            .plus(TIME_PER_TEN_NODES.times(visited / 10))
-            .plus(TIME_PER_SEARCH.times(searched));
-        self.reads.watches_due = now.plus(pause);
-        if watches.len() > 0 {
-            // The next step begins with the others.
-            self.reads.watches_checked = before;
-            self.reads.watches = watches.chain(std::mem::take(&mut self.reads.watches)).collect();
-        }
+    /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one step.
+    pub(crate) fn answer_pending_reads(&mut self) {
+        let (now, may_answer) = (self.now.instant, self.may_answer_reads());
+        self.reads.watches.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
+        self.answer_released(Reads::pop_watch);
+        let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
+        self.answer_released(|reads| reads.pop(executed));
     }
 
-    /// Answers the waiting queries whose barrier was executed, up to a limit for one step.
-    pub(crate) fn answer_pending_reads(&mut self) {
-        self.answer_watches();
-        for _ in 0..MAX_ANSWERS_PER_STEP {
-            let may_answer = self.may_answer_reads();
-            let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
-            let Some(pending) = self.reads.pop(executed) else { return };
-            let PendingQuery { from, query, since, .. } = pending;
+    fn answer_released(&mut self, next: impl Fn(&mut Reads) -> Option<PendingQuery>) {
+        let mut spent = Work(0);
+        while spent < WORK_PER_STEP
+            && let Some(PendingQuery { from, query, since, .. }) = next(&mut self.reads)
+        {
             if self.now.instant.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
-            if !may_answer {
+            if self.may_answer_reads() {
+                spent = spent.plus(self.answer_query(from, query, since).max(PLAIN_READ));
+            } else {
                 self.reject_query(from, &query);
-            } else if self.answer_query(from, query, since) {
-                self.out.notice(Notice::Searched(from.client));
+                spent = spent.plus(PLAIN_READ);
             }
         }
     }
@@ -330,42 +280,17 @@ impl Replica {
         }
     }
 
-    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns whether the
-    /// service has searched its history: the query must wait, or the service read much to find that out.
-    fn answer_query(&mut self, from: ClientProcess, query: Query, since: Instant) -> bool {
+    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns the work
+    /// that this took.
+    fn answer_query(&mut self, from: ClientProcess, query: Query, since: Instant) -> Work {
         let epoch = self.epoch.number();
-        let state = self.executor.state();
         match query {
             Query::Read(number, operation) => {
-                let reader = state.reader();
-                let (awaited, entries) = reader.awaits(from.client, &operation);
-                if let Some(ranges) = awaited {
-                    let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
-                    let pending = PendingQuery { from, query, barrier, since };
-                    let max_bytes = self.epoch.parameters.bundle_bytes;
-                    let is_full = self.reads.watches.len() >= MAX_WATCHES;
-                    if is_full || !self.reads.has_room(&pending, max_bytes) {
-                        self.reject_query(from, &pending.query);
-                        return true;
-                    }
-                    self.reads.note_held(&pending);
-                    let checked = self.executor.executed();
-                    self.reads.watches.push(PendingWatch { pending, ranges, checked });
-                    return true;
+                let work = self.answer_read(from, number, operation, since);
+                if work > PLAIN_READ {
+                    self.out.notice(Notice::Worked(from.client, work.minus(PLAIN_READ).time()));
                 }
-                let is_small = reader.reads_little(&operation, MAX_IMMEDIATE_BYTES);
-                let read = move || {
-                    let answer = reader.query(from.client, &operation);
-                    let (result, operation) = (answer.result.into(), Digest::of(&operation));
-                    let changed = answer.changed;
-                    ToClient::ReadAnswer { number, epoch, operation, result, changed }
-                };
-                if is_small {
-                    self.out.reply(from, read());
-                } else {
-                    self.out.defer_answer(DeferredAnswer::to_client(from, move || vec![read()]));
-                }
-                return entries > MAX_FREE_ENTRIES;
+                return work;
             }
             Query::Refusal(key, first) => {
                 if !self.executor.has_key(from.client, &key) {
@@ -373,7 +298,45 @@ impl Replica {
                 }
             }
         }
-        false
+        Work(0)
+    }
+
+    /// Answers a cheap read immediately, defers an expensive one, and keeps one that waits for a change.
+    fn answer_read(
+        &mut self,
+        from: ClientProcess,
+        number: RequestNumber,
+        operation: Blob,
+        since: Instant,
+    ) -> Work {
+        let (epoch, reader) = (self.epoch.number(), self.executor.state().reader());
+        let (awaited, work) = reader.awaits(from.client, &operation);
+        if let Some(ranges) = awaited {
+            let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
+            let pending = PendingQuery { from, query, barrier, since };
+            let max_bytes = self.epoch.parameters.bundle_bytes;
+            if self.reads.watches.len() < MAX_WATCHES && self.reads.has_room(&pending, max_bytes) {
+                self.reads.note_held(&pending);
+                self.reads.watches.add(pending, since, ranges);
+            } else {
+                self.reject_query(from, &pending.query);
+            }
+            return work;
+        }
+        let message = move |operation: &[u8], QueryOutput { result, changed, .. }| {
+            let (result, operation) = (result.into(), Digest::of(operation));
+            ToClient::ReadAnswer { number, epoch, operation, result, changed }
+        };
+        if let Some(answer) = reader.query_if_cheap(from.client, &operation) {
+            let work = work.plus(answer.work);
+            self.out.reply(from, message(&operation, answer));
+            return work;
+        }
+        self.out.defer_answer(DeferredAnswer::to_query(from, move || {
+            let answer = reader.query(from.client, &operation);
+            (answer.work, vec![message(&operation, answer)])
+        }));
+        work.plus(ALLOWANCE)
     }
 
     /// Whether this replica answers reads at all (RD-5).

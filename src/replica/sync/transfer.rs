@@ -303,6 +303,7 @@ impl Replica {
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
+        self.reads.wake_all_watches();
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
         self.mempool.on_state_fetched(observe!(self));
         self.watchdog.on_progress(self.mempool.pool(), self.now.instant);

@@ -323,9 +323,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
         KvRefusal::LeaseExists { lease: id } => ("lease ID in use or 0", lease(id)),
         KvRefusal::OtherLease { lease: id } => ("lease of another client", lease(id)),
         KvRefusal::ReadOnly => ("a read-only client cannot have leases", fields! {}),
-        KvRefusal::Compacted => {
-            ("revision compacted, or a key changed too often since", fields! {})
-        }
+        KvRefusal::Compacted => ("revision compacted", fields! {}),
         KvRefusal::Future => ("future revision", fields! {}),
         KvRefusal::TooMuch => ("operation reads or changes too much", fields! {}),
         KvRefusal::Full { limit } => ("cluster full", fields! { limit_bytes: limit }),
@@ -337,6 +335,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
                 ("permission denied", fields! { access, range: keys })
             }
             Denial::RateLimited { retry_after } => ("rate limit exceeded", fields! { retry_after }),
+            Denial::TooMuchWork => ("operation reads or changes too much", fields! {}),
             Denial::QueryTooLarge { bytes, limit } => {
                 ("query too large", fields! { bytes, limit_bytes: limit })
             }

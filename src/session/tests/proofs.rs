@@ -258,7 +258,8 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
     };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();
-        KeyValue.apply(&context, &put, &mut Data::new(&mut tree, CHECKPOINT));
+        let (changes, meter) = (&mut Vec::new(), &quorate_state::work::Meter::without_cap());
+        KeyValue.apply(&context, &put, &mut Data::new(&mut tree, changes, meter, CHECKPOINT, ME));
     }
     let list = |from: &[u8], limit| {
         let keys = KeyRange { from: from.into(), until: None };

@@ -44,7 +44,7 @@ impl Clients {
         &self.records
     }
 
-    /// Returns why a client gets no answer to a quorum read. Its rate does not count (CM-8).
+    /// Returns why a client gets no answer to a quorum read. Its rate does not count (WK-2).
     pub fn refusal_of_read(&self, client: ClientId, operation: &[u8]) -> Option<Denial> {
         match self.records.get(client.0 as usize).filter(|record| !record.is_revoked) {
             Some(record) => forbidden(record, operation),
@@ -77,16 +77,15 @@ impl Clients {
     /// Returns why a client may not execute an operation.
     pub fn refusal(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Denial> {
         let record = &self.records[client.0 as usize];
-        forbidden(record, operation).or_else(|| {
-            let rate = u64::from(record.rights.max_rate?);
-            let paid = self.paid.entry(client).or_default();
-            let late = (*paid).saturating_sub(time + 1_000_000);
-            if late == 0 {
-                *paid = time.max(*paid) + 1_000_000 / rate;
-                return None;
-            }
-            Some(Denial::RateLimited { retry_after: Span(late) })
-        })
+        let paid = self.paid.entry(client).or_default();
+        let late = (*paid).saturating_sub(time + 1_000_000);
+        if late > 0 {
+            return Some(Denial::RateLimited { retry_after: Span(late) });
+        }
+        if let Some(rate) = record.rights.max_rate {
+            *paid = time.max(*paid) + 1_000_000 / u64::from(rate);
+        }
+        forbidden(record, operation)
     }
 
     /// Makes a change. Returns the changed client.

@@ -629,7 +629,7 @@ impl Checker {
             Notice::AsksForView { asked, .. } => self.check_complaint_quorum(id, asked.0),
             Notice::MayVote => self.check_first_checkpoint(id),
             Notice::Rejected(..)
-            | Notice::Searched(_)
+            | Notice::Worked(..)
             | Notice::ExceededWindow(..)
             | Notice::TransferBegan(_)
             | Notice::BeganEpoch(..)

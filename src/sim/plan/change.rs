@@ -147,7 +147,7 @@ fn draw_client_changes(seed: u64, plan: &Plan, before: Instant) -> Vec<(Instant,
     }
     let hostile = random.below(plan.hostile.len() as u64);
     let hostile = usize::try_from(hostile).unwrap_or(0);
-    // Large operations count as several (CM-9). The model knows the rate of single writes only.
+    // Large operations add to the debt, too (WK-2). The model knows the rate of single writes only.
     let limit = if plan.hostile[hostile] == ClientAttack::ProbesRights {
         ClientEdit::Restrict
     } else {

@@ -3,6 +3,7 @@
 use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
+use crate::Data;
 use crate::{Denial, Snapshot};
 use proptest::prelude::*;
 use quorate_core::types::ProcessId;
@@ -414,7 +415,7 @@ struct Journal;
 
 impl RawService for Journal {
     fn apply(&self, _context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
-        let count = data.range(&KeyRange::all()).count() as u64;
+        let count = data.snapshot().range(&KeyRange::all()).count() as u64;
         data.put(&count.to_be_bytes(), operation);
         operation.iter().copied().chain([count as u8]).collect()
     }
@@ -549,7 +550,7 @@ fn executed(executed: Executed) -> Kept {
 
 fn stored_values(state: &State) -> Vec<Blob> {
     let view = Snapshot::new(state.tree());
-    view.range(&KeyRange::all()).map(|(_, entry)| entry.value.clone()).collect()
+    view.range(&KeyRange::all()).map(|(_, value)| value.read().into()).collect()
 }
 
 fn stored_operations(state: &State) -> Vec<String> {

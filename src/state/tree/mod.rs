@@ -64,6 +64,7 @@ pub use build::{InvalidEntries, Stamps};
 pub use diff::{Changes, Difference};
 pub use download::{Accepted, PartError, Progress, TreeDownload};
 pub use node::Entry;
+pub(crate) use node::Walk;
 pub use outline::InvalidShape;
 pub use part::Part;
 pub use path::{MAX_KEY_BYTES, Path};
@@ -104,7 +105,11 @@ impl Tree {
 
     /// The entry of a key.
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        self.root.get(key)
+        self.get_counting(key, &mut Walk::default())
+    }
+
+    pub(crate) fn get_counting(&self, key: &[u8], walk: &mut Walk) -> Option<&Entry> {
+        self.root.get(key, walk)
     }
 
     /// Sets the value of a key at sequence number `changed`, and returns the previous entry.
@@ -115,13 +120,22 @@ impl Tree {
     ///
     /// If the key exceeds [`MAX_KEY_BYTES`]. Callers must refuse longer keys from clients.
     pub fn put(&mut self, key: &[u8], value: Blob, changed: Seq) -> Option<Entry> {
+        self.put_counting(key, value, &mut Walk { seq: changed, ..Walk::default() })
+    }
+
+    pub(crate) fn put_counting(
+        &mut self,
+        key: &[u8],
+        value: Blob,
+        walk: &mut Walk,
+    ) -> Option<Entry> {
         assert!(
             key.len() <= MAX_KEY_BYTES,
             "the key has {} bytes, which exceeds the limit",
             key.len()
         );
         self.digest.take();
-        let old = Arc::make_mut(&mut self.root).put(key, Entry { value, changed });
+        let old = Arc::make_mut(&mut self.root).put(key, Entry { value, changed: walk.seq }, walk);
         self.len += usize::from(old.is_none());
         old
     }
@@ -129,10 +143,14 @@ impl Tree {
     /// Removes a key at sequence number `changed`, and returns its value. Has no effect on a
     /// missing key.
     pub fn remove(&mut self, key: &[u8], changed: Seq) -> Option<Blob> {
-        self.get(key)?;
+        self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() })
+    }
+
+    pub(crate) fn remove_counting(&mut self, key: &[u8], walk: &mut Walk) -> Option<Blob> {
+        self.get_counting(key, walk)?;
         self.digest.take();
         self.len -= 1;
-        Some(Arc::make_mut(&mut self.root).remove(key, changed))
+        Some(Arc::make_mut(&mut self.root).remove(key, walk.seq))
     }
 
     /// The digest of the tree. The cost depends on the changes since the last call.
@@ -151,17 +169,6 @@ impl Tree {
     /// never earlier.
     pub fn last_change(&self, range: &KeyRange) -> Seq {
         self.stamps_towards(range).last().unwrap_or(self.root.changed)
-    }
-
-    /// Whether [`Tree::last_change`] is later than `seq`, and the number of nodes visited to find that
-    /// out. The walk ends at the first unchanged node, so an idle range is cheap at any depth.
-    pub fn has_changed_since(&self, range: &KeyRange, seq: Seq) -> (bool, u64) {
-        if self.root.changed <= seq {
-            return (false, 0);
-        }
-        let mut visited = 0;
-        let mut stamps = self.stamps_towards(range).inspect(|_| visited += 1);
-        (stamps.all(|stamp| stamp > seq), visited)
     }
 
     /// The stamps of the nodes below the root that cover the whole range, from the top down.

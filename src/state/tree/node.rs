@@ -52,6 +52,26 @@ pub(super) struct Branch {
     pub(super) slots: Vec<Slot>,
 }
 
+/// Counts the branches that an access passes (WK-1).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Walk {
+    /// The sequence number of the access, if it is a change.
+    pub(crate) seq: Seq,
+    pub(crate) branches: u64,
+    /// Those of the branches that last changed before `seq`.
+    pub(crate) stale_branches: u64,
+}
+
+impl Walk {
+    /// Counts a branch whose slots differ in the nibble at `depth`, unless that is in the first byte.
+    pub(super) fn pass(&mut self, branch: &Branch, depth: usize) {
+        if depth >= 2 {
+            self.branches += 1;
+            self.stale_branches += u64::from(branch.changed < self.seq);
+        }
+    }
+}
+
 const VALUE_TAG: &[u8] = b"quorate tree value";
 const LEAF_TAG: &[u8] = b"quorate tree leaf";
 const BRANCH_TAG: &[u8] = b"quorate tree branch";
@@ -213,11 +233,6 @@ impl Branch {
         self.index(step).map(|index| &self.slots[index])
     }
 
-    /// The slots from this step on.
-    pub(super) fn slots_from(&self, step: Step) -> &[Slot] {
-        &self.slots[self.steps.rank(step)..]
-    }
-
     fn insert(&mut self, step: Step, slot: Slot) {
         // Most branches never grow again, so reserve no extra capacity.
         self.slots.reserve_exact(1);
@@ -245,9 +260,10 @@ impl Branch {
         self.changed = self.changed.max(changed);
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub(super) fn get(&self, key: &[u8], walk: &mut Walk) -> Option<&Entry> {
         let (mut branch, mut depth) = (self, 0);
         loop {
+            walk.pass(branch, depth);
             match &branch.slot(Step::after(key, depth))?.node {
                 Node::Leaf(leaf) => return (*leaf.key == *key).then_some(&leaf.entry),
                 Node::Branch(child) if child.prefix.order(key, depth + 1).is_eq() => {
@@ -260,9 +276,10 @@ impl Branch {
     }
 
     /// Sets an entry below the root, and returns the previous one.
-    pub(super) fn put(&mut self, key: &[u8], entry: Entry) -> Option<Entry> {
+    pub(super) fn put(&mut self, key: &[u8], entry: Entry, walk: &mut Walk) -> Option<Entry> {
         let (mut branch, mut depth) = (self, 0);
         loop {
+            walk.pass(branch, depth);
             branch.stamp(entry.changed);
             let step = Step::after(key, depth);
             let Some(index) = branch.index(step) else {

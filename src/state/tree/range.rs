@@ -1,6 +1,6 @@
 //! Ranges of keys, and iteration over them.
 
-use super::node::{Branch, Entry, Node, Slot};
+use super::node::{Branch, Entry, Node, Slot, Walk};
 use super::path::{Path, Step, common_nibbles, highest_nibbles, is_next_after, nibbles};
 use bincode::{Decode, Encode};
 use quorate_core::types::Seq;
@@ -70,7 +70,9 @@ impl KeyRange {
         until.is_some_and(|(&last, rest)| last == 0 && *rest == self.from[..])
     }
 
-    fn is_before_end(&self, key: &[u8]) -> bool {
+    /// Whether the range ends after the key.
+    #[doc(hidden)]
+    pub fn is_before_end(&self, key: &[u8]) -> bool {
         self.until.as_ref().is_none_or(|until| *key < until[..])
     }
 
@@ -104,19 +106,27 @@ impl KeyRange {
 }
 
 /// An iterator over the entries of a range in the order of their keys.
+///
+/// It enters only branches within the range, or on the path to one of its bounds. So deep keys next to the
+/// range cost nothing.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     /// The remaining slots of the open branches, the innermost last.
     open: Vec<std::slice::Iter<'a, Slot>>,
     range: KeyRange,
+    /// The next slots on the paths to both bounds, each with the depth below it.
+    first: Option<(&'a Slot, usize)>,
+    last: Option<(&'a Slot, usize)>,
     /// Entries that have not changed since are omitted.
     since: Option<Seq>,
+    walk: Walk,
 }
 
 impl<'a> Entries<'a> {
     pub(super) fn new(root: &'a Branch, range: &KeyRange) -> Entries<'a> {
-        let mut entries = Entries { open: Vec::new(), range: range.clone(), since: None };
-        entries.seek(root);
+        let (open, first, last, since, walk) = Default::default();
+        let mut entries = Entries { open, range: range.clone(), first, last, since, walk };
+        entries.enter(root, Some(0), Some(0));
         entries
     }
 
@@ -125,23 +135,42 @@ impl<'a> Entries<'a> {
         Entries { since: Some(seq), ..self }
     }
 
-    /// Opens the branches on the path to the first key of the range.
-    fn seek(&mut self, root: &'a Branch) {
-        let (mut next, mut depth) = (Some(root), 0);
-        while let Some(branch) = next {
+    /// The branches that were entered since the last call.
+    pub(crate) fn take_walk(&mut self) -> Walk {
+        std::mem::take(&mut self.walk)
+    }
+
+    /// Opens the slots of a branch that may overlap the range. If the branch is on the path to a bound,
+    /// the argument for that bound is its depth.
+    fn enter(&mut self, branch: &'a Branch, to_first: Option<usize>, to_last: Option<usize>) {
+        self.walk.pass(branch, to_first.or(to_last).unwrap_or(usize::MAX));
+        let mut slots = 0..branch.slots.len();
+        if let Some(depth) = to_first {
             let step = Step::after(&self.range.from, depth);
-            let mut slots = branch.slots_from(step).iter();
-            next = None;
-            if let Some(Slot { node: Node::Branch(child), .. }) = branch.slot(step) {
-                let order = child.prefix.order(&self.range.from, depth + 1);
-                if order.is_le() {
-                    slots.next();
-                }
-                next = Some(&**child).filter(|_| order.is_eq());
-                depth += 1 + child.prefix.len();
-            }
-            self.open.push(slots);
+            self.first = branch.slot(step).map(|slot| (slot, depth + 1));
+            slots.start = branch.steps.rank(step);
         }
+        if let Some((depth, until)) = to_last.zip(self.range.until.as_ref()) {
+            let step = Step::after(until, depth);
+            self.last = branch.slot(step).map(|slot| (slot, depth + 1));
+            slots.end = branch.steps.rank(step) + usize::from(self.last.is_some());
+        }
+        self.open.push(branch.slots.get(slots).unwrap_or_default().iter());
+    }
+
+    /// Enters a branch, unless its prefix leads out of the range. The depths are those before the prefix.
+    fn descend(&mut self, branch: &'a Branch, to_first: Option<usize>, to_last: Option<usize>) {
+        let place = |depth, bound| (branch.prefix.order(bound, depth), depth + branch.prefix.len());
+        let first = to_first.map(|depth| place(depth, &self.range.from));
+        let last = to_last.zip(self.range.until.as_ref()).map(|(depth, until)| place(depth, until));
+        if matches!(
+            (first, last),
+            (Some((Ordering::Less, _)), _) | (_, Some((Ordering::Greater, _)))
+        ) {
+            return;
+        }
+        let on_path = |(order, depth): (Ordering, usize)| order.is_eq().then_some(depth);
+        self.enter(branch, first.and_then(on_path), last.and_then(on_path));
     }
 }
 
@@ -154,15 +183,15 @@ impl<'a> Iterator for Entries<'a> {
                 self.open.pop();
                 continue;
             };
+            let [to_first, to_last] = [self.first, self.last].map(|bound| {
+                bound.filter(|(on_path, _)| std::ptr::eq(*on_path, slot)).map(|(_, depth)| depth)
+            });
             match &slot.node {
                 node if self.since.is_some_and(|since| node.changed() <= since) => {}
-                Node::Branch(branch) => self.open.push(branch.slots.iter()),
-                // The leaf in the slot of the range's first key may precede it.
-                Node::Leaf(leaf) if *leaf.key < self.range.from[..] => {}
-                Node::Leaf(leaf) if self.range.is_before_end(&leaf.key) => {
-                    return Some((&leaf.key, &leaf.entry));
-                }
-                Node::Leaf(_) => self.open.clear(),
+                Node::Branch(branch) => self.descend(branch, to_first, to_last),
+                Node::Leaf(leaf) if to_first.is_some() && *leaf.key < self.range.from[..] => {}
+                Node::Leaf(leaf) if to_last.is_some() && !self.range.is_before_end(&leaf.key) => {}
+                Node::Leaf(leaf) => return Some((&leaf.key, &leaf.entry)),
             }
         }
     }

@@ -173,9 +173,6 @@ proptest! {
         let changes = model.changes.iter().filter(|(key, _)| range.contains(key));
         let last = changes.map(|(_, changed)| *changed).max().unwrap_or_default();
         prop_assert!(tree.last_change(&range) >= last);
-        for seq in (0..=tree.last_change(&KeyRange::all()).0).map(Seq) {
-            prop_assert_eq!(tree.has_changed_since(&range, seq).0, tree.last_change(&range) > seq);
-        }
         if let Some(entry) = tree.get(&range.from).filter(|_| range.is_single()) {
             prop_assert_eq!(tree.last_change(&range), entry.changed);
         }

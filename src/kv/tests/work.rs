@@ -1,0 +1,381 @@
+//! Tests of the work that the store counts, and of what its clients pay (WK).
+
+use super::*;
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_state::work::{ALLOWANCE, BRANCH};
+use quorate_state::{ClientRecord, Right, Rights};
+
+/// May use the keys below `t/`.
+const TENANT: ClientId = ClientId(1);
+
+const MINUTE: Span = Span::seconds(60);
+
+/// A state whose agreed time stands still, unless the test advances it.
+struct Shared {
+    state: State,
+    at: Moment,
+}
+
+impl Shared {
+    fn new(quota: Option<u64>, history_bytes: u64) -> Shared {
+        let limits = Limits { history_bytes, ..Limits::default() };
+        let mut state = State::genesis(Arc::new(KeyValue), limits, [CLIENT]);
+        let keys = vec![Right { keys: KeyRange::prefix(b"t/"), read: true, write: true }].into();
+        let rights = Rights { keys, max_bytes: quota, ..Rights::default() };
+        state.set_client(TENANT, ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
+        Shared { state, at: Moment { seq: Seq(1), time: Timestamp(0) } }
+    }
+
+    fn without_quota() -> Shared {
+        Shared::new(None, Limits::default().history_bytes)
+    }
+
+    /// Executes an operation in the current batch.
+    fn run(&mut self, client: ClientId, operation: &KvOperation) -> (KvResult, Work) {
+        let (result, work) =
+            self.state.apply_without_session(&self.at, client, &operation.to_bytes());
+        (KvResult::from_bytes(&result).expect("a valid result"), work)
+    }
+
+    /// Executes an operation of the tenant, and waits until its debt is repaid. Returns whether it succeeded.
+    fn prepare(&mut self, operation: &KvOperation) -> bool {
+        let (result, _) = self.run(TENANT, operation);
+        self.pass(MINUTE.times(9));
+        matches!(result, KvResult::Done { .. })
+    }
+
+    /// Gives each nibble of a key a branch, among the present keys and among the deleted ones.
+    fn deepen(&mut self, key: &[u8]) {
+        for (at, flip) in (3..key.len()).flat_map(|at| [(at, 0x80), (at, 0x08)]) {
+            let neighbour = |last| [&key[..at], &[key[at] ^ flip, last]].concat();
+            for operation in [
+                KvOperation::put(&neighbour(0), b""),
+                KvOperation::put(&neighbour(1), b""),
+                KvOperation::delete(&neighbour(1)),
+            ] {
+                assert!(self.prepare(&operation));
+            }
+        }
+    }
+
+    /// Starts a later batch.
+    fn pass(&mut self, span: Span) {
+        self.at = Moment { seq: self.at.seq.next(), time: Timestamp(self.at.time.0 + span.0) };
+    }
+
+    fn query(&self, operation: &KvOperation) -> KvResult {
+        KvResult::from_bytes(&self.state.query(CLIENT, &operation.to_bytes()).result)
+            .expect("a valid result")
+    }
+
+    /// Reports the end of all timers.
+    fn report_timers(&mut self) {
+        for (id, timer) in self.state.timers_since(None).collect::<Vec<_>>() {
+            self.state.report_timer(&self.at, id, (ReplicaId(0), Epoch::FIRST, timer.started), 1);
+        }
+    }
+
+    fn summary(&self) -> Summary {
+        Summary::of(&Snapshot::new(self.state.tree()))
+    }
+}
+
+fn txn(actions: &[Action]) -> KvOperation {
+    KvOperation::Txn(vec![always(actions)].into())
+}
+
+fn grant(lease: u64) -> KvOperation {
+    KvOperation::Lease(LeaseOperation::Grant(lease, MIN_TTL))
+}
+
+fn attach(key: &[u8], value_bytes: usize, lease: u64) -> KvOperation {
+    let (key, value) = (key.into(), Some(vec![7; value_bytes].into()));
+    KvOperation::Do(Action::Put(Put { key, value, lease: Some(lease), returns_previous: false }))
+}
+
+/// Writes values of 1 MiB. Returns actions that write them again without containing them.
+fn write_large_values(store: &mut Shared, count: u8) -> Vec<Action> {
+    let keys = (0..count).map(|number| [b't', b'/', number]);
+    keys.map(|key| {
+        assert!(store.prepare(&attach(&key, MAX_VALUE_BYTES, 0)));
+        Action::Put(Put { key: key[..].into(), value: None, lease: None, returns_previous: false })
+    })
+    .collect()
+}
+
+fn is_rate_limited(result: &KvResult) -> bool {
+    matches!(result, KvResult::Refused(KvRefusal::Denied(Denial::RateLimited { .. })))
+}
+
+/// Replicas that count differently diverge. So a change of these numbers needs a new protocol version.
+#[test]
+fn counts_are_stable() {
+    let (mut store, mut random) = (Shared::new(None, 20_000), Random::new(1));
+    let put = store.run(CLIENT, &KvOperation::put(b"key", b"value")).1;
+    let mut total = Work(0);
+    for _ in 0..500 {
+        let operation = operations::draw(&mut random, "t/", store.summary().revision);
+        total = total.plus(store.run(TENANT, &operation).1);
+        store.pass(MINUTE);
+    }
+    assert_eq!((put, total), (Work(7_915), Work(4_808_413)));
+}
+
+#[test]
+fn count_is_the_same_for_a_rebuilt_state_with_digests_and_other_sessions() {
+    let (mut store, mut random) = (Shared::without_quota(), Random::new(2));
+    for round in 0..200_u8 {
+        let operation = operations::draw(&mut random, "t/", store.summary().revision);
+        let mut tree = store.state.tree().clone();
+        tree.put(&[quorate_state::namespace::SESSIONS, round], Blob::default(), store.at.seq);
+        tree.digest();
+        let state = State::from_tree(Arc::new(KeyValue), tree).expect("a state");
+        let mut other = Shared { state, at: store.at };
+        assert_eq!(store.run(TENANT, &operation), other.run(TENANT, &operation));
+        store.pass(Span::ZERO);
+    }
+}
+
+#[test]
+fn operation_that_is_stopped_at_any_access_has_no_effect() {
+    let content = |tree: &Tree| -> Vec<(Vec<u8>, Blob)> {
+        tree.range(&KeyRange::all())
+            .map(|(key, entry)| (key.to_vec(), entry.value.clone()))
+            .collect()
+    };
+    let (mut store, mut random) = (Solo::new(), Random::new(3));
+    store.context.space.history = 4_000;
+    for _ in 0..120 {
+        let operation = operations::draw(&mut random, "", store.summary().revision);
+        let before = content(&store.tree);
+        let mut caps = (0..).step_by(400).map(Work);
+        while store.run_within(caps.next().expect("endless"), &operation).is_none() {
+            assert_eq!(content(&store.tree), before, "{operation:?}");
+        }
+    }
+}
+
+#[test]
+fn plain_puts_cause_no_debt() {
+    let mut store = Shared::without_quota();
+    for (number, bytes) in
+        (0..2_000_u32).map(|number| (number, 100)).chain([(1, MAX_VALUE_BYTES); 3])
+    {
+        // Each key is written twice, and 16 puts share a batch.
+        let key = format!("t/registry/{:08x}", (number % 1_000).wrapping_mul(0x9e37_79b9));
+        store.run(TENANT, &attach(key.as_bytes(), bytes, 0));
+        if number % 16 == 0 {
+            store.pass(Span::ZERO);
+        }
+    }
+    assert_eq!(
+        store.state.tree().range(&KeyRange::prefix(&[quorate_state::namespace::ACCOUNTS])).count(),
+        0
+    );
+}
+
+/// The transaction copies 5 MiB before its last action fails.
+#[test]
+fn refused_operations_cause_debt_for_their_client_only() {
+    let mut store = Shared::without_quota();
+    assert!(store.prepare(&grant(1)));
+    let mut actions = write_large_values(&mut store, 5);
+    actions.push(Action::Range(Range { revision: 99, ..Range::of(KeyRange::single(b"t/")) }));
+    let results: Vec<KvResult> = (0..30).map(|_| store.run(TENANT, &txn(&actions)).0).collect();
+    assert_eq!(results[0], refused(KvRefusal::Future));
+    assert_eq!(
+        results.iter().position(is_rate_limited),
+        Some(24),
+        "5.2 ms, eight times, fill a second"
+    );
+
+    store.state =
+        State::from_tree(Arc::new(KeyValue), store.state.tree().clone()).expect("a state");
+    let mut is_limited = |client, operation| is_rate_limited(&store.run(client, &operation).0);
+    assert!(is_limited(TENANT, KvOperation::Revision), "the debt is part of the state");
+    assert!(!is_limited(TENANT, KvOperation::Lease(LeaseOperation::KeepAlive(1))));
+    assert!(!is_limited(CLIENT, KvOperation::Revision));
+    store.pass(Span::milliseconds(50));
+    assert!(store.prepare(&KvOperation::Revision), "refusals for debt have added nothing");
+}
+
+#[test]
+fn operation_above_the_cap_is_rolled_back_and_paid_for() {
+    let mut store = Shared::without_quota();
+    let actions = write_large_values(&mut store, 25);
+    let before = store.summary();
+    assert_eq!(store.run(TENANT, &txn(&actions)).0, refused(KvRefusal::TooMuch));
+    assert_eq!(store.summary(), before);
+    assert_eq!(store.query(&get_at("t/\0", 0)).items()[0].version, 1);
+    assert!(is_rate_limited(&store.run(TENANT, &KvOperation::Revision).0));
+}
+
+#[test]
+fn deep_keys_count_for_their_users_and_not_for_their_neighbours() {
+    let mut store = Shared::without_quota();
+    let deep = [&b"t/"[..], &[0x99; 100]].concat();
+    let work = |store: &Shared| {
+        [KvOperation::get(&deep), KvOperation::list_prefix(b"t.", 0)]
+            .map(|read| store.state.query(CLIENT, &read.to_bytes()).work)
+    };
+    store.run(TENANT, &KvOperation::put(&deep, b""));
+    let before = work(&store);
+    store.deepen(&deep);
+    let after = work(&store);
+    assert!(after[0] >= before[0].plus(BRANCH.times(198)), "{before:?} {after:?}");
+    assert!(after[1] <= before[1].plus(BRANCH.times(4)), "{before:?} {after:?}");
+    let [first, second] = [(); 2].map(|()| store.run(TENANT, &KvOperation::put(&deep, b"")).1);
+    assert!(first > ALLOWANCE.times(6) && second < ALLOWANCE, "a batch copies each branch once");
+}
+
+#[test]
+fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_deepened() {
+    let mut store = Shared::without_quota();
+    let prefix = [&b"t/"[..], &[0x11; 996]].concat();
+    assert!(store.prepare(&grant(1)));
+    let attached = (0..u16::MAX).take_while(|number| {
+        store.prepare(&attach(&[&prefix[..], &number.to_be_bytes()].concat(), 0, 1))
+    });
+    let attached = attached.count();
+    assert_eq!(attached, 314);
+    store.deepen(&prefix);
+    let before = store.summary().revision;
+
+    let mut revoked = Shared { state: store.state.clone(), at: store.at };
+    let (result, work) = revoked.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(1)));
+    assert!(
+        matches!(result, KvResult::Done { .. }) && work > Work(CAP.0 / 2) && work <= CAP,
+        "{work:?}"
+    );
+
+    store.report_timers();
+    assert_eq!((store.summary().revision, store.summary().leases), (before + 1, 0));
+    let answer = store.query(&watch_after(before));
+    let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = answer else {
+        panic!("{answer:?}")
+    };
+    assert_eq!(events.len(), attached);
+}
+
+/// The weight leaves out the price of copying branches, so an expiry can exceed the cap.
+#[test]
+fn cap_does_not_stop_the_expiry_of_a_lease() {
+    let mut store = Solo::new();
+    store.run(&grant(1));
+    store.run(&attach(b"a", 100_000, 1));
+    let (changes, meter) = (&mut Vec::new(), Meter::new(ALLOWANCE));
+    let mut data = Data::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
+    data.attempt(|data| KeyValue.timer_ended(&store.context, 1, data));
+    assert_eq!(store.summary().data_bytes, 0);
+}
+
+#[test]
+fn transaction_cannot_overfill_a_lease() {
+    let mut store = Shared::without_quota();
+    assert!(store.prepare(&grant(1)));
+    let attach_some = |round: u8| {
+        let keys = (0..128).map(|number| [&[b't', b'/', round, number][..], &[0; 996]].concat());
+        let put = |key: Vec<u8>| Put {
+            key: key.into(),
+            value: Some("".into()),
+            lease: Some(1),
+            returns_previous: false,
+        };
+        txn(&keys.map(put).map(Action::Put).collect::<Vec<_>>())
+    };
+    assert_eq!([0, 1, 2].map(|round| store.prepare(&attach_some(round))), [true, true, false]);
+}
+
+/// Each expiry adds 1 MiB to a history of 16 MiB, which costs a client with a quota 11 seconds.
+#[test]
+fn leases_of_a_revoked_client_expire_in_turn_and_delay_no_others() {
+    let mut store = Shared::new(Some(8 << 20), 16 << 20);
+    for lease in 1..=3 {
+        assert!(store.prepare(&grant(lease)));
+        assert!(store.prepare(&attach(&[b't', b'/', lease as u8], MAX_VALUE_BYTES, lease)));
+    }
+    store.run(CLIENT, &grant(4));
+    let record = store.state.client(TENANT).expect("listed");
+    store.state.set_client(
+        TENANT,
+        ClientRecord { is_revoked: true, ..ClientRecord::clone(&record) },
+        store.at.seq,
+    );
+    for waiting in [&[2, 3][..], &[3], &[]] {
+        store.report_timers();
+        let timers: Vec<_> = store.state.timers_since(None).collect();
+        assert_eq!(timers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), waiting);
+        assert!(
+            timers
+                .iter()
+                .all(|(_, timer)| timer.span > Span::seconds(11) && timer.started == store.at.seq)
+        );
+        store.pass(Span::seconds(12));
+    }
+}
+
+#[test]
+fn client_with_quota_cannot_erase_the_history_within_a_minute() {
+    for (quota, is_kept) in [(Some(5 << 20), true), (None, false)] {
+        let mut store = Shared::new(quota, 32 << 20);
+        let rewrite = txn(&write_large_values(&mut store, 4));
+        store.run(CLIENT, &KvOperation::put(b"other", b"1"));
+        let revision = store.summary().revision;
+        for _ in 0..60 {
+            store.run(TENANT, &rewrite);
+            store.pass(Span::seconds(1));
+        }
+        assert_eq!(store.query(&get_at("other", revision)).items().len(), usize::from(is_kept));
+    }
+}
+
+#[test]
+fn client_with_quota_can_write_without_any_history() {
+    assert!(Shared::new(Some(1 << 20), 0).prepare(&KvOperation::put(b"t/", b"")));
+}
+
+#[test]
+fn deleting_the_history_of_others_counts_for_nobody() {
+    let mut store = Shared::without_quota();
+    write_large_values(&mut store, 1);
+    write_large_values(&mut store, 1);
+    store.run(CLIENT, &KvOperation::put(b"a", b""));
+    let (_, work) = store.run(CLIENT, &KvOperation::Compact(store.summary().revision));
+    assert!(store.summary().history_bytes < 1_000 && work < ALLOWANCE, "{work:?}");
+}
+
+/// Otherwise, the pages of a list would be tiny, and differ between replicas.
+#[test]
+fn query_that_exceeds_the_allowance_is_not_answered_in_part() {
+    let mut store = Shared::without_quota();
+    (0..100).for_each(|key| _ = store.run(CLIENT, &KvOperation::put(&[key], &[0; 1_000])));
+    let list = KvOperation::Do(all_at(store.summary().revision));
+    assert_eq!(store.state.reader().query_if_cheap(CLIENT, &list.to_bytes()), None);
+    assert_eq!(store.query(&list).items().len(), 100);
+}
+
+#[test]
+fn query_that_follows_too_many_changes_is_refused() {
+    let mut store = Shared::without_quota();
+    let key = [b'k'; MAX_KEY_BYTES];
+    (0..400).for_each(|_| _ = store.run(CLIENT, &KvOperation::put(&key, b"")));
+    let [long, short] = [2, 390].map(|revision| {
+        let range = Range { revision, ..Range::of(KeyRange::single(&key)) };
+        store.query(&txn(&vec![Action::Range(range); MAX_LIST]))
+    });
+    assert_eq!(long, refused(KvRefusal::TooMuch));
+    assert!(matches!(short, KvResult::Done { .. }));
+}
+
+#[test]
+fn query_is_stopped_at_the_cap_but_counting_reads_no_values() {
+    let mut store = Shared::without_quota();
+    write_large_values(&mut store, 1);
+    let [sorted, counted] =
+        [Some(Sort { by: Field::Value, is_descending: false }), None].map(|sort| {
+            let range = Range { sort, content: Content::Count, ..Range::of(KeyRange::all()) };
+            store.query(&txn(&vec![Action::Range(range); MAX_LIST]))
+        });
+    assert_eq!(sorted, refused(KvRefusal::TooMuch));
+    assert!(matches!(counted, KvResult::Done { .. }));
+}

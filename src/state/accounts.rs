@@ -1,0 +1,115 @@
+//! The clients' debts (WK-2, WK-3). They outlast sessions, and the revocation of a client.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `03 client(4)` | the [`Account`] of a client that ever had a debt |
+
+use super::namespace::{ACCOUNTS, key_in};
+use super::tree::{KeyRange, Tree};
+use super::work::{CLIENT_SHARE, Meter};
+use super::{Context, Denial, Space};
+use bincode::{Decode, Encode};
+use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::wire::{self, MAX_BYTES};
+use std::collections::BTreeMap;
+
+/// The debt above which operations are refused, and timers are postponed.
+const MAX_DEBT: Span = Span::seconds(1);
+
+/// The further debt up to which leases can be renewed, because a faulty primary can hold up the agreed time.
+const RENEWAL_GRACE: Span = Span::seconds(60);
+
+/// The time in which a client with a quota may fill the whole history.
+const HISTORY_TIME: Span = Span::seconds(180);
+
+/// The agreed times at which the debts of a client are repaid.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+struct Account {
+    paid_until: Timestamp,
+    timers_paid_until: Timestamp,
+}
+
+/// A copy of all accounts in the tree, so that operations without debt need not read the tree.
+#[derive(Clone, Debug)]
+pub(super) struct Accounts(BTreeMap<ClientId, Account>);
+
+/// What a client pays for.
+#[derive(Clone, Copy)]
+pub(super) enum Purchase {
+    Operation { bytes: usize, max_rate: Option<u32> },
+    Expiry,
+}
+
+impl Purchase {
+    fn cost(self, meter: &Meter, space: &Space) -> Span {
+        let (bytes, max_rate) = match self {
+            Purchase::Operation { bytes, max_rate } => (bytes, max_rate),
+            Purchase::Expiry => (0, None),
+        };
+        let of_work = meter.excess(bytes).times(CLIENT_SHARE).time();
+        let of_rate = Span(max_rate.map_or(0, |rate| Span::seconds(1).0 / u64::from(rate)));
+        let of_history = space.client.map_or(Span::ZERO, |_| {
+            let added = meter.history_bytes().min(space.history);
+            Span(HISTORY_TIME.times(added).0 / space.history.max(1))
+        });
+        of_work.max(of_rate).max(of_history)
+    }
+}
+
+impl Accounts {
+    pub(super) fn load(tree: &Tree) -> Accounts {
+        let entries = tree.range(&KeyRange::prefix(&[ACCOUNTS])).filter_map(|(key, entry)| {
+            let client = ClientId(u32::from_be_bytes(*key.last_chunk()?));
+            Some((client, wire::decode(&entry.value, MAX_BYTES).ok()?))
+        });
+        Accounts(entries.collect())
+    }
+
+    /// Requires that the client's debt allows another operation.
+    pub(super) fn admit(
+        &self,
+        context: &Context,
+        is_renewal: impl FnOnce() -> bool,
+    ) -> Result<(), Denial> {
+        let retry_after = debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT);
+        let is_admitted = retry_after == Span::ZERO || retry_after <= RENEWAL_GRACE && is_renewal();
+        if is_admitted { Ok(()) } else { Err(Denial::RateLimited { retry_after }) }
+    }
+
+    /// How long the client's timers must be postponed, if at all.
+    pub(super) fn timer_delay(&self, context: &Context) -> Option<Span> {
+        let debt = debt(self.of(context.client).timers_paid_until, context.time);
+        (debt > MAX_DEBT).then_some(debt)
+    }
+
+    /// Adds what a meter has counted to the client's debt.
+    pub(super) fn pay(
+        &mut self,
+        tree: &mut Tree,
+        context: &Context,
+        purchase: Purchase,
+        meter: &Meter,
+    ) {
+        let cost = purchase.cost(meter, &context.space);
+        if cost == Span::ZERO {
+            return;
+        }
+        let extended =
+            |until: Timestamp| Timestamp(until.max(context.time).0.saturating_add(cost.0));
+        let account = self.0.entry(context.client).or_default();
+        account.paid_until = extended(account.paid_until);
+        if let Purchase::Expiry = purchase {
+            account.timers_paid_until = extended(account.timers_paid_until);
+        }
+        let key = key_in(ACCOUNTS, &[&context.client.0.to_be_bytes()]);
+        tree.put(&key, wire::encode(account).into(), context.seq);
+    }
+
+    fn of(&self, client: ClientId) -> Account {
+        self.0.get(&client).copied().unwrap_or_default()
+    }
+}
+
+fn debt(paid_until: Timestamp, now: Timestamp) -> Span {
+    Span(paid_until.0.saturating_sub(now.0))
+}

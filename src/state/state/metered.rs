@@ -1,0 +1,73 @@
+//! Runs the service under the meter, and charges its clients (WK).
+
+use super::{Moment, State};
+use crate::accounts::Purchase;
+use crate::clients::{ClientRecord, client_in};
+use crate::data::Data;
+use crate::timers::{self, Timer};
+use crate::work::{CAP, Meter, Work};
+use crate::{Context, Denial};
+use quorate_core::types::ClientId;
+
+impl State {
+    /// The keys of the tree that the service has changed since the last call. Some may be repeated.
+    pub fn take_changed_keys(&mut self) -> Vec<Vec<u8>> {
+        self.changes.drain(..).map(|change| change.key).collect()
+    }
+
+    /// Applies an operation of a listed client outside any session, for tests and benchmarks.
+    pub fn apply_without_session(
+        &mut self,
+        at: &Moment,
+        client: ClientId,
+        operation: &[u8],
+    ) -> (Vec<u8>, Work) {
+        let record = self.client(client).expect("the caller names a listed client");
+        self.apply_metered(&self.context(at, client), &record, operation)
+    }
+
+    /// Applies an operation of the service, unless the client's debt or rights forbid it. Returns its result and its work.
+    pub(super) fn apply_metered(
+        &mut self,
+        context: &Context,
+        client: &ClientRecord,
+        operation: &[u8],
+    ) -> (Vec<u8>, Work) {
+        let service = &*self.service;
+        // This comes before decoding and rights, because a refusal for debt is free.
+        if let Err(denial) = self.accounts.admit(context, || service.is_renewal(operation)) {
+            return (service.refusal(denial), Work(0));
+        }
+        let meter = Meter::new(CAP);
+        let mut data =
+            Data::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
+        let result = data.attempt(|data| {
+            meter.count_bytes(operation.len());
+            client.require(&meter, || service.touches(context.client, operation))?;
+            Ok(service.apply(context, operation, data))
+        });
+        let result = result.unwrap_or(Err(Denial::TooMuchWork));
+        let result = result.unwrap_or_else(|denial| service.refusal(denial));
+        meter.count_bytes(result.len());
+        let (bytes, max_rate) = (operation.len(), client.rights.max_rate);
+        self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
+        (result, meter.spent())
+    }
+
+    /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt (WK-3).
+    pub(super) fn expire_timer(&mut self, at: &Moment, id: u64, Timer { owner, .. }: Timer) {
+        let mut context = self.context(at, owner);
+        if let Some(delay) = self.accounts.timer_delay(&context) {
+            return timers::put(&mut self.tree, id, &Timer::new(owner, delay, at.seq), at.seq);
+        }
+        timers::stop(&mut self.tree, id, at.seq);
+        let (meter, without_client) = (Meter::new(CAP), self.context(at, ClientId::NONE));
+        // There is no client to tell if the expiry reaches the cap.
+        Data::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)
+            .attempt(|data| self.service.timer_ended(&without_client, id, data));
+        // The quota of a revoked owner counts, too.
+        context.space.client =
+            client_in(&self.tree, owner).and_then(|owner| owner.rights.max_bytes);
+        self.accounts.pay(&mut self.tree, &context, Purchase::Expiry, &meter);
+    }
+}

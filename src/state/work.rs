@@ -1,0 +1,195 @@
+//! The meter that counts the work of every service, and its prices (WK-1).
+//!
+//! Work is logical: a function of the operation and the agreed state. It never depends on caches,
+//! digests or snapshots, because replicas would then refuse different operations. The prices are part of
+//! the protocol version. `cargo bench -p quorate-benches --bench work` compares them with CPU time.
+
+use super::tree::Walk;
+use quorate_core::types::Span;
+use std::cell::Cell;
+use std::panic::{self, AssertUnwindSafe};
+
+/// An amount of work, in nanoseconds of a nominal core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Work(pub u64);
+
+/// The work at which an operation, query or timer expiry is stopped.
+pub const CAP: Work = Work(100_000_000);
+
+/// The work of an operation that causes no debt (WK-2). It covers a plain put.
+pub const ALLOWANCE: Work = Work(30_000);
+
+/// How often a plain put counts a byte of its value: as operation, as new value, as replaced value, and in the
+/// history. So many bytes cause no debt.
+const ALLOWED_BYTES_EACH: u64 = 4;
+
+/// A client may use one eighth of a replica's time.
+pub const CLIENT_SHARE: u64 = 8;
+
+/// Any operation, query or timer expiry.
+pub const OPERATION: Work = Work(2_000);
+
+/// Decoding and checking one part of an operation, or keeping one item in memory.
+pub const ITEM: Work = Work(500);
+
+/// Looking up a key, or the start of a range.
+pub const READ: Work = Work(250);
+
+/// Reading from a value, besides its bytes. Values are scattered in memory.
+pub(super) const FETCH: Work = Work(150);
+
+/// Writing or removing a key.
+pub const WRITE: Work = Work(1_000);
+
+/// Passing a branch of the tree.
+pub const BRANCH: Work = Work(50);
+
+/// Changing a branch for the first time in a batch. The next checkpoint copies and hashes it.
+const STALE_BRANCH: Work = Work(1_000);
+
+/// A byte of a key that is looked up or written. The tree compares keys nibble by nibble.
+pub const KEY_BYTE: Work = Work(2);
+
+/// Passing one key of a range.
+pub fn step(key: &[u8]) -> Work {
+    Work(50 + key.len() as u64 / 4)
+}
+
+/// The branches of a walk that writes nothing.
+pub(super) fn of_reading(walk: Walk) -> Work {
+    BRANCH.times(walk.branches)
+}
+
+/// The branches of a walk that changes them.
+pub(super) fn of_writing(walk: Walk) -> Work {
+    of_reading(walk).plus(STALE_BRANCH.times(walk.stale_branches))
+}
+
+impl Work {
+    pub const fn plus(self, other: Work) -> Work {
+        Work(self.0.saturating_add(other.0))
+    }
+
+    pub const fn minus(self, other: Work) -> Work {
+        Work(self.0.saturating_sub(other.0))
+    }
+
+    pub const fn times(self, factor: u64) -> Work {
+        Work(self.0.saturating_mul(factor))
+    }
+
+    /// The time that the nominal core needs.
+    pub fn time(self) -> Span {
+        Span::microseconds(self.0 / 1_000)
+    }
+}
+
+/// Counts the work of one operation, query or timer expiry, and stops it at a cap.
+///
+/// It stops the service by unwinding. So services need no checks, and never see an
+/// access fail or return false data.
+#[derive(Debug)]
+pub struct Meter {
+    cap: Cell<Work>,
+    spent: Cell<Work>,
+    /// The part of `spent` that is bytes of operations, values and results.
+    bytes: Cell<u64>,
+    history_bytes: Cell<u64>,
+}
+
+/// The payload with which a meter unwinds.
+struct Exhausted;
+
+impl Meter {
+    pub fn new(cap: Work) -> Meter {
+        let (bytes, history_bytes) = Default::default();
+        Meter { cap: Cell::new(cap), spent: Cell::new(OPERATION), bytes, history_bytes }
+    }
+
+    /// A meter that never stops the work.
+    pub fn without_cap() -> Meter {
+        Meter::new(Work(u64::MAX))
+    }
+
+    pub fn spent(&self) -> Work {
+        self.spent.get()
+    }
+
+    /// Runs code that counts on this meter. None if it was stopped at the cap. Later work is not stopped.
+    pub(super) fn run<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        let outcome = panic::catch_unwind(AssertUnwindSafe(work));
+        self.lift_cap();
+        match outcome {
+            Ok(result) => Some(result),
+            Err(payload) if payload.is::<Exhausted>() => None,
+            Err(payload) => panic::resume_unwind(payload),
+        }
+    }
+
+    /// Counts work. Never call it during a change of the tree, or from a destructor.
+    #[inline]
+    pub(super) fn count(&self, work: Work) {
+        self.spent.set(self.spent().plus(work));
+        if self.spent() > self.cap.get() {
+            // Unlike a panic, this runs no hook and prints nothing.
+            panic::resume_unwind(Box::new(Exhausted));
+        }
+    }
+
+    #[inline]
+    pub(super) fn count_bytes(&self, bytes: usize) {
+        self.bytes.set(self.bytes.get().saturating_add(bytes as u64));
+        self.count(Work(bytes as u64));
+    }
+
+    pub(super) fn count_history(&self, bytes: u64) {
+        self.history_bytes.set(self.history_bytes.get().saturating_add(bytes));
+    }
+
+    pub(super) fn forget_history(&self) {
+        self.history_bytes.set(0);
+    }
+
+    pub(super) fn lift_cap(&self) {
+        self.cap.set(Work(u64::MAX));
+    }
+
+    pub(super) fn history_bytes(&self) -> u64 {
+        self.history_bytes.get()
+    }
+
+    /// The work beyond the allowance of an operation of this size (WK-2).
+    ///
+    /// The size offsets only bytes. Otherwise, padding would buy any other work.
+    pub(super) fn excess(&self, operation_bytes: usize) -> Work {
+        let allowed_bytes = self.bytes.get().min(ALLOWED_BYTES_EACH * operation_bytes as u64);
+        self.spent().minus(ALLOWANCE).minus(Work(allowed_bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn meter_stops_only_above_its_cap() {
+        for (work, expected) in [(Work(7), Some(())), (Work(8), None)] {
+            let meter = Meter::new(OPERATION.plus(Work(7)));
+            assert_eq!(meter.run(|| meter.count(work)), expected);
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "a bug")]
+    fn panic_of_a_service_is_not_a_refusal() {
+        Meter::new(CAP).run(|| panic!("a bug"));
+    }
+
+    #[test]
+    fn padding_buys_no_accesses() {
+        let meter = Meter::new(CAP);
+        meter.count_bytes(1 << 20);
+        meter.count(ALLOWANCE);
+        assert_eq!(meter.excess(1 << 20), OPERATION);
+    }
+}
