@@ -327,7 +327,7 @@ impl Parameters {
             (self.result_bytes <= 32 << 20, "the maximum size of a result must be at most 32 MiB"),
             (
                 self.result_bytes.saturating_add(REPLY_OVERHEAD) <= self.client_kept_bytes,
-                "the stored results of a session must have room for the largest result and 64 bytes",
+                "the stored results of a session must have room for the largest result and 1 KiB",
             ),
             // Otherwise, backups would accept no batch, and no command could undo it.
             (

@@ -16,7 +16,7 @@ use std::io;
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
-/// Maximum waiting answers for one recipient. Further ones are dropped; the recipient asks again,
+/// Maximum waiting answers for one replica, or for all processes of one client. Further ones are dropped; the recipient asks again,
 /// or asks another replica.
 const MAX_WAITING: usize = 1_024;
 
@@ -135,10 +135,11 @@ impl<T> Queues<T> {
 
     /// Adds an answer, unless too many wait for the same recipient.
     fn put(&mut self, to: Remote, answer: T, now: Instant) {
-        let queue = self.waiting.entry(to).or_default();
-        if queue.len() >= MAX_WAITING {
+        let of_party = self.waiting.iter().filter(|(other, _)| party_of(**other) == party_of(to));
+        if of_party.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING {
             return;
         }
+        let queue = self.waiting.entry(to).or_default();
         queue.push_back((now, answer));
         if queue.len() == 1 {
             self.turns.push_back(to);
@@ -201,6 +202,17 @@ mod tests {
         let taken: Vec<Remote> = std::iter::from_fn(&mut next).collect();
         let [first, last] = [client(0), client(2)];
         assert_eq!(taken, [first, PEER, last, PEER, first, PEER, last]);
+    }
+
+    /// K6
+    #[test]
+    fn processes_of_a_client_share_one_limit() {
+        let (mut queues, now) = (Queues::new(), Instant::now());
+        for process in (0..2 * MAX_WAITING as u128).map(|number| ProcessId(number % 8)) {
+            queues.put(Remote::Client(ClientProcess { client: ClientId(0), process }), (), now);
+        }
+        queues.put(client(1), (), now);
+        assert_eq!(queues.take_old(now + MAX_AGE).len(), MAX_WAITING + 1);
     }
 
     /// K6: a client that reads nothing cannot keep old states in memory.

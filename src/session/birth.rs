@@ -20,6 +20,7 @@ pub(super) struct BirthQuery {
 
 /// The responses to the current nonce. Older ones could give a `born` that has expired since.
 struct Round {
+    began: Instant,
     executed: Tally<Seq>,
     bounds: Tally<Seq>,
     retry_at: Instant,
@@ -38,14 +39,20 @@ impl BirthQuery {
 
     /// Asks all replicas, unless they still have time to respond.
     pub(super) fn ask_if_due(&mut self, now: Instant, out: &mut Output) {
-        let pause = match &self.round {
-            None => self.settings.retry_interval,
+        let Settings { retry_interval, max_retry_interval, timeout, .. } = self.settings;
+        match &mut self.round {
             Some(round) if now < round.retry_at => return,
-            Some(round) => round.pause.times(2).min(self.settings.max_retry_interval),
-        };
-        let (executed, bounds) = Default::default();
-        self.round = Some(Round { executed, bounds, retry_at: now.plus(pause), pause });
-        self.nonce = Nonce(self.nonce.0.wrapping_add(1));
+            Some(round) if now.since(round.began) < timeout.halved() => {
+                round.pause = round.pause.times(2).min(max_retry_interval);
+                round.retry_at = now.plus(round.pause);
+            }
+            _ => {
+                let (executed, bounds) = Default::default();
+                let (retry_at, pause) = (now.plus(retry_interval), retry_interval);
+                self.round = Some(Round { began: now, executed, bounds, retry_at, pause });
+                self.nonce = Nonce(self.nonce.0.wrapping_add(1));
+            }
+        }
         out.send(Recipient::All, ClientMessage::Session(self.nonce));
     }
 

@@ -19,7 +19,7 @@ use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, V
 const HEAD: &[u8; 15] = b"quorate receipt";
 
 /// The version of the format; it follows the head.
-const VERSION: u8 = b'3';
+const VERSION: u8 = b'4';
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///

@@ -59,7 +59,7 @@ fn genesis(replicas: u16) -> Genesis {
         bundle_operations: BUNDLE,
         bundle_bytes: BUNDLE_BYTES,
         result_bytes: RESULT_BYTES,
-        client_kept_bytes: 4 * RESULT_BYTES,
+        client_kept_bytes: 4 * RESULT_BYTES + quorate_state::REPLY_OVERHEAD,
         ..Parameters::default()
     };
     let keys: List<PublicKey> =

@@ -320,10 +320,12 @@ impl State {
         let mut outcomes = Vec::new();
         if let Some(mut session) = sessions.take(client, request.session, at.seq) {
             session.acknowledge(&mut self.tree, request.acknowledged, at.seq);
+            let mut has_room = true;
             for (number, operation) in numbered(&request) {
                 let context = self.context(at, client);
                 let requested = request.session.digest_of(&request.key, operation);
-                let outcome = match self.outcome_without_execution(&session, number) {
+                let outcome = match self.outcome_without_execution(&session, number, &mut has_room)
+                {
                     Some(outcome) => outcome,
                     None => {
                         let result = self.apply(&context, operation, &mut protocol);
@@ -475,6 +477,7 @@ impl State {
         &self,
         session: &Session,
         number: RequestNumber,
+        has_room: &mut bool,
     ) -> Option<ExecutionOutcome> {
         if number <= session.acknowledged() {
             return Some(ExecutionOutcome::Acknowledged);
@@ -485,9 +488,10 @@ impl State {
         let (bytes, limit) = (session.kept_bytes(), self.limits.kept_bytes);
         let place = self.limits.result_bytes.saturating_add(REPLY_OVERHEAD);
         let with_result = bytes.saturating_add(place);
-        let has_room = with_result.saturating_add(place) <= limit
-            || with_result <= limit && session.is_lowest_open(&self.tree, number);
-        (!has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
+        *has_room = *has_room
+            && (with_result.saturating_add(place) <= limit
+                || with_result <= limit && session.is_lowest_open(&self.tree, number));
+        (!*has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
     }
 }
 

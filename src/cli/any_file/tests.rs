@@ -284,7 +284,7 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     let config = ClientConfig::load(client).expect("all entries are known");
     assert_eq!(config.settings, quorate_session::Settings::default());
     let text = fs::read_to_string(client).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 5);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 5 + 5);
 }
 
 /// Whether a line has the form `name = value`.

@@ -210,10 +210,12 @@ fn born_survives_a_faulty_and_a_lagging_replica() {
 
 /// CL-16
 #[test]
-fn query_is_repeated_and_only_its_latest_responses_count() {
+fn query_is_repeated_and_old_responses_do_not_count() {
     let mut client = starting();
     let first = client.query();
     assert_eq!(client.wait_for_deadline(), SETTINGS.retry_interval);
+    assert_eq!(client.query(), first, "responses may take longer than any retry interval");
+    client.wait(SETTINGS.timeout.halved());
     let second = client.query();
     assert_eq!(client.report(first, &[(5, 2); 4]), []);
     let (to, request) = client.report(second, &[(9, 4); 4]).remove(0);

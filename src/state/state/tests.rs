@@ -202,7 +202,7 @@ fn revoked() -> ClientRecord {
 
 #[test]
 fn result_above_limit_is_stored_as_refusal() {
-    let limits = Limits { result_bytes: 200, kept_bytes: 300, ..LIMITS };
+    let limits = Limits { result_bytes: 200, kept_bytes: 300 + REPLY_OVERHEAD, ..LIMITS };
     let mut state = State::genesis(Arc::new(LargeResults), limits, [ALICE]);
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     let denial = Denial::ResultTooLarge { bytes: 1000, limit: 200 };
