@@ -12,7 +12,7 @@ use quorate_state::{KeyRange, SessionSummary};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes that a stored result counts besides its length.
-const OVERHEAD: u64 = 64;
+const OVERHEAD: u64 = 1_024;
 
 #[derive(Clone)]
 pub(super) struct Session {
