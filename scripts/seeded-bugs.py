@@ -6,7 +6,7 @@ each bug. The environment variable SEEDED_BUG selects the bug. Then each bug is 
 violates an invariant: first with random seeds, then with directed schedules. For a bug that neither
 finds, the tests run, and the first that fails is named.
 
-Exits with 1 if neither finds a bug, and with 2 if a patch does not apply or the code does not build.
+Exits with 1 if neither finds a bug, and with 2 if a patch does not apply or the code does not build or fails without a bug.
 """
 
 import argparse
@@ -227,6 +227,10 @@ def main():
     for name, error in errors.items():
         print(f"{name:<52} {error}", flush=True)
     build("build", "--quiet", "--release", "--package", "quorate", "--no-default-features", "--features", "testing")
+
+    if failure := simulate(0, options.seconds, "--seeds", "0..20"):
+        print(f"the simulator fails without a seeded bug: {failure}", file=sys.stderr)
+        sys.exit(2)
 
     missed = []
     for name, number in numbers.items():
