@@ -209,7 +209,9 @@ async fn previous(client: &KeyValueClient, event: &Event) -> Result<Previous, Er
     }
     loop {
         match client.get_at(&event.key, event.revision - 1).await {
-            Err(Error::Service(KvRefusal::Compacted)) => return Ok(Previous::Lost),
+            Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
+                return Ok(Previous::Lost);
+            }
             Err(error) if error.is_outage() => tokio::time::sleep(Duration::from(RETRY)).await,
             found => return found.map(Previous::Known),
         }

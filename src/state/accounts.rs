@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 const MAX_DEBT: Span = Span::seconds(1);
 
 /// The further debt up to which leases can be renewed, because a faulty primary can hold up the agreed time.
-const RENEWAL_GRACE: Span = Span::seconds(60);
+const RENEWAL_GRACE: Span = Span::seconds(120);
 
 /// The time in which a client with a quota may fill the whole history.
 const HISTORY_TIME: Span = Span::seconds(180);

@@ -31,9 +31,8 @@ impl Reader {
     /// Answers a read-only operation (RD-2).
     pub fn query(&self, client: ClientId, operation: &[u8]) -> QueryOutput {
         self.query_within(CAP, client, operation).unwrap_or_else(|| {
-            // The changes of the data that was not read are unknown.
-            let changed = self.tree.last_change(&data_range(&KeyRange::all()));
-            let changed = changed.max(clients::change_of(&self.tree, client));
+            // This refusal says nothing about the data, so refusals at different moments may match.
+            let changed = clients::change_of(&self.tree, client);
             QueryOutput { result: self.service.refusal(Denial::TooMuchWork), changed, work: CAP }
         })
     }
