@@ -81,6 +81,7 @@ mod settings;
 pub mod statement;
 mod tally;
 mod views;
+mod wrong_answers;
 
 #[cfg(test)]
 mod tests;
@@ -96,3 +97,4 @@ pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use session::{MAX_OUTCOMES, Session, Setup};
 pub use settings::Settings;
+pub use wrong_answers::WrongAnswers;

@@ -1,6 +1,8 @@
 //! The output of a session.
 
 use super::outcome::{Recipient, Ticket, TicketOutcome};
+use super::wrong_answers::WrongAnswers;
+use quorate_core::types::ReplicaId;
 use quorate_message::ClientMessage;
 
 /// Maximum messages that the caller has not taken. Further ones are dropped, as a network may do,
@@ -12,6 +14,7 @@ pub const MAX_OUTGOING: usize = 8_192;
 pub(super) struct Output {
     pub(super) outgoing: Vec<(Recipient, ClientMessage)>,
     pub(super) outcomes: Vec<(Ticket, TicketOutcome)>,
+    pub(super) wrong_answers: WrongAnswers,
 }
 
 impl Output {
@@ -19,6 +22,10 @@ impl Output {
         if self.outgoing.len() < MAX_OUTGOING {
             self.outgoing.push((to, message));
         }
+    }
+
+    pub(super) fn count_wrong_answer(&mut self, from: ReplicaId) {
+        *self.wrong_answers.entry(from).or_default() += 1;
     }
 
     pub(super) fn report(&mut self, ticket: Ticket, outcome: TicketOutcome) {

@@ -8,6 +8,7 @@ use super::output::Output;
 use super::proved::{InvalidProof, ProvedAnswer};
 use super::settings::Settings;
 use super::tally::Tally;
+use super::wrong_answers::contradicts_revision;
 use quorate_core::types::{
     Committee, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
@@ -331,6 +332,12 @@ impl Reads {
             read.until = read.until.min(now.plus(timeout));
         }
         if matching >= needed {
+            if read.query == Query::Past {
+                let wrong = read.answers.replicas_where(|answer| {
+                    answer.as_ref().is_some_and(|(other, _)| contradicts_revision(&result, other))
+                });
+                wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
+            }
             if read.is_overdue {
                 // Replicas that were asked later have answered before these.
                 let silent = read.first_asked.iter().filter(|id| read.answers.of(**id).is_none());

@@ -9,6 +9,7 @@ use super::receipt_collection::ExecutedBundle;
 use super::retry::RetryPolicy;
 use super::settings::Settings;
 use super::tally::Tally;
+use super::wrong_answers::AcceptedResults;
 use quorate_core::crypto::{ClusterId, Signer};
 use quorate_core::types::{
     ClientId, Committee, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span,
@@ -153,6 +154,7 @@ pub(super) struct Requests {
     min_born: Seq,
     /// The replicas that reported an expiry in this session.
     expiries: BTreeSet<ReplicaId>,
+    accepted: AcceptedResults,
 }
 
 impl Requests {
@@ -173,6 +175,7 @@ impl Requests {
             active_at: None,
             min_born: Seq::GENESIS,
             expiries: BTreeSet::new(),
+            accepted: AcceptedResults::default(),
         }
     }
 
@@ -465,6 +468,9 @@ impl Requests {
         if reply.client != self.author.client {
             return Err(Reject::NotFromAuthor);
         }
+        if self.accepted.note_late_reply(from, &reply) {
+            out.count_wrong_answer(from);
+        }
         if reply.number <= self.acknowledged() {
             return Err(Reject::Acknowledged);
         }
@@ -498,6 +504,12 @@ impl Requests {
         }
         if matching < self.config.committee.weak_quorum() {
             return Ok(());
+        }
+        if let ReportedOutcome::Executed(result) = outcome {
+            let wrong =
+                operation.reports.replicas_where(|other| other.is_executed() && *other != report);
+            wrong.iter().for_each(|replica| out.count_wrong_answer(*replica));
+            self.accepted.add(&reply, result, wrong);
         }
         self.record_latency(now, bundle);
         match reply.outcome {

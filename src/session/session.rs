@@ -11,6 +11,7 @@ use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
 use super::settings::Settings;
 use super::views::Views;
+use super::wrong_answers::WrongAnswers;
 use quorate_core::crypto::{Scheme, Signer};
 use quorate_core::types::{
     ClientId, Committee, Epoch, Instant, ProcessId, ReplicaId, RequestNumber, SessionId, View,
@@ -399,6 +400,11 @@ impl<S: Scheme> Session<S> {
     /// Takes the outcomes since the last call, in order.
     pub fn take_outcomes(&mut self) -> Vec<(Ticket, TicketOutcome)> {
         std::mem::take(&mut self.out.outcomes)
+    }
+
+    /// Takes the counts of answers that have contradicted the agreed history since the last call.
+    pub fn take_wrong_answers(&mut self) -> WrongAnswers {
+        std::mem::take(&mut self.out.wrong_answers)
     }
 
     fn check_outcomes_taken(&self) -> Result<(), SubmitError> {

@@ -1,7 +1,7 @@
 //! Counts matching answers of replicas.
 
 use quorate_core::types::ReplicaId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The latest answer of each replica to one question.
 #[derive(Clone, Debug)]
@@ -33,6 +33,12 @@ impl<T: PartialEq> Tally<T> {
     /// All answers.
     pub(super) fn answers(&self) -> impl Iterator<Item = &T> {
         self.answers.values()
+    }
+
+    /// The replicas whose answers pass the filter.
+    pub(super) fn replicas_where(&self, is_listed: impl Fn(&T) -> bool) -> BTreeSet<ReplicaId> {
+        let listed = self.answers.iter().filter(|(_, answer)| is_listed(answer));
+        listed.map(|(replica, _)| *replica).collect()
     }
 
     /// Removes the answer of this replica.

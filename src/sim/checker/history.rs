@@ -441,6 +441,14 @@ impl Checker {
         numbers
     }
 
+    /// Checks that a client counts wrong answers only for replicas that were faulty at some time.
+    pub fn check_accusation(&mut self, client: ClientProcess, id: ReplicaId) {
+        let was_faulty = self.faulty.contains(&id) || self.repaired.contains_key(&id);
+        if self.honest.contains(&id) && !was_faulty && !self.exempted.contains_key(&id) {
+            self.fail_client(format!("{client:?} counted a wrong answer of the correct {id:?}"));
+        }
+    }
+
     /// Reports that a client accepted an impossible result.
     pub fn fail_client(&mut self, problem: String) {
         self.fail(Invariant::Clients, problem);

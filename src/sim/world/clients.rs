@@ -355,6 +355,10 @@ impl World {
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
         }
+        for replica in self.clients[index].session.take_wrong_answers().into_keys() {
+            self.coverage.count("wrong answer noticed");
+            self.checker.check_accusation(id, replica);
+        }
         for (to, message) in self.clients[index].session.take_outgoing() {
             self.checker.record_client_message(id, &message);
             let primary = self.clients[index].session.primary();

@@ -88,6 +88,7 @@ const READS: &[&str] = &[
     "transaction or read of a range",
     "read ordered",
     "read proved",
+    "wrong answer noticed",
     "receipts",
     "silent replicas asked",
     "ticket abandoned",

@@ -1,0 +1,119 @@
+//! Finds answers that contradict the agreed history.
+//!
+//! The reference is an answer that the session has accepted, so a correct replica gave it. Only answers that
+//! do not depend on how far a replica has executed are compared. Refusals do depend on that.
+
+use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq};
+use quorate_core::wire::Blob;
+use quorate_kv::KvResult;
+use quorate_message::{Reply, ReplyOutcome};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum executed operations that are remembered for late replies.
+const MAX_ACCEPTED: usize = 1_024;
+
+/// The number of wrong answers of each replica that gave any. Answers are not signed, so this is the client's
+/// observation, not evidence.
+pub type WrongAnswers = BTreeMap<ReplicaId, u64>;
+
+/// The accepted result of an operation.
+struct Accepted {
+    operation: Digest,
+    seq: Seq,
+    result: Digest,
+    /// The replicas that were counted. Each counts once for an operation.
+    counted: BTreeSet<ReplicaId>,
+}
+
+/// The results of the latest executed operations.
+#[derive(Default)]
+pub(super) struct AcceptedResults(BTreeMap<RequestNumber, Accepted>);
+
+impl AcceptedResults {
+    /// Remembers an accepted reply, the digest of its result, and the replicas that have contradicted it.
+    pub(super) fn add(&mut self, reply: &Reply, result: Digest, counted: BTreeSet<ReplicaId>) {
+        if self.0.len() >= MAX_ACCEPTED {
+            self.0.pop_first();
+        }
+        let accepted = Accepted { operation: reply.operation, seq: reply.seq, result, counted };
+        self.0.insert(reply.number, accepted);
+    }
+
+    /// Returns whether a late reply is this replica's first one that contradicts an accepted result.
+    pub(super) fn note_late_reply(&mut self, from: ReplicaId, reply: &Reply) -> bool {
+        let ReplyOutcome::Executed(result) = &reply.outcome else { return false };
+        self.0.get_mut(&reply.number).is_some_and(|accepted| {
+            accepted.operation == reply.operation
+                && !accepted.counted.contains(&from)
+                && (accepted.seq != reply.seq || accepted.result != Digest::of(result))
+                && accepted.counted.insert(from)
+        })
+    }
+}
+
+/// Whether an answer to a read at a revision contradicts the accepted one (RD-9).
+pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
+    if accepted == other {
+        return false;
+    }
+    let Ok(KvResult::Done { outcome: expected, .. }) = KvResult::from_bytes(accepted) else {
+        return false;
+    };
+    match KvResult::from_bytes(other) {
+        Ok(KvResult::Done { outcome, .. }) => outcome != expected,
+        Ok(KvResult::Refused(_)) => false,
+        Err(_) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::{ClientId, View};
+    use quorate_kv::{KvOutcome, KvRefusal};
+    use quorate_state::Refusal;
+
+    fn reply(number: u64, result: &str) -> Reply {
+        Reply {
+            client: ClientId(0),
+            number: RequestNumber(number),
+            view: View(0),
+            seq: Seq(5),
+            operation: Digest::of(b"put"),
+            outcome: ReplyOutcome::Executed(Blob::from(result)),
+        }
+    }
+
+    #[test]
+    fn late_reply_counts_once_and_only_if_it_contradicts() {
+        let mut accepted = AcceptedResults::default();
+        accepted.add(&reply(1, "true"), Digest::of(b"true"), BTreeSet::new());
+        let mut counts = |from, reply| accepted.note_late_reply(ReplicaId(from), &reply);
+        assert!(!counts(0, Reply { view: View(9), ..reply(1, "true") }));
+        assert!(!counts(0, Reply { operation: Digest::of(b"other"), ..reply(1, "false") }));
+        let outcome = ReplyOutcome::Refused(Refusal::Expired);
+        assert!(!counts(0, Reply { outcome, ..reply(1, "") }));
+        assert!(counts(1, Reply { seq: Seq(6), ..reply(1, "true") }));
+        assert!(counts(2, reply(1, "false")));
+        assert!(!counts(2, reply(1, "false")));
+    }
+
+    #[test]
+    fn accepted_results_are_bounded() {
+        let mut accepted = AcceptedResults::default();
+        for number in 0..2 * MAX_ACCEPTED as u64 {
+            accepted.add(&reply(number, ""), Digest::default(), BTreeSet::new());
+        }
+        assert_eq!(accepted.0.len(), MAX_ACCEPTED);
+    }
+
+    #[test]
+    fn refusal_of_a_revision_contradicts_nothing() {
+        let bytes = |result: KvResult| Blob::from(result.to_bytes());
+        let data = bytes(KvResult::Done { revision: 3, outcome: KvOutcome::Revision });
+        let compacted = bytes(KvResult::Refused(KvRefusal::Compacted));
+        assert!(!contradicts_revision(&data, &compacted));
+        assert!(!contradicts_revision(&compacted, &data));
+        assert!(contradicts_revision(&data, &Blob::from("a lie")));
+    }
+}
