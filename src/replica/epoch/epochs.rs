@@ -43,6 +43,8 @@ pub(crate) struct VotingKeys {
     identity: (PublicKey, Arc<dyn Signer>),
     /// When this replica may repeat its announcement.
     announce_due: Instant,
+    /// The last key by which someone else has replaced this replica's voting key.
+    foreign: Option<PublicKey>,
 }
 
 impl VotingKeys {
@@ -56,7 +58,7 @@ impl VotingKeys {
         let last = secrets.pop().expect("a log has a voting secret");
         let next = (last.signer(create).0, last);
         let (current, announce_due) = (secrets.pop(), Instant(0));
-        VotingKeys { current, next, random, create, identity, announce_due }
+        VotingKeys { current, next, random, create, identity, announce_due, foreign: None }
     }
 
     /// Begins an epoch with new random keys for the next one. See [`VotingKeys::start`].
@@ -189,6 +191,26 @@ impl Replica {
         self.enqueue_item(Item::NextKey(next.into_inner()))
     }
 
+    /// Returns a voting key that someone else has announced with this replica's permanent key.
+    ///
+    /// A replica without a voting key cannot tell: it may have announced the key before it lost its disk.
+    pub fn foreign_key(&self) -> Option<PublicKey> {
+        let keys = &self.voting_keys;
+        let can_tell = keys.current.is_some() && !self.checkpoints.diverged;
+        let plan = self.executor.plan_of(self.epoch.number());
+        let plan = plan.filter(|plan| can_tell && plan.has_announced(self.id));
+        let announced = plan.and_then(|plan| plan.key_of(self.id));
+        announced.filter(|key| *key != keys.next.0).or(keys.foreign)
+    }
+
+    /// Remembers the key that a new epoch lists for this replica, which does not have its secret.
+    fn note_foreign_key(&mut self) {
+        let identity = self.voting_keys.identity();
+        if let Some(own) = self.epoch.member(self.id).filter(|member| member.identity == identity) {
+            self.voting_keys.foreign = Some(own.key);
+        }
+    }
+
     // Beginning an epoch.
 
     /// Begins the next epoch if the last checkpoint of this one became stable (EP-7).
@@ -245,7 +267,11 @@ impl Replica {
         self.out.notice(Notice::BeganEpoch(number, seq));
         self.committee = epoch.committee();
         self.epoch = epoch;
+        let had_key = self.voting_keys.current.is_some();
         let signer = self.voting_keys.begin_epoch(self.epoch.voting_key(self.id));
+        if had_key && signer.is_none() {
+            self.note_foreign_key();
+        }
         let nonce = Digest::of_parts(&[&self.start_nonce.0.to_le_bytes(), &number.0.to_le_bytes()]);
         self.start_nonce =
             Nonce(nonce.0[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
