@@ -135,7 +135,8 @@ impl ClientBuilder {
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
         let driver = Driver::new(session, connections, &genesis, began, self.observer);
+        let wrong_answers = Arc::clone(&driver.wrong_answers);
         tokio::spawn(driver.run(receiver, frames));
-        Ok(Client { id: self.client, commands, began, timeout })
+        Ok(Client { id: self.client, commands, began, timeout, wrong_answers })
     }
 }

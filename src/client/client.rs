@@ -3,13 +3,16 @@
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
 use super::task::Command;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{CommandResult, SignedCommand};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
+    WrongAnswers,
 };
 use quorate_state::clients::{self, ClientRecord};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,6 +26,7 @@ pub struct Client {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
+    pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }
 
 impl Client {

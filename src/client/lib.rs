@@ -64,6 +64,7 @@ mod client;
 mod config;
 mod election;
 mod error;
+mod health;
 mod items;
 mod key_value;
 mod lease;
@@ -100,6 +101,7 @@ pub use watch::Watch;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::ClientConfig;
+    pub use crate::health::{probe, wrong_answers};
     pub use crate::lease::Entry;
-    pub use crate::survey::{NoResponse, Responses, Survey, is_refused};
+    pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, is_refused};
 }

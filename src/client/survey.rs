@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 use tokio::task::JoinSet;
 
 /// The response of each replica, or why it gave none.
@@ -46,6 +46,36 @@ impl Display for NoResponse {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.why)
     }
+}
+
+/// How far the clock that a replica reports is ahead of the local one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockOffset {
+    /// The offset in milliseconds; negative if the replica's clock is behind.
+    pub ms: i64,
+    /// The maximum error of the measurement: half of the round trip.
+    pub error_ms: u64,
+}
+
+/// A response, and when it was given.
+struct Timed<T> {
+    response: T,
+    asked: SystemTime,
+    round_trip: Duration,
+}
+
+impl Timed<Status> {
+    fn clock_offset(&self) -> ClockOffset {
+        let error = self.round_trip / 2;
+        let local = self.asked.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + error;
+        let signed = |ms: u128| i64::try_from(ms).unwrap_or(i64::MAX);
+        let ms = signed(self.response.clock_ms.into()) - signed(local.as_millis());
+        ClockOffset { ms, error_ms: signed(error.as_millis()).unsigned_abs() }
+    }
+}
+
+fn without_times<T>(responses: Responses<Timed<T>>) -> Responses<T> {
+    responses.into_iter().map(|(id, timed)| (id, timed.map(|timed| timed.response))).collect()
 }
 
 /// Whether the cluster refuses this client: its genesis or its key does not belong to the cluster.
@@ -99,9 +129,17 @@ impl Survey {
 
     /// Asks each member of the latest epoch for its status.
     pub async fn statuses(&self) -> Responses<Status> {
+        self.statuses_and_clocks().await.0
+    }
+
+    /// Like [`Survey::statuses`], and measures the clock of each replica that responds.
+    pub async fn statuses_and_clocks(
+        &self,
+    ) -> (Responses<Status>, BTreeMap<ReplicaId, ClockOffset>) {
         loop {
-            let mut answers: Responses<Status> = self.ask(ClientQuery::Status).await;
-            let epoch_proofs = answers.values().flatten().filter_map(Status::epoch_proofs);
+            let mut answers: Responses<Timed<Status>> = self.ask(ClientQuery::Status).await;
+            let epoch_proofs =
+                answers.values().flatten().filter_map(|timed| timed.response.epoch_proofs());
             let proved = epoch_proofs
                 .filter_map(|epoch_proofs| verifier_after(&self.first, &epoch_proofs).ok());
             let latest = proved.map(|verifier| Arc::clone(verifier.epoch()));
@@ -115,7 +153,11 @@ impl Survey {
                 None => {
                     let committee = self.epoch().committee();
                     answers.retain(|id, _| committee.has(*id));
-                    return answers;
+                    let clocks = answers
+                        .iter()
+                        .filter_map(|(id, timed)| Some((*id, timed.as_ref().ok()?.clock_offset())));
+                    let clocks = clocks.collect();
+                    return (without_times(answers), clocks);
                 }
             }
         }
@@ -123,13 +165,13 @@ impl Survey {
 
     /// Asks each replica for its evidence of misbehaviour (EV-1).
     pub async fn evidence(&self) -> Responses<Vec<EvidenceRecord>> {
-        self.ask(ClientQuery::Evidence).await
+        without_times(self.ask(ClientQuery::Evidence).await)
     }
 
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         inquiry: ClientQuery,
-    ) -> Responses<T> {
+    ) -> Responses<Timed<T>> {
         let mut questions = JoinSet::new();
         for replica in self.endpoint.directory().replicas().into_keys() {
             let (endpoint, timeout) = (self.endpoint.clone(), self.timeout);
@@ -152,7 +194,7 @@ async fn ask_one<T: DeserializeOwned>(
     endpoint: &Endpoint,
     replica: ReplicaId,
     inquiry: ClientQuery,
-) -> Result<T, NoResponse> {
+) -> Result<Timed<T>, NoResponse> {
     let connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
         why: error.to_string(),
         is_refusal: matches!(
@@ -164,9 +206,14 @@ async fn ask_one<T: DeserializeOwned>(
     let failed = |why: &dyn Display| {
         NoResponse::new(format_args!("replica {replica} does not respond: {why}"))
     };
+    let (asked, began) = (SystemTime::now(), Instant::now());
     writer.write(&[inquiry.frame()]).await.map_err(|error| failed(&error))?;
     match reader.next().await {
-        Ok(Some(frame)) => decode_response(&frame).map_err(|error| failed(&error)),
+        Ok(Some(frame)) => {
+            let round_trip = began.elapsed();
+            let response = decode_response(&frame).map_err(|error| failed(&error))?;
+            Ok(Timed { response, asked, round_trip })
+        }
         Ok(None) => Err(failed(&"it closed the connection")),
         Err(error) => Err(failed(&error)),
     }

@@ -7,6 +7,7 @@ use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
 use bytes::Bytes;
 use quorate_core::crypto::Ed25519;
+use quorate_core::sync::Mutex;
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, ClientMessage, Member, ToClient, VerifiedGenesis};
@@ -14,9 +15,10 @@ use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
 use quorate_session::outcome::{Done, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
-use quorate_session::{Query, Session};
+use quorate_session::{Query, Session, WrongAnswers};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot};
 
@@ -85,6 +87,8 @@ pub(super) struct Driver {
     bundles: BTreeSet<Ticket>,
     connection_check_due: Instant,
     was_primary_down: bool,
+    /// The totals since the start, shared with the client.
+    pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }
 
 impl Driver {
@@ -108,6 +112,7 @@ impl Driver {
             bundles: BTreeSet::new(),
             connection_check_due: Instant(0),
             was_primary_down: false,
+            wrong_answers: Arc::new(Mutex::new(WrongAnswers::new())),
         }
     }
 
@@ -223,6 +228,7 @@ impl Driver {
     fn advance(&mut self) {
         self.notice_sleep();
         self.follow_members();
+        self.report_wrong_answers();
         self.submit_waiting();
         // A finished bundle makes room for the next one.
         loop {
@@ -252,6 +258,25 @@ impl Driver {
                         peer.outbox().push(frame);
                     }
                 }
+            }
+        }
+    }
+
+    /// Adds new wrong answers to the totals. Logs a total each time it doubles, so that a faulty replica cannot
+    /// flood the log.
+    fn report_wrong_answers(&mut self) {
+        for (replica, count) in self.session.take_wrong_answers() {
+            let mut totals = self.wrong_answers.lock();
+            let before = totals.get(&replica).copied().unwrap_or(0);
+            let total = before.saturating_add(count);
+            totals.insert(replica, total);
+            if total.checked_ilog2() > before.checked_ilog2() {
+                tracing::warn!(
+                    %replica,
+                    total,
+                    "a replica sent an answer that contradicts the agreed history, and was \
+                     outvoted: it is faulty; tell its operator"
+                );
             }
         }
     }
@@ -546,7 +571,6 @@ mod tests {
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
     use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
     use quorate_session::{Settings, Setup};
-    use std::sync::Arc;
 
     const PROCESS: ProcessId = ProcessId(7);
 

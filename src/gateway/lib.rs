@@ -113,6 +113,8 @@ struct Inner {
     feeds: Feeds,
     queues: Queues,
     metrics: Metrics,
+    /// When the last health probe ended, and whether it succeeded.
+    last_probe: Arc<tokio::sync::Mutex<Option<(tokio::time::Instant, bool)>>>,
 }
 
 impl Gateway {
@@ -127,6 +129,7 @@ impl Gateway {
             feeds: Feeds::new(client.clone()),
             queues: Queues::default(),
             metrics: Metrics::default(),
+            last_probe: Default::default(),
             client,
         }))
     }

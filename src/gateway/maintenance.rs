@@ -11,20 +11,33 @@ use super::convert::signed;
 use super::kv::AnswerStream;
 use super::server::Authority;
 use super::{ETCD_VERSION, Gateway, errors};
+use quorate_client::internal::probe;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
+use quorate_net::status::MAX_REQUEST_WAIT;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Time within which the cluster must answer to be healthy.
-const MAX_HEALTH_DELAY: Duration = Duration::from_secs(5);
+/// Time for which the result of a probe answers further health checks. It limits the load that they cause.
+const PROBE_VALIDITY: Duration = Duration::from_secs(1);
 
 impl Gateway {
-    /// Whether a quorum of replicas answers.
+    /// Whether the cluster executes requests. Concurrent checks share one probe.
     pub(super) async fn is_healthy(&self) -> bool {
-        let latest = timeout(MAX_HEALTH_DELAY, self.0.revisions.latest()).await;
-        latest.is_ok_and(|latest| latest.is_ok())
+        let mut last = Arc::clone(&self.0.last_probe).lock_owned().await;
+        if let Some((_, is_healthy)) = last.filter(|(ended, _)| ended.elapsed() < PROBE_VALIDITY) {
+            return is_healthy;
+        }
+        let client = self.0.client.clone();
+        // The probe outlives a caller that gives up, so that the next caller does not start another one.
+        let probing = tokio::spawn(async move {
+            let is_healthy = probe(client.client(), MAX_REQUEST_WAIT).await;
+            *last = Some((Instant::now(), is_healthy));
+            is_healthy
+        });
+        probing.await.unwrap_or(false)
     }
 
     fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {
@@ -159,7 +172,7 @@ impl Health for Gateway {
                     known = Some(is_healthy);
                     let _ = answers.send(Ok(Gateway::serving_status(is_healthy))).await;
                 }
-                sleep(MAX_HEALTH_DELAY).await;
+                sleep(MAX_REQUEST_WAIT).await;
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))

@@ -7,6 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+use quorate_session::WrongAnswers;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -21,11 +23,17 @@ struct Method {
     method: String,
 }
 
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct Replica {
+    replica: u64,
+}
+
 /// The metrics of a gateway.
 pub(super) struct Metrics {
     registry: Registry,
     requests: Family<Request, Counter>,
     durations: Family<Method, Histogram>,
+    wrong_answers: Family<Replica, Counter>,
     /// The number of open connections.
     pub(super) connections: Gauge,
 }
@@ -43,7 +51,10 @@ impl Default for Metrics {
         let help = "Time until a request was answered, or until its stream was opened";
         registry.register_with_unit("duration", help, Unit::Seconds, durations.clone());
         registry.register("connections", "Open connections", connections.clone());
-        Metrics { registry, requests, durations, connections }
+        let wrong_answers = Family::default();
+        let help = "Answers of a replica that contradicted the agreed history";
+        registry.register("wrong_answers", help, wrong_answers.clone());
+        Metrics { registry, requests, durations, wrong_answers, connections }
     }
 }
 
@@ -61,7 +72,11 @@ impl Metrics {
     }
 
     /// All metrics in the text format of Prometheus.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn text(&self, wrong_answers: &WrongAnswers) -> String {
+        for (replica, total) in wrong_answers {
+            let counter = self.wrong_answers.get_or_create(&Replica { replica: replica.0.into() });
+            counter.inner().fetch_max(*total, Ordering::Relaxed);
+        }
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);

@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use quorate_client::internal::wrong_answers;
 use quorate_net::host::is_allowed_host;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
@@ -238,8 +239,13 @@ impl Gateway {
     async fn page(&self, path: &str) -> Response<Body> {
         let (status, content, text) = match path {
             "/health" | "/livez" | "/readyz" => {
-                let is_healthy = self.is_healthy().await;
-                let reason = if is_healthy { "" } else { "too few replicas answer" };
+                // Restarting the gateway does not repair the cluster.
+                let is_healthy = path == "/livez" || self.is_healthy().await;
+                let reason = if is_healthy {
+                    ""
+                } else {
+                    "the cluster executes no requests: 'quorate status' names the cause"
+                };
                 let health = json!({ "health": is_healthy.to_string(), "reason": reason });
                 let status =
                     if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -251,7 +257,10 @@ impl Gateway {
                     json!({ "etcdserver": server, "etcdcluster": cluster, "storage": cluster });
                 (StatusCode::OK, "application/json", version.to_string())
             }
-            "/metrics" => (StatusCode::OK, "text/plain; version=0.0.4", self.0.metrics.text()),
+            "/metrics" => {
+                let text = self.0.metrics.text(&wrong_answers(self.0.client.client()));
+                (StatusCode::OK, "text/plain; version=0.0.4", text)
+            }
             _ => (StatusCode::NOT_FOUND, "text/plain", "not found\n".to_owned()),
         };
         let mut response = Response::new(Body::new(text));

@@ -8,6 +8,11 @@ use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
+
+/// The time within which a healthy cluster executes a request. It allows for a view change. All health checks
+/// use it.
+pub const MAX_REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The status of a node at a recent moment. All times are in milliseconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -20,6 +25,13 @@ pub struct Status {
     pub cluster: String,
     /// Time since the start.
     pub uptime_ms: u64,
+    /// The replica's wall clock, since 1970.
+    pub clock_ms: u64,
+    /// How long requests or a view change have waited while the replica executed nothing.
+    pub no_progress_ms: u64,
+    /// A voting key that someone else has announced in this replica's name since its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_key: Option<String>,
     /// The highest protocol version that the program supports.
     #[serde(default)]
     pub protocol_version: u16,
@@ -265,6 +277,7 @@ impl Status {
         let mut later = self.clone();
         later.age_ms += elapsed_ms;
         later.uptime_ms += elapsed_ms;
+        later.clock_ms += elapsed_ms;
         later.next_deadline_ms = later.next_deadline_ms.saturating_sub(elapsed_ms);
         if let Some(timer) = &mut later.view_change_timer {
             timer.expires_in_ms = timer.expires_in_ms.saturating_sub(elapsed_ms);
@@ -304,37 +317,52 @@ impl Status {
         highest.unwrap_or(0).saturating_sub(self.executed)
     }
 
-    /// Why the node does not serve clients; empty if it does. It needs connections to a quorum of
-    /// replicas, itself included.
-    pub fn not_ready_reasons(&self, quorum: usize) -> Vec<String> {
-        let mut reasons = Vec::new();
-        if self.run_state != RunState::Running {
-            reasons.push(format!("it handles no messages: {}", self.run_state));
-        } else if self.is_stalled() {
-            let seconds = self.age_ms / 1_000;
-            reasons.push(format!("it has done nothing for {seconds} s: its disk may hang"));
-        }
-        if let Some(why) = &self.checkpoint_write_error {
-            reasons.push(format!("it cannot write checkpoints: {why}"));
-        }
-        if !self.is_voting() {
-            reasons.push(format!("it does not vote: it is {}", self.participation));
-        }
-        if !self.active {
-            reasons.push(format!("it waits for the new-view of view {}", self.view));
-        }
-        if self.in_state_transfer {
-            reasons.push("it fetches the state from its peers".to_owned());
-        }
-        if self.diverged {
-            reasons.push("its state was wrong and is being replaced".to_owned());
-        }
+    /// Why the node does not serve clients, the most basic cause first; empty if it does. It needs
+    /// connections to a quorum of replicas, itself included.
+    #[doc(hidden)]
+    pub fn not_ready_reasons(&self, quorum: usize) -> Vec<NotReady> {
         let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
-        if connected < quorum {
-            reasons.push(format!("{connected} replicas are connected, and {quorum} are needed"));
-        }
-        reasons
+        let is_stuck = Duration::from_millis(self.no_progress_ms) >= MAX_REQUEST_WAIT;
+        let reasons = [
+            match self.run_state {
+                RunState::Running => self.is_stalled().then_some(NotReady::Hangs(self.age_ms)),
+                RunState::Blocked(disk) => Some(NotReady::CannotWriteLog(disk)),
+                RunState::Stopped(_) => Some(NotReady::Stopped),
+            },
+            (!self.is_voting()).then_some(NotReady::NotVoting(self.participation)),
+            self.diverged.then_some(NotReady::Diverged),
+            self.in_state_transfer.then_some(NotReady::FetchingState),
+            self.checkpoint_write_error.map(NotReady::CannotWriteCheckpoints),
+            (connected < quorum).then_some(NotReady::CutOff { connected, quorum }),
+            is_stuck.then_some(NotReady::NoProgress(self.no_progress_ms)),
+        ];
+        reasons.into_iter().flatten().collect()
     }
+}
+
+/// Why a replica does not serve clients. A view change that ends in time is no reason.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotReady {
+    #[error("it has stopped")]
+    Stopped,
+    #[error("it cannot write its log: {0}")]
+    CannotWriteLog(DiskProblem),
+    /// Holds the milliseconds since the replica's last step.
+    #[error("it has done nothing for {} s: its disk may hang", .0 / 1_000)]
+    Hangs(u64),
+    #[error("it does not vote: it is {0}")]
+    NotVoting(Participation),
+    #[error("its state was wrong and is being replaced")]
+    Diverged,
+    #[error("it fetches the state from its peers")]
+    FetchingState,
+    #[error("it cannot write checkpoints: {0}")]
+    CannotWriteCheckpoints(DiskProblem),
+    #[error("{connected} replicas are connected, and {quorum} are needed")]
+    CutOff { connected: usize, quorum: usize },
+    /// Holds [`Status::no_progress_ms`].
+    #[error("it has waited {} s without executing a request: run 'quorate status'", .0 / 1_000)]
+    NoProgress(u64),
 }
 
 /// The highest number that a correct replica reported at least, if `max_faulty` of the reports may
@@ -364,16 +392,20 @@ impl EvidenceSummary {
     }
 }
 
-/// The status of an idle replica in view 0, except for the given fields.
+/// The status of an idle replica of four in view 0, except for the given fields.
 #[cfg(any(test, feature = "testing"))]
 pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
+    let peers = (0..4).filter(|peer| *peer != id);
+    let peers: Vec<_> =
+        peers.map(|id| serde_json::json!({ "id": id, "connected": true })).collect();
     let mut status = serde_json::json!({
+        "clock_ms": 0, "no_progress_ms": 0,
         "id": id, "version": "0", "cluster": "", "uptime_ms": 1, "view": 0, "active": true,
         "primary": 0, "role": if id == 0 { "primary" } else { "backup" },
         "participation": "voting", "run_state": "running", "executed": 7, "stable": 0,
         "stable_certificate": null, "in_state_transfer": false, "diverged": false,
         "view_change_timeout_ms": 2_000, "next_deadline_ms": 100, "last_view_change": null,
-        "evidence": [], "peers": [], "memory": {
+        "evidence": [], "peers": peers, "memory": {
             "slots": 0, "prepared_certificates": 0, "decided_batches": 0, "batches": 0,
             "waiting_requests": 0, "signed_votes": 0,
         },
@@ -408,6 +440,15 @@ mod tests {
         let status = status_with(0, &json!({ "participation": "all is well" }));
         assert!(!status.is_voting());
         assert_eq!(status.participation.to_string(), "unknown");
+    }
+
+    #[test]
+    fn view_change_affects_readiness_only_if_it_takes_long() {
+        let reasons = |ms: u64| {
+            status_with(0, &json!({ "active": false, "no_progress_ms": ms })).not_ready_reasons(3)
+        };
+        assert_eq!(reasons(300), []);
+        assert_eq!(reasons(5_000), [NotReady::NoProgress(5_000)]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::metrics::{Metrics, PeerTraffic, Traffic};
 use super::outboxes::Outboxes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
+use quorate_message::ActiveEpoch;
 use quorate_net::ConnectionState;
 use quorate_net::host::is_allowed_host;
 use serde::Serialize;
@@ -34,7 +35,7 @@ pub(super) struct Sources {
     pub(super) outboxes: Arc<Outboxes>,
     pub(super) inbox_depth: Box<dyn Fn() -> super::inbox::Depth + Send + Sync>,
     pub(super) refused: Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync>,
-    pub(super) quorum: Box<dyn Fn() -> usize + Send + Sync>,
+    pub(super) epoch: Box<dyn Fn() -> Arc<ActiveEpoch> + Send + Sync>,
 }
 
 /// Serves requests until the node stops. `allowed_hosts` are accepted as host names, besides IP
@@ -76,7 +77,8 @@ impl Sources {
             "/livez" => text(StatusCode::OK, "alive\n"),
             "/readyz" => self.readyz(uri.query().is_some_and(|query| query.starts_with("verbose"))),
             "/metrics" => {
-                let metrics = self.metrics.scrape(&self.published.status(), &self.traffic());
+                let (status, epoch) = (self.published.status(), (self.epoch)());
+                let metrics = self.metrics.scrape(&status, &epoch, &self.traffic());
                 let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 response(StatusCode::OK, format, metrics)
             }
@@ -87,7 +89,8 @@ impl Sources {
     }
 
     fn readyz(&self, is_verbose: bool) -> Response<String> {
-        let reasons = self.published.status().not_ready_reasons((self.quorum)());
+        let reasons =
+            self.published.status().not_ready_reasons((self.epoch)().committee().quorum());
         let (code, mut body) = if reasons.is_empty() {
             (StatusCode::OK, "ready\n".to_owned())
         } else {

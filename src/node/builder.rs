@@ -12,6 +12,7 @@ use quorate_state::RawService;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
@@ -25,6 +26,7 @@ pub struct NodeBuilder {
     pub(crate) recover: bool,
     pub(crate) interceptor: Arc<dyn Interceptor>,
     pub(crate) connection_runtime: ConnectionRuntime,
+    pub(crate) clock_ahead: Duration,
 }
 
 /// The runtime that serves the connections of replicas and clients.
@@ -85,6 +87,7 @@ impl NodeBuilder {
             recover: false,
             interceptor: Arc::new(Unchanged),
             connection_runtime: ConnectionRuntime::Auto,
+            clock_ahead: Duration::ZERO,
         })
     }
 
@@ -94,6 +97,10 @@ impl NodeBuilder {
 
     pub fn interceptor(self, interceptor: impl Interceptor + 'static) -> NodeBuilder {
         NodeBuilder { interceptor: Arc::new(interceptor), ..self }
+    }
+
+    pub fn clock_ahead(self, clock_ahead: Duration) -> NodeBuilder {
+        NodeBuilder { clock_ahead, ..self }
     }
 
     pub fn connection_runtime(self, connection_runtime: ConnectionRuntime) -> NodeBuilder {

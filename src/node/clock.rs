@@ -9,12 +9,18 @@ use std::time::{Duration, SystemTime};
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
     started: std::time::Instant,
+    /// Added to the wall clock, in tests of clock skew.
+    ahead: Duration,
 }
 
 impl Clock {
     /// Starts a clock at zero.
     pub(super) fn start() -> Clock {
-        Clock { started: std::time::Instant::now() }
+        Clock { started: std::time::Instant::now(), ahead: Duration::ZERO }
+    }
+
+    pub(super) fn ahead_by(self, ahead: Duration) -> Clock {
+        Clock { ahead, ..self }
     }
 
     /// Reads both clocks. A wall clock before 1970 counts as 1970.
@@ -22,7 +28,7 @@ impl Clock {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Now {
             instant: Instant(Span::from(self.started.elapsed()).0),
-            wall: Timestamp(Span::from(wall).0),
+            wall: Timestamp(Span::from(wall.saturating_add(self.ahead)).0),
         }
     }
 

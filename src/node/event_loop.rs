@@ -455,13 +455,13 @@ impl EventLoop {
     }
 
     fn publish_now(&mut self, run_state: RunState) {
-        let now = self.clock.now().instant;
+        let clocks = self.clock.now();
+        let now = clocks.instant;
         let primary = self.replica.epoch().committee().primary(self.replica.view()).0;
         self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
-        let status = Status {
+        let mut status = Status {
             run_state,
             checkpoint_write_error: self.checkpoint_write_error,
-            uptime_ms: milliseconds(Span(now.0)),
             next_deadline_ms: milliseconds(self.replica.next_deadline().since(now)),
             view_change_timer: self.replica.complaint_due().map(|due| TimerStatus {
                 suspected_primary: primary,
@@ -470,8 +470,10 @@ impl EventLoop {
             }),
             last_view_change: self.monitor.last_view_change(now),
             peers: self.peers(now),
-            ..report::status_of(&self.replica, self.published.cluster(), primary)
+            ..report::status_of(&self.replica, self.published.cluster(), primary, clocks)
         };
+        status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
+        self.monitor.report_foreign_key(&status);
         self.published.set_status(status);
     }
 

@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
-use quorate_message::Reject;
+use quorate_message::{ActiveEpoch, Reject};
 use quorate_net::Party;
 use quorate_net::status::{RunState, Status};
 use quorate_replica::ViewChangeReason;
@@ -173,6 +173,18 @@ metrics! {
     view: Gauge,
     /// 1 if the replica is the primary of its view
     is_primary: Gauge,
+    /// 1 if the replica serves clients, as /readyz reports
+    is_ready: Gauge,
+    /// Time for which requests or a view change have waited while nothing was executed
+    no_progress_seconds: Gauge<f64, AtomicU64>,
+    /// The replica's wall clock, since 1970
+    clock_seconds: Gauge<f64, AtomicU64>,
+    /// Clock difference above which replicas reject each other's proposals
+    time_tolerance_seconds: Gauge<f64, AtomicU64>,
+    /// Size of the service's data above which writes are refused
+    data_limit_bytes: Gauge,
+    /// 1 if someone else has announced a voting key in this replica's name since its start
+    is_impersonated: Gauge,
     /// 1 if the replica may vote
     is_voting: Gauge,
     /// 1 if the replica handles messages; 0 while its log cannot be written
@@ -268,7 +280,11 @@ impl Metrics {
     }
 
     /// Writes all metrics in the OpenMetrics text format.
-    pub(super) fn scrape(&self, status: &Status, traffic: &Traffic) -> String {
+    pub(super) fn scrape(&self, status: &Status, epoch: &ActiveEpoch, traffic: &Traffic) -> String {
+        let reasons = status.not_ready_reasons(epoch.committee().quorum());
+        self.is_ready.set(i64::from(reasons.is_empty()));
+        self.time_tolerance_seconds.set(epoch.parameters.time_tolerance.0 as f64 / 1e6);
+        self.data_limit_bytes.set(signed(epoch.parameters.data_bytes));
         self.set_status(status);
         self.set_traffic(traffic);
         let mut text = String::new();
@@ -298,6 +314,9 @@ impl Metrics {
     }
 
     fn set_status(&self, status: &Status) {
+        self.no_progress_seconds.set(status.no_progress_ms as f64 / 1e3);
+        self.clock_seconds.set(status.clock_ms as f64 / 1e3);
+        self.is_impersonated.set(i64::from(status.foreign_key.is_some()));
         self.epoch.set(signed(status.epoch));
         self.change_in_progress.set(i64::from(status.change.is_some()));
         self.view.set(signed(status.view));

@@ -5,7 +5,7 @@ use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{Reject, VerifiedPeerMessage};
-use quorate_net::status::ViewChangeStatus;
+use quorate_net::status::{Status, ViewChangeStatus};
 use quorate_replica::{Input, Notice, Record, ViewChangeReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,12 +36,40 @@ pub(super) struct Monitor {
     peers: BTreeMap<ReplicaId, LatestFromPeer>,
     /// View, reason and time of the last view change that this replica asked for.
     last_view_change: Option<(u64, &'static str, Instant)>,
+    /// The executed number at which the replica waits, and since when.
+    waiting: Option<(u64, Instant)>,
+    /// The foreign key that was last logged.
+    foreign_key: Option<String>,
 }
 
 impl Monitor {
     pub(super) fn new(metrics: Arc<Metrics>) -> Monitor {
         let (times, peers) = Default::default();
-        Monitor { metrics, times, peers, last_view_change: None }
+        Monitor { metrics, times, peers, last_view_change: None, waiting: None, foreign_key: None }
+    }
+
+    /// Returns how long requests or a view change have waited while nothing was executed. Unlike the timers of
+    /// the protocol, this does not restart with each view.
+    pub(super) fn measure_wait(&mut self, now: Instant, status: &Status) -> Span {
+        let is_waiting = status.memory.waiting_requests > 0 || !status.active;
+        let earlier = self.waiting.filter(|(executed, _)| *executed == status.executed);
+        self.waiting = is_waiting.then(|| earlier.unwrap_or((status.executed, now)));
+        self.waiting.map_or(Span::ZERO, |(_, since)| now.since(since))
+    }
+
+    /// Logs each key that someone else has announced in this replica's name.
+    pub(super) fn report_foreign_key(&mut self, status: &Status) {
+        if let Some(key) = &status.foreign_key
+            && self.foreign_key != status.foreign_key
+        {
+            tracing::error!(
+                %key,
+                "someone else has announced a voting key in this replica's name: its TLS key was \
+                 copied, or its data is an old copy; if the key may be stolen, run 'quorate member \
+                 replace'"
+            );
+            self.foreign_key = Some(key.clone());
+        }
     }
 
     /// The latest messages of a peer.

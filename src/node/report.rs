@@ -11,7 +11,7 @@ use quorate_net::status::{
     self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
     Role, RunState, Status,
 };
-use quorate_replica::{NextEpoch, Participation, Replica};
+use quorate_replica::{NextEpoch, Now, Participation, Replica};
 use quorate_storage::StorageError;
 
 /// Makes this node's response.
@@ -29,7 +29,7 @@ pub(super) fn answer(
 }
 
 /// The part of the status that the replica itself knows. The event loop adds the rest.
-pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16) -> Status {
+pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: Now) -> Status {
     let id = replica.id().0;
     let held = replica.memory_usage();
     let evidence = replica.evidence().iter();
@@ -37,7 +37,10 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16) -> Sta
         id,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster,
-        uptime_ms: 0,
+        uptime_ms: now.instant.0 / 1_000,
+        clock_ms: now.wall.0 / 1_000,
+        no_progress_ms: 0,
+        foreign_key: replica.foreign_key().map(|key| key.to_string()),
         protocol_version: PROTOCOL_VERSIONS[PROTOCOL_VERSIONS.len() - 1],
         epoch: replica.epoch().number().0,
         change: change_of(&replica.agreed().next_epoch),

@@ -117,7 +117,7 @@ async fn assemble(
         })?;
     require_version(disk.epoch())?;
     let committee = disk.epoch().committee();
-    let clock = Clock::start();
+    let clock = Clock::start().ahead_by(options.clock_ahead);
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
     let origin = StartOptions {
@@ -138,7 +138,7 @@ async fn assemble(
     let metrics = Arc::new(Metrics::new());
     let primary = committee.primary(replica.view()).0;
     let cluster = cluster.0.to_string();
-    let status = report::status_of(&replica, cluster.clone(), primary);
+    let status = report::status_of(&replica, cluster.clone(), primary, clock.now());
     let published = Arc::new(Published::new(cluster, status, report::evidence_of(&replica)));
     let check_worker =
         CheckWorker::start(format!("checks {id}"), Arc::clone(&verifier), Arc::clone(&inbox));
@@ -193,7 +193,7 @@ async fn assemble(
         outboxes,
         inbox_depth: Box::new(move || measured.depth()),
         refused: Box::new(move || endpoint.refusals()),
-        quorum: Box::new(move || verifier.get().epoch().committee().quorum()),
+        epoch: Box::new(move || Arc::clone(verifier.get().epoch())),
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());

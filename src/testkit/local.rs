@@ -298,7 +298,8 @@ impl Cluster {
         let quorum = Committee::new(size).map_or(usize::from(size), |committee| committee.quorum());
         let is_ready = |status: &Status| status.not_ready_reasons(quorum).is_empty();
         if tokio::time::timeout(TIMEOUT, node.wait_for(is_ready)).await.is_err() {
-            let why = node.status().not_ready_reasons(quorum);
+            let reasons = node.status().not_ready_reasons(quorum);
+            let why = reasons.iter().map(ToString::to_string).collect();
             return Err(ClusterError::NotReady { id, why });
         }
         Ok(())

@@ -14,6 +14,7 @@ mod disks;
 mod floods;
 #[cfg(feature = "gateway")]
 mod gateway;
+mod health;
 mod leases;
 mod members;
 mod multi_core;

@@ -115,13 +115,12 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
     let missing = "2 of 4 replicas participating, 3 required; \
                    missing: replica 1 (proven faulty), replica 3 (unreachable)";
     let after = until_found("only the faulty and the killed replica missing", || {
-        let (code, after) = status();
-        (after["diagnosis"][0] == missing && code == Some(3)).then_some(after)
+        let (_, after) = status();
+        (after["diagnosis"][0] == missing).then_some(after)
     });
-    assert_eq!(
-        (&after["available"], &after["members"][3]["reachable"]),
-        (&false.into(), &false.into())
-    );
+    // Whether requests are still executed is up to the faulty replica.
+    assert!(after["health"] == "degraded" || after["health"] == "no_quorum", "{after}");
+    assert_eq!(after["members"][3]["reachable"], false);
     assert!(after["members"][0]["status"]["age_ms"].is_u64(), "{after}");
     assert!(after["advice"].as_array().is_some_and(|advice| advice.len() == 2), "{after}");
 }

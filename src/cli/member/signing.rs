@@ -1,7 +1,7 @@
 //! Signs changes of the members as an administrator, and submits them.
 
 use super::super::access::{CommonArgs, print, quote_full};
-use super::super::status::problem;
+use super::super::status::Problem;
 use super::super::{Failure, files};
 use super::overview;
 use clap::Args;
@@ -300,7 +300,7 @@ async fn count_participants(
     };
     let committee = survey.epoch().committee();
     let takes_part = |next: &&NextMember| match statuses.get(&next.member.id) {
-        Some(status) => problem(next.member.id, status, &Ok(0), false, committee).is_none(),
+        Some(status) => Problem::reported(next.member.id, status, committee).is_none(),
         None => next.has_announced,
     };
     let present = &overview.configuration;

@@ -1,14 +1,15 @@
 //! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
 //! No I/O; it relies on what the replicas report.
 
+use super::replicas::Replicas;
 use super::row::Row;
 use crate::cli::duration::span;
-use quorate_core::types::Committee;
+use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{RunState, Status};
 
 /// Lists the causes, the most important ones first.
-pub(super) fn diagnose(rows: &[Row], committee: Committee) -> Vec<String> {
-    let missing = rows.iter().filter_map(|row| Some((row.id, row.problem.as_ref()?)));
+pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
+    let missing = rows.iter().filter_map(|row| Some((replicas.name(row.id), row.problem?)));
     let missing: Vec<String> =
         missing.map(|(id, problem)| format!("replica {id} ({problem})")).collect();
     let mut lines = Vec::new();
@@ -21,15 +22,21 @@ pub(super) fn diagnose(rows: &[Row], committee: Committee) -> Vec<String> {
             missing.join(", ")
         ));
     }
-    let statuses = || rows.iter().filter_map(|row| row.answer.as_ref().ok());
-    lines.extend(statuses().map(|status| pending_step(status, committee)));
-    lines.extend(statuses().flat_map(|status| lost_connections(status, rows)));
+    let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
+    lines.extend(statuses().map(|(id, status)| pending_step(id, status, committee, replicas)));
+    lines.extend(statuses().flat_map(|(id, status)| lost_connections(id, status, rows, replicas)));
     lines
 }
 
 /// What one replica waits for, and when it acts by itself.
-fn pending_step(status: &Status, committee: Committee) -> String {
-    let Status { id, view, primary, .. } = status;
+fn pending_step(
+    id: ReplicaId,
+    status: &Status,
+    committee: Committee,
+    replicas: &Replicas,
+) -> String {
+    let (id, primary) = (replicas.name(id), replicas.name(ReplicaId(status.primary)));
+    let view = &status.view;
     let (quorum, next) = (committee.quorum(), view.saturating_add(1));
     let timeout = status.view_change_timer.as_ref().map(|timer| match timer.expires_in_ms {
         0 => "now".to_owned(),
@@ -86,12 +93,18 @@ fn pending_step(status: &Status, committee: Committee) -> String {
 /// Replicas that answer this client but not the reporting replica.
 ///
 /// The number of lines is limited, since a faulty replica may report any number of peers.
-fn lost_connections(status: &Status, rows: &[Row]) -> Vec<String> {
+fn lost_connections(
+    id: ReplicaId,
+    status: &Status,
+    rows: &[Row],
+    replicas: &Replicas,
+) -> Vec<String> {
     let answers = |id: u16| rows.iter().any(|row| row.id.0 == id && row.answer.is_ok());
     let lost = status.peers.iter().filter(|peer| !peer.connected && answers(peer.id));
     let lines = lost.take(rows.len()).map(|peer| {
         let error = peer.reason.as_deref().unwrap_or("no answer yet");
-        format!("replica {} cannot connect to replica {}: {error}", status.id, peer.id)
+        let (from, to) = (replicas.name(id), replicas.name(ReplicaId(peer.id)));
+        format!("replica {from} cannot connect to replica {to}: {error}")
     });
     lines.collect()
 }
@@ -99,8 +112,8 @@ fn lost_connections(status: &Status, rows: &[Row]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::status::Problem;
     use quorate_client::internal::NoResponse;
-    use quorate_core::types::ReplicaId;
     use quorate_net::status::status_with;
     use serde_json::{Value, json};
 
@@ -112,6 +125,8 @@ mod tests {
             answer: Ok(status_with(id, &changes)),
             verified: Ok(0),
             problem: None,
+            clock: None,
+            wrong_answers: 0,
             view_change: None,
             lag: None,
             last_seen_ago_ms: None,
@@ -120,7 +135,7 @@ mod tests {
 
     fn unreachable(id: u16) -> Row {
         let silence = NoResponse { why: "it is down".to_owned(), is_refusal: false };
-        let problem = Some("unreachable".to_owned());
+        let problem = Some(Problem::Unreachable);
         Row { answer: Err(silence), problem, ..row(id, json!({})) }
     }
 
@@ -131,7 +146,7 @@ mod tests {
     }
 
     fn diagnosis(rows: &[Row]) -> Vec<String> {
-        diagnose(rows, Committee::new(REPLICAS).expect("enough replicas"))
+        diagnose(rows, Committee::new(REPLICAS).expect("enough replicas"), &Replicas::default())
     }
 
     #[test]

@@ -1,68 +1,71 @@
-//! Derives the health of the cluster from the status reports of its replicas. No I/O.
+//! Derives the health of the cluster from a probe and from the status reports of its replicas. No I/O.
+//!
+//! Only the probe decides whether the cluster is available. The reports, of which `f` may be false, explain why
+//! not, and how close the cluster is to failing.
 
+use super::causes::{Cause, find_causes, offsets_from_median};
 use super::diagnosis::diagnose;
+use super::problem::{Problem, advise};
+use super::replicas::Replicas;
 use super::row::Row;
 use crate::cli::duration::span;
-use quorate_client::internal::{NoResponse, Responses};
+use quorate_client::internal::{ClockOffset, NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
 use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Wire};
-use quorate_message::{CheckpointCertificate, EpochProof, Verifier};
-use quorate_net::status::{ChangeStatus, ClientsStatus, highest_credible};
-use quorate_net::status::{DiskProblem, Participation, RunState, Status};
+use quorate_message::{ActiveEpoch, CheckpointCertificate, EpochProof, Verifier};
+use quorate_net::status::{ChangeStatus, ClientsStatus, NotReady, Status, highest_credible};
+use quorate_session::WrongAnswers;
 use quorate_session::epoch_proofs::verifier_after;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Problem of a replica that fetches the state because it is too far behind.
-const FETCHING: &str = "fetching state";
-
-/// Problem of a replica that answers but processes nothing.
-const STALLED: &str = "stalled";
-
-/// Problem of a replica that clients reach, but not enough others.
-const CUT_OFF: &str = "cut off";
-
-/// Problem of a replica that reports an invalid checkpoint certificate.
-const INVALID_CERTIFICATE: &str = "invalid certificate";
-
-/// Advice during a view change.
-const VIEW_CHANGE_ADVICE: &str = "wait for the view change; its timeout doubles with each attempt. \
-                                  If \
-     it does not end, check the connections listed above, the clocks and the logs of the replicas";
-
-/// Whether the cluster can execute requests.
+/// The health of the cluster in one word.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Availability {
-    /// All replicas participate.
+pub(super) enum Verdict {
+    /// Requests are executed, and nothing needs attention.
     Healthy,
-    /// A quorum participates, but not all replicas.
+    /// Requests are executed, but a replica has a problem, or there is a [`Cause`].
     Degraded,
-    /// A quorum could participate, but is not in the same view.
-    ViewChange,
-    /// Fewer replicas than a quorum can participate.
+    /// No request is executed, although a quorum participates.
+    Stalled,
+    /// No request is executed, and fewer replicas than a quorum participate.
     NoQuorum,
+    /// This client has seen more than `f` replicas misbehave.
+    FaultLimitExceeded,
 }
 
-impl Availability {
+impl Verdict {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Availability::Healthy => "healthy",
-            Availability::Degraded => "degraded",
-            Availability::ViewChange => "view_change",
-            Availability::NoQuorum => "no_quorum",
+            Verdict::Healthy => "healthy",
+            Verdict::Degraded => "degraded",
+            Verdict::Stalled => "stalled",
+            Verdict::NoQuorum => "no_quorum",
+            Verdict::FaultLimitExceeded => "fault_limit_exceeded",
         }
     }
 
     pub(super) fn is_available(self) -> bool {
-        matches!(self, Availability::Healthy | Availability::Degraded)
-    }
-
-    /// Whether the cluster may become available without an operator.
-    pub(super) fn is_temporary(self) -> bool {
-        self == Availability::ViewChange
+        matches!(self, Verdict::Healthy | Verdict::Degraded)
     }
 }
+
+/// What this client has observed.
+#[derive(Default)]
+pub(super) struct Observations {
+    /// Whether the cluster has executed a request in time.
+    pub(super) is_probe_executed: bool,
+    pub(super) answers: Responses<Status>,
+    pub(super) clocks: BTreeMap<ReplicaId, ClockOffset>,
+    /// The replicas against which there is valid evidence.
+    pub(super) proven_faulty: BTreeSet<ReplicaId>,
+    pub(super) wrong_answers: WrongAnswers,
+}
+
+/// Advice if a quorum participates, and the reports show no reason why nothing is executed.
+const STALLED_ADVICE: &str = "check the load, the disks and the logs of the replicas, and the network \
+                              between them";
 
 /// Advice if no replica answers at all.
 const OLD_FILE_ADVICE: &str = "if replicas were replaced or moved, this cluster.toml may be too old: \
@@ -70,7 +73,8 @@ const OLD_FILE_ADVICE: &str = "if replicas were replaced or moved, this cluster.
 
 /// Health of the cluster.
 pub(super) struct Health {
-    pub(super) availability: Availability,
+    pub(super) verdict: Verdict,
+    pub(super) causes: Vec<Cause>,
     pub(super) committee: Committee,
     /// Number of participating replicas.
     pub(super) participating: usize,
@@ -79,21 +83,24 @@ pub(super) struct Health {
     pub(super) change: Vec<String>,
     /// Numbers about the service's data, which at least one correct replica has reached.
     pub(super) service: BTreeMap<String, u64>,
-    /// Why the cluster is unavailable; empty if it is available.
+    /// What each replica waits for; empty if the cluster is available and a quorum participates.
     pub(super) diagnosis: Vec<String>,
     /// Recommended actions for the operator.
     pub(super) advice: Vec<String>,
 }
 
 impl Health {
-    /// Derives the health from the answers and from the set of replicas with evidence against them.
+    /// Derives the health. `verifier` is that of the first epoch, and `epoch` is the latest one.
     pub(super) fn new(
-        answers: Responses<Status>,
-        proven_faulty: &BTreeSet<ReplicaId>,
+        observed: Observations,
         verifier: &Verifier<Ed25519>,
-        committee: Committee,
-        addresses: &BTreeMap<ReplicaId, String>,
+        epoch: &ActiveEpoch,
+        replicas: &Replicas,
     ) -> Health {
+        let Observations { is_probe_executed, answers, clocks, proven_faulty, wrong_answers } =
+            observed;
+        let committee = epoch.committee();
+        let clocks = offsets_from_median(&clocks, committee);
         let executed = answers.values().flatten().map(|status| status.executed);
         let furthest = highest_credible(executed, committee.faults());
         let names = answers.values().flatten().flat_map(|status| status.service.keys().cloned());
@@ -101,14 +108,25 @@ impl Health {
             let values = answers.values().flatten().filter_map(|status| status.service.get(&name));
             highest_credible(values.copied(), committee.faults()).map(|value| (name, value))
         };
-        let service = names.filter_map(credible).collect();
+        let service: BTreeMap<String, u64> = names.filter_map(credible).collect();
         let last_seen = last_seen_by_peers(&answers);
         let row = |(id, answer): (ReplicaId, Result<Status, NoResponse>)| {
             let verified = verify_checkpoint(&answer, verifier);
             let lag = |(status, most): (&Status, u64)| most.saturating_sub(status.executed);
+            let problem = if proven_faulty.contains(&id) {
+                Some(Problem::ProvenFaulty)
+            } else if wrong_answers.contains_key(&id) {
+                Some(Problem::WrongAnswers)
+            } else if verified.is_err() {
+                Some(Problem::InvalidCertificate)
+            } else {
+                Problem::reported(id, &answer, committee)
+            };
             Row {
                 id,
-                problem: problem(id, &answer, &verified, proven_faulty.contains(&id), committee),
+                problem,
+                clock: clocks.get(&id).copied(),
+                wrong_answers: wrong_answers.get(&id).copied().unwrap_or(0),
                 view_change: answer.as_ref().ok().and_then(last_view_change_text),
                 lag: answer.as_ref().ok().zip(furthest).map(lag),
                 last_seen_ago_ms: answer.as_ref().map_or(last_seen.get(&id).copied(), |_| Some(0)),
@@ -116,22 +134,48 @@ impl Health {
                 answer,
             }
         };
-        let change = change(&answers, committee);
-        let rows: Vec<Row> = answers.into_iter().map(row).collect();
+        let change = change(&answers, committee, replicas);
+        let mut rows: Vec<Row> = answers.into_iter().map(row).collect();
+        for index in 0..rows.len() {
+            rows[index].problem = cross_check(&rows[index], &rows, is_probe_executed, committee);
+        }
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
-        let availability = availability(&rows, participating, committee);
-        let quorum = committee.quorum();
-        let advice = rows.iter().filter_map(|row| advice(row, addresses, quorum));
+        let data_bytes = service.get("data_bytes").copied();
+        let causes =
+            find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+        let byzantine = rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine));
+        let has_quorum = participating >= committee.quorum();
+        let verdict = match is_probe_executed {
+            _ if byzantine.count() > committee.faults() => Verdict::FaultLimitExceeded,
+            true if participating == committee.size() && causes.is_empty() => Verdict::Healthy,
+            true => Verdict::Degraded,
+            false if has_quorum => Verdict::Stalled,
+            false => Verdict::NoQuorum,
+        };
+        let advice = rows.iter().filter_map(|row| advise(row, is_probe_executed, replicas));
         let mut advice: Vec<String> = advice.collect();
-        if availability == Availability::ViewChange {
-            advice.push(VIEW_CHANGE_ADVICE.to_owned());
+        if verdict == Verdict::Stalled && matches!(causes[..], [] | [Cause::NoProgress(_)]) {
+            advice.push(STALLED_ADVICE.to_owned());
         }
         if rows.iter().all(|row| row.answer.is_err()) {
             advice.push(OLD_FILE_ADVICE.to_owned());
         }
-        let diagnosis =
-            if availability.is_available() { Vec::new() } else { diagnose(&rows, committee) };
-        Health { availability, committee, participating, rows, change, service, diagnosis, advice }
+        let diagnosis = if is_probe_executed && has_quorum {
+            Vec::new()
+        } else {
+            diagnose(&rows, committee, replicas)
+        };
+        Health {
+            verdict,
+            causes,
+            committee,
+            participating,
+            rows,
+            change,
+            service,
+            diagnosis,
+            advice,
+        }
     }
 
     /// The clients, if the reports of a weak quorum match.
@@ -144,13 +188,8 @@ impl Health {
 
     /// Number of further failures after which the cluster is still available.
     pub(super) fn failures_tolerated(&self) -> usize {
-        self.participating.saturating_sub(self.committee.quorum())
-    }
-
-    /// Number of replicas that report that they vote, faulty ones included.
-    fn voting(&self) -> usize {
-        let statuses = self.rows.iter().filter_map(|row| row.answer.as_ref().ok());
-        statuses.filter(|status| status.is_voting()).count()
+        let spare = self.participating.saturating_sub(self.committee.quorum());
+        if self.verdict.is_available() { spare } else { 0 }
     }
 
     /// The health in one line.
@@ -162,50 +201,44 @@ impl Health {
             1 => "tolerates 1 further failure".to_owned(),
             count => format!("tolerates {count} further failures"),
         };
-        match self.availability {
-            Availability::Healthy => {
-                format!("healthy: all {size} replicas participating; {tolerates}")
-            }
-            Availability::Degraded => {
-                format!("degraded: {participating} of {size} replicas participating; {tolerates}")
-            }
-            Availability::ViewChange => format!(
-                "UNAVAILABLE: view change in progress; fewer than {quorum} of {size} replicas are \
-                 in \
-                 the same view"
+        let count = format!("{participating} of {size} replicas participating");
+        match self.verdict {
+            Verdict::Healthy => format!("healthy: all {size} replicas participating; {tolerates}"),
+            Verdict::Degraded if participating < quorum => format!(
+                "degraded: {count}; requests are still executed, but depend on a replica with a problem"
             ),
-            Availability::NoQuorum if self.voting() >= quorum => format!(
-                "FAULT LIMIT EXCEEDED: {participating} of {size} replicas are correct, {quorum} \
-                 required; answers may depend on a faulty replica"
-            ),
-            Availability::NoQuorum => format!(
-                "UNAVAILABLE: {participating} of {size} replicas participating, {quorum} required"
+            Verdict::Degraded => format!("degraded: {count}; {tolerates}"),
+            Verdict::Stalled => {
+                format!("STALLED: {count}, but a test request was not executed in time")
+            }
+            Verdict::NoQuorum => format!("UNAVAILABLE: {count}, {quorum} required"),
+            Verdict::FaultLimitExceeded => format!(
+                "FAULT LIMIT EXCEEDED: more than {} of {size} replicas are faulty; answers may be wrong",
+                self.committee.faults()
             ),
         }
     }
 }
 
-fn availability(rows: &[Row], participating: usize, committee: Committee) -> Availability {
-    if participating < committee.quorum() {
-        return Availability::NoQuorum;
-    }
-    let mut replicas_by_view: BTreeMap<u64, usize> = BTreeMap::new();
-    let correct = rows.iter().filter(|row| row.problem.is_none());
-    let statuses = correct.filter_map(|row| row.answer.as_ref().ok());
-    for status in statuses.filter(|status| status.active) {
-        *replicas_by_view.entry(status.view).or_default() += 1;
-    }
-    if replicas_by_view.values().all(|count| *count < committee.quorum()) {
-        Availability::ViewChange
-    } else if participating == committee.size() {
-        Availability::Healthy
-    } else {
-        Availability::Degraded
-    }
+/// Returns a replica's problem in the light of the other reports. It is not blamed for an outage of the others.
+fn cross_check(
+    row: &Row,
+    rows: &[Row],
+    is_probe_executed: bool,
+    committee: Committee,
+) -> Option<Problem> {
+    let others = || rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
+    let problem = row.problem.filter(|problem| match problem {
+        Problem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
+        Problem::NotReady(NotReady::CutOff { .. }) => others().count() + 1 >= committee.quorum(),
+        _ => true,
+    });
+    let witnesses = others().filter(|other| other.cannot_reach(row.id)).count();
+    problem.or((witnesses >= committee.weak_quorum()).then_some(Problem::UnreachableForPeers))
 }
 
 /// Describes the change in progress that enough replicas report for one of them to be correct.
-fn change(answers: &Responses<Status>, committee: Committee) -> Vec<String> {
+fn change(answers: &Responses<Status>, committee: Committee, replicas: &Replicas) -> Vec<String> {
     let changes: Vec<&ChangeStatus> =
         answers.values().flatten().filter_map(|status| status.change.as_ref()).collect();
     let is_credible = |change: &&&ChangeStatus| {
@@ -213,14 +246,14 @@ fn change(answers: &Responses<Status>, committee: Committee) -> Vec<String> {
     };
     let Some(change) = changes.iter().find(is_credible) else { return Vec::new() };
     let waiting = change.may_join.iter().map(|id| {
-        format!("replica {id} may join: start it. 'quorate member remove {id}' cancels that")
+        let name = replicas.name(ReplicaId(*id));
+        format!("replica {name} may join: start it. 'quorate member remove {id}' cancels that")
     });
     let mut lines: Vec<String> = waiting.collect();
     if let Some(end) = change.end {
         lines.push(format!("the next epoch begins after number {end}"));
     } else if change.is_ending {
-        let ids: Vec<String> = change.missing_keys.iter().map(u16::to_string).collect();
-        let ids = ids.join(", ");
+        let ids = replicas.names(change.missing_keys.iter().copied().map(ReplicaId));
         lines.push(format!("the next epoch waits about two minutes for a key of replica {ids}"));
     }
     lines
@@ -249,51 +282,6 @@ fn verify_checkpoint(
     Ok(certificate.seq().0)
 }
 
-/// Why a replica does not participate.
-pub(in crate::cli) fn problem(
-    id: ReplicaId,
-    answer: &Result<Status, NoResponse>,
-    verified: &Result<u64, String>,
-    is_proven_faulty: bool,
-    committee: Committee,
-) -> Option<String> {
-    let status = match answer {
-        Ok(status) => status,
-        Err(NoResponse { is_refusal: true, .. }) => return Some("connection refused".to_owned()),
-        Err(_) => return Some("unreachable".to_owned()),
-    };
-    if is_proven_faulty {
-        return Some("proven faulty".to_owned());
-    }
-    if verified.is_err() {
-        return Some(INVALID_CERTIFICATE.to_owned());
-    }
-    if status.id != id.0 {
-        return Some(format!("claims to be replica {}", status.id));
-    }
-    if status.run_state != RunState::Running {
-        return Some(status.run_state.to_string());
-    }
-    if status.is_stalled() {
-        return Some(STALLED.to_owned());
-    }
-    if !status.is_voting() {
-        return Some(status.participation.to_string());
-    }
-    if status.diverged {
-        return Some("diverged".to_owned());
-    }
-    if status.in_state_transfer {
-        return Some(FETCHING.to_owned());
-    }
-    let needed = committee.quorum() - 1;
-    let connected = status.peers.iter().filter(|peer| peer.connected).count();
-    if connected < needed && status.peers.len() >= needed {
-        return Some(CUT_OFF.to_owned());
-    }
-    status.checkpoint_write_error.map(|disk| disk.to_string())
-}
-
 fn last_view_change_text(status: &Status) -> Option<String> {
     let request = status.last_view_change.as_ref()?;
     Some(format!("view {}, {} ago: {}", request.view, span(request.ago_ms), request.reason))
@@ -310,83 +298,6 @@ fn last_seen_by_peers(answers: &Responses<Status>) -> BTreeMap<ReplicaId, u64> {
     last_seen
 }
 
-/// Recommended action for a replica that does not participate.
-fn advice(row: &Row, addresses: &BTreeMap<ReplicaId, String>, quorum: usize) -> Option<String> {
-    let id = row.id;
-    let problem = row.problem.as_ref()?;
-    Some(match &row.answer {
-        Err(NoResponse { why, is_refusal: true }) => {
-            format!("replica {id} and this client refuse each other: {why}")
-        }
-        Err(error) => {
-            let address = addresses.get(&id).map_or("its address", String::as_str);
-            format!("start replica {id}, or restore the network to {address}: {error}")
-        }
-        Ok(_) if problem == INVALID_CERTIFICATE => {
-            let error = row.verified.as_ref().err().map_or("it is invalid", String::as_str);
-            format!(
-                "replica {id} reports an invalid checkpoint certificate ({error}): stop it and \
-                 check \
-                 whether its host is compromised"
-            )
-        }
-        Ok(Status { run_state: RunState::Blocked(disk), .. }) => {
-            format!("replica {id}: {}", disk_advice(*disk))
-        }
-        Ok(Status { run_state: RunState::Stopped(_), .. }) => {
-            format!("replica {id}: it has stopped; its log has the reason")
-        }
-        Ok(_) if problem == STALLED => format!(
-            "replica {id} answers but processes nothing: check its disk, which may hang, and its \
-             log"
-        ),
-        Ok(_) if problem == CUT_OFF => format!(
-            "replica {id} reaches too few of the others to take part: restore the network between them"
-        ),
-        Ok(status) if status.participation == Participation::Starting => format!(
-            "replica {id} queries the others before it votes: wait; if that does not end, start \
-             the \
-             missing replicas"
-        ),
-        Ok(status) if status.participation == Participation::AwaitingNextEpoch => format!(
-            "replica {id} lost its disk and votes again in the next epoch: wait; the end of this \
-             epoch needs {quorum} other replicas"
-        ),
-        Ok(status) if status.participation == Participation::Halted => format!(
-            "replica {id} has lost data, runs on an old copy of its data, or runs twice: make sure \
-             that no other process uses its keys, then start it once with 'quorate node --recover'"
-        ),
-        Ok(status) if status.diverged => format!(
-            "the state of replica {id} differs from the certified one: wait until it has fetched \
-             the \
-             correct state, and check its log"
-        ),
-        Ok(_) if problem == FETCHING => format!(
-            "replica {id} is too far behind and fetches the state: wait; if that does not end, \
-             check \
-             its log"
-        ),
-        Ok(Status { checkpoint_write_error: Some(disk), .. }) if *problem == disk.to_string() => {
-            format!("replica {id} cannot write checkpoints: {}", disk_advice(*disk))
-        }
-        Ok(_) => format!(
-            "replica {id} is faulty ({problem}): run 'quorate evidence list', stop the replica, \
-             and \
-             check whether its host is compromised or its key is in use twice"
-        ),
-    })
-}
-
-/// Recommended action for a replica that cannot write to its disk.
-fn disk_advice(problem: DiskProblem) -> &'static str {
-    match problem {
-        DiskProblem::Full => "its disk is full; free some space, and it continues by itself",
-        DiskProblem::ReadOnly => {
-            "its disk is read-only; mount it writable, and the replica continues by itself"
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -395,8 +306,29 @@ mod tests {
     use quorate_net::status::status_with;
     use serde_json::{Value, json};
 
-    /// Health of four replicas whose statuses differ from the default in these fields.
+    /// Health of four replicas that execute requests, and whose statuses differ from the default in these fields.
     fn health(changes: [Value; 4]) -> Health {
+        judge(observe(true, changes))
+    }
+
+    fn observe(is_probe_executed: bool, changes: [Value; 4]) -> Observations {
+        let statuses = (0..).zip(&changes).map(|(id, changes)| status_with(id, changes));
+        let answers = statuses.map(|status| (ReplicaId(status.id), Ok(status))).collect();
+        Observations { is_probe_executed, answers, ..Observations::default() }
+    }
+
+    fn all(changes: Value) -> [Value; 4] {
+        std::array::from_fn(|_| changes.clone())
+    }
+
+    /// The report of a replica that has no connection to these peers.
+    fn without(id: u16, lost: &[u16]) -> Value {
+        let peers = (0..4).filter(|peer| *peer != id);
+        let peers = peers.map(|peer| json!({ "id": peer, "connected": !lost.contains(&peer) }));
+        json!({ "peers": peers.collect::<Vec<_>>() })
+    }
+
+    fn judge(observed: Observations) -> Health {
         let keys = |seeds: std::ops::Range<u8>| {
             seeds.map(|seed| SecretKey::from_seed(&[seed; 32]).public()).collect()
         };
@@ -410,11 +342,8 @@ mod tests {
             parameters: Parameters::default(),
         };
         let genesis = genesis.checked().expect("a valid genesis");
-        let committee = genesis.committee();
         let verifier = Verifier::new(genesis, Ed25519);
-        let statuses = (0..).zip(&changes).map(|(id, changes)| status_with(id, changes));
-        let answers = statuses.map(|status| (ReplicaId(status.id), Ok(status))).collect();
-        Health::new(answers, &BTreeSet::new(), &verifier, committee, &BTreeMap::new())
+        Health::new(observed, &verifier, verifier.epoch(), &Replicas::default())
     }
 
     #[test]
@@ -428,35 +357,94 @@ mod tests {
     fn replica_with_invalid_certificate_does_not_participate() {
         let invalid = json!({ "stable": 8, "stable_certificate": "00ff" });
         let health = health([json!({}), invalid, json!({}), json!({})]);
-        assert_eq!(health.availability, Availability::Degraded);
-        assert_eq!(health.rows[1].problem.as_deref(), Some("invalid certificate"));
+        assert_eq!(health.verdict, Verdict::Degraded);
+        assert_eq!(health.rows[1].problem, Some(Problem::InvalidCertificate));
         assert!(health.advice[0].contains("replica 1 reports an invalid checkpoint certificate"));
         assert!(health.rows[0].problem.is_none(), "a replica may have no certificate yet");
     }
 
     #[test]
-    fn replica_that_reaches_too_few_others_does_not_participate() {
-        let peers = |connected: [bool; 3]| {
-            let peer = |(id, connected)| json!({ "id": id, "connected": connected });
-            json!({ "peers": (1..).zip(connected).map(peer).collect::<Vec<_>>() })
-        };
-        let cut_off = health([peers([false, true, false]), json!({}), json!({}), json!({})]);
-        assert_eq!(cut_off.rows[0].problem.as_deref(), Some("cut off"));
-        let connected = health([peers([true, true, false]), json!({}), json!({}), json!({})]);
-        assert_eq!(connected.rows[0].problem, None);
+    fn no_report_makes_a_cluster_healthy_that_executes_nothing() {
+        assert_eq!(judge(observe(false, all(json!({})))).verdict, Verdict::Stalled);
+        let waiting = judge(observe(false, all(json!({ "no_progress_ms": 9_000 }))));
+        assert_eq!((waiting.verdict, waiting.failures_tolerated()), (Verdict::Stalled, 0));
+        assert_eq!(waiting.causes, [Cause::NoProgress(9_000)]);
     }
 
     #[test]
-    fn view_change_is_temporary_and_missing_quorum_is_not() {
-        let requests_view_1 = || json!({ "view": 1, "active": false, "primary": 1 });
-        let in_view_1 = json!({ "view": 1, "primary": 1 });
-        let changing = health([requests_view_1(), in_view_1, requests_view_1(), requests_view_1()]);
-        assert_eq!(changing.availability, Availability::ViewChange);
-        assert!(changing.availability.is_temporary() && !changing.availability.is_available());
-        let starting = || json!({ "participation": "starting" });
-        let too_few = health([starting(), json!({}), starting(), json!({})]);
-        assert_eq!(too_few.availability, Availability::NoQuorum);
-        assert!(!too_few.availability.is_temporary());
+    fn hand_over_is_healthy() {
+        let changing = json!({ "view": 1, "active": false, "no_progress_ms": 200 });
+        assert_eq!(health(all(changing)).verdict, Verdict::Healthy);
+    }
+
+    #[test]
+    fn partition_has_sides_and_is_no_byzantine_fault_even_if_a_replica_denies_it() {
+        for last in [without(3, &[0, 1]), json!({})] {
+            let reports = [without(0, &[2, 3]), without(1, &[2, 3]), without(2, &[0, 1]), last];
+            let health = judge(observe(false, reports));
+            assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 0));
+            let cause = health.causes[0].describe(&Replicas::default());
+            assert!(cause.contains("partition into {0, 1} and {2, 3}"), "{cause}");
+        }
+    }
+
+    #[test]
+    fn replicas_that_are_down_are_no_partition() {
+        let reports = [without(0, &[2, 3]), without(1, &[2, 3]), json!({}), json!({})];
+        let mut observed = observe(false, reports);
+        let down = NoResponse { why: String::new(), is_refusal: false };
+        observed.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
+        let health = judge(observed);
+        assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 2));
+        assert_eq!(health.causes, []);
+    }
+
+    #[test]
+    fn false_report_harms_only_its_author() {
+        let mut lie = without(3, &[0, 1, 2]);
+        lie["service"] = json!({ "data_bytes": u64::MAX });
+        lie["no_progress_ms"] = json!(u64::MAX);
+        lie["evidence"] = json!([{ "replica": 0, "kind": "commit" }]);
+        let health = health([json!({}), json!({}), json!({}), lie]);
+        assert_eq!((health.verdict, health.participating), (Verdict::Degraded, 3));
+        assert!(matches!(&health.causes[..], [Cause::Partition(sides)] if sides[0].len() == 3));
+    }
+
+    #[test]
+    fn clock_is_reported_well_before_the_tolerance_whatever_the_local_clock_says() {
+        let causes = |offsets: [i64; 4], error_ms| {
+            let clocks = (0..).map(ReplicaId).zip(offsets.map(|ms| ClockOffset { ms, error_ms }));
+            judge(Observations { clocks: clocks.collect(), ..observe(true, all(json!({}))) }).causes
+        };
+        let skew = |ms| [Cause::ClockSkew { replica: ReplicaId(3), ms, tolerance_ms: 10_000 }];
+        assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1), skew(3_000));
+        assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1_000), [], "slow responses");
+        assert_eq!(causes([5, 5, 5, i64::MIN], 1), skew(i64::MIN));
+    }
+
+    #[test]
+    fn waiting_is_not_advised_if_too_many_keys_are_lost() {
+        let lost = || json!({ "participation": "awaiting_next_epoch" });
+        assert!(health([lost(), json!({}), json!({}), json!({})]).advice[0].contains("wait"));
+        let health = judge(observe(false, [lost(), json!({}), lost(), json!({})]));
+        assert_eq!(health.causes, [Cause::KeysLost(vec![ReplicaId(0), ReplicaId(2)])]);
+        assert!(health.advice.iter().all(|advice| !advice.contains("wait")));
+    }
+
+    #[test]
+    fn full_disks_are_named_and_are_no_byzantine_fault() {
+        let full = || json!({ "checkpoint_write_error": "disk full" });
+        let health = health([full(), full(), json!({}), json!({})]);
+        assert_eq!((health.verdict, health.failures_tolerated()), (Verdict::Degraded, 0));
+        assert!(health.advice[0].starts_with("replica 0 has a full disk"));
+    }
+
+    #[test]
+    fn fault_limit_is_exceeded_only_by_observed_misbehaviour() {
+        let mut observed = observe(true, all(json!({})));
+        observed.proven_faulty.insert(ReplicaId(0));
+        observed.wrong_answers.insert(ReplicaId(1), 1);
+        assert_eq!(judge(observed).verdict, Verdict::FaultLimitExceeded);
     }
 
     #[test]

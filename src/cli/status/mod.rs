@@ -1,39 +1,42 @@
 //! `quorate status`: the health of the cluster and of each replica.
 
+mod causes;
 mod diagnosis;
 mod health;
+mod problem;
+mod replicas;
 mod row;
 
 use super::access::{CommonArgs, Output, Reader, on_runtime, print, print_to_reader};
 use super::duration::span;
 use super::evidence::parse_record;
 use super::{Exit, Failure};
+use causes::Cause;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use health::Health;
-pub(super) use health::problem;
-use quorate_client::internal::{Responses, Survey, is_refused};
+use health::{Health, Observations};
+pub(super) use problem::Problem;
+use quorate_client::internal::{Responses, Survey, is_refused, probe, wrong_answers};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
 use quorate_message::Verifier;
-use quorate_net::status::Status;
+use quorate_net::status::{MAX_REQUEST_WAIT, Status};
+use replicas::Replicas;
 use row::Row;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Default timeout for the answer of a replica, and for the end of a view change.
+/// Default timeout for the answer of a replica.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Pause between two queries during a view change.
-const VIEW_CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// Show the health of the cluster and of each replica
 ///
-/// Queries every replica. The output separates verified data from data that the replicas merely
-/// report. During a view change, the command waits for its end, up to the timeout.
+/// Sends a test request that is ordered like a write but changes no data, and then queries every replica.
+/// The cluster is available if it executes the request within 5 seconds. The output separates verified
+/// data from data that the replicas merely report.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate status --config demo/config/client-0.toml
@@ -75,24 +78,27 @@ impl ShowStatus {
         let verifier = Verifier::new(genesis, Ed25519);
         let timeout = self.common.timeout().unwrap_or(DEFAULT_TIMEOUT);
         let survey = Survey::new(builder, timeout).map_err(Failure::local)?;
+        let probe_timeout = self.common.timeout().unwrap_or(MAX_REQUEST_WAIT).min(MAX_REQUEST_WAIT);
         on_runtime(async {
-            let start = Instant::now();
+            let client = self.common.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
-                let answers = survey.statuses().await;
-                let committee = survey.epoch().committee();
+                let is_probe_executed = probe(&client, probe_timeout).await;
+                let (answers, clocks) = survey.statuses_and_clocks().await;
+                let epoch = survey.epoch();
+                let committee = epoch.committee();
                 let address = |id| Some((id, directory.address_of(id)?));
-                let addresses: BTreeMap<ReplicaId, String> =
-                    committee.replicas().filter_map(address).collect();
+                let replicas =
+                    Replicas { addresses: committee.replicas().filter_map(address).collect() };
                 let is_refused = is_refused(&answers, committee);
-                let faulty = proven_faulty(&survey, &answers, &verifier).await;
-                let health = Health::new(answers, &faulty, &verifier, committee, &addresses);
-                // A view change usually ends soon. The answers are from different moments, so they
-                // may also show one that has just ended.
-                if health.availability.is_temporary() && !self.watch && start.elapsed() < timeout {
-                    tokio::time::sleep(VIEW_CHANGE_PAUSE).await;
-                    continue;
-                }
-                let reader = self.show(&health, &cluster.to_string(), &addresses)?;
+                let observed = Observations {
+                    is_probe_executed,
+                    proven_faulty: proven_faulty(&survey, &answers, &verifier).await,
+                    wrong_answers: wrong_answers(&client),
+                    answers,
+                    clocks,
+                };
+                let health = Health::new(observed, &verifier, &epoch, &replicas);
+                let reader = self.show(&health, &cluster.to_string(), &replicas)?;
                 if !self.watch {
                     return exit_status(&health, is_refused);
                 }
@@ -104,26 +110,21 @@ impl ShowStatus {
         })
     }
 
-    fn show(
-        &self,
-        health: &Health,
-        cluster: &str,
-        addresses: &BTreeMap<ReplicaId, String>,
-    ) -> Result<Reader, Failure> {
+    fn show(&self, health: &Health, cluster: &str, replicas: &Replicas) -> Result<Reader, Failure> {
         if self.common.output() == Output::Json {
-            let value = health_json(health, cluster, addresses);
+            let value = health_json(health, cluster, replicas);
             return print_to_reader(format!("{value}\n").as_bytes());
         }
         if self.watch && std::io::stdout().is_terminal() {
             print(b"\x1b[2J\x1b[H")?;
         }
-        print_to_reader(health_text(health, cluster).as_bytes())
+        print_to_reader(health_text(health, cluster, replicas).as_bytes())
     }
 }
 
 /// The result of the command, after the health was printed.
 fn exit_status(health: &Health, is_refused: bool) -> Result<(), Failure> {
-    if health.availability.is_available() {
+    if health.verdict.is_available() {
         return Ok(());
     }
     let (exit, message) = if is_refused {
@@ -151,12 +152,13 @@ async fn proven_faulty(
     records.map(|(_, conflict)| conflict.evidence.accused()).collect()
 }
 
-fn health_text(health: &Health, cluster: &str) -> String {
-    let mut text =
-        format!("Cluster {}: {}\n\n{}\n", &cluster[..8], health.headline(), table(health));
+fn health_text(health: &Health, cluster: &str, replicas: &Replicas) -> String {
+    let mut text = format!("Cluster {}: {}\n", &cluster[..8], health.headline());
+    health.causes.iter().for_each(|cause| text += &format!("  - {}\n", cause.describe(replicas)));
+    text += &format!("\n{}\n", table(health, replicas));
     text += &format!(
         "\nVERIFIED is the checkpoint that {} replicas signed; its signatures were checked here. \
-         The other columns are reported by the replicas.\n",
+         CLOCK is relative to the median.\nThe other numbers are reported by the replicas.\n",
         health.committee.quorum()
     );
     if !health.service.is_empty() {
@@ -178,7 +180,7 @@ fn health_text(health: &Health, cluster: &str) -> String {
     text
 }
 
-fn table(health: &Health) -> Table {
+fn table(health: &Health, replicas: &Replicas) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header([
         "REPLICA",
@@ -189,28 +191,30 @@ fn table(health: &Health) -> Table {
         "LAG",
         "CHECKPOINT",
         "VERIFIED",
+        "CLOCK",
         "LAST SEEN",
         "VERSION",
         "LAST VIEW CHANGE",
     ]);
     for row in &health.rows {
-        table.add_row(cells(row));
+        table.add_row(cells(row, replicas));
     }
     table
 }
 
-fn cells(row: &Row) -> Vec<String> {
+fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
     let none = || "-".to_owned();
     let seen = match row.last_seen_ago_ms {
         Some(0) => "now".to_owned(),
         Some(ms) => format!("{} ago", span(ms)),
         None => "never".to_owned(),
     };
-    let state = row.problem.clone().unwrap_or_else(|| "participating".to_owned());
+    let state =
+        row.problem.map_or_else(|| "participating".to_owned(), |problem| problem.to_string());
     let view_change = row.view_change.clone().unwrap_or_else(none);
     let Ok(status) = &row.answer else {
-        let unknown = std::iter::repeat_with(none).take(6);
-        let first = [row.id.to_string(), state];
+        let unknown = std::iter::repeat_with(none).take(7);
+        let first = [replicas.name(row.id), state];
         return first.into_iter().chain(unknown).chain([seen, none(), view_change]).collect();
     };
     let view = if status.active {
@@ -219,7 +223,7 @@ fn cells(row: &Row) -> Vec<String> {
         format!("{} (requested)", status.view)
     };
     vec![
-        row.id.to_string(),
+        replicas.name(row.id),
         state,
         status.role.to_string(),
         view,
@@ -227,19 +231,22 @@ fn cells(row: &Row) -> Vec<String> {
         row.lag.map_or_else(none, |lag| lag.to_string()),
         status.stable.to_string(),
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
+        row.clock.map_or_else(none, |clock| format!("{:+.1} s", (clock.ms / 100) as f64 / 10.0)),
         seen,
         status.version.clone(),
         view_change,
     ]
 }
 
-fn health_json(health: &Health, cluster: &str, addresses: &BTreeMap<ReplicaId, String>) -> Value {
+fn health_json(health: &Health, cluster: &str, replicas: &Replicas) -> Value {
     let row = |row: &Row| {
         json!({
             "id": row.id.0,
-            "address": addresses.get(&row.id),
+            "address": replicas.addresses.get(&row.id),
             "participating": row.problem.is_none(),
-            "problem": row.problem,
+            "problem": row.problem.map(|problem| problem.to_string()),
+            "clock_offset_ms": row.clock.map(|clock| clock.ms),
+            "wrong_answers": row.wrong_answers,
             "reachable": row.answer.is_ok(),
             "connection_error": row.answer.as_ref().err().map(|silence| &silence.why),
             "last_seen_ago_ms": row.last_seen_ago_ms,
@@ -249,10 +256,13 @@ fn health_json(health: &Health, cluster: &str, addresses: &BTreeMap<ReplicaId, S
             "status": row.answer.as_ref().ok(),
         })
     };
+    let cause =
+        |cause: &Cause| json!({ "cause": cause.name(), "message": cause.describe(replicas) });
     json!({
         "cluster": cluster,
-        "health": health.availability.name(),
-        "available": health.availability.is_available(),
+        "health": health.verdict.name(),
+        "available": health.verdict.is_available(),
+        "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
         "failures_tolerated": health.failures_tolerated(),
         "participating": health.participating,
         "replicas": health.committee.size(),

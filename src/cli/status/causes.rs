@@ -1,0 +1,152 @@
+//! Conditions of the whole cluster that stop it, or soon will. No I/O.
+
+use super::replicas::Replicas;
+use super::row::Row;
+use crate::cli::duration::span;
+use quorate_client::internal::ClockOffset;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_message::Parameters;
+use quorate_net::status::{Participation, highest_credible};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A clock is reported if it is off by the time tolerance divided by this.
+const SKEW_DIVISOR: u64 = 4;
+
+/// The data is reported from this percentage of its limit.
+const NEARLY_FULL_PERCENT: u128 = 90;
+
+/// A reason why the cluster is not healthy, beyond the problems of single replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    /// So many replicas report that they have no voting key that the rest is no quorum.
+    KeysLost(Vec<ReplicaId>),
+    /// The replicas that respond form groups without connections between them.
+    Partition(Vec<BTreeSet<ReplicaId>>),
+    /// A replica's clock differs from the median.
+    ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
+    /// The service's data has nearly reached its limit.
+    NearlyFull { bytes: u64, limit: u64 },
+    /// A correct replica has waited for so many milliseconds without executing anything.
+    NoProgress(u64),
+}
+
+impl Cause {
+    /// The name in the JSON output.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Cause::KeysLost(_) => "keys_lost",
+            Cause::Partition(_) => "partition",
+            Cause::ClockSkew { .. } => "clock_skew",
+            Cause::NearlyFull { .. } => "nearly_full",
+            Cause::NoProgress(_) => "no_progress",
+        }
+    }
+
+    pub(super) fn describe(&self, replicas: &Replicas) -> String {
+        match self {
+            Cause::KeysLost(lost) => format!(
+                "replicas {} report that they have lost their voting keys, and the rest is no \
+                 quorum. This does not end by itself: see \"Lost or restored disk\" in docs/operations.md",
+                replicas.names(lost.iter().copied())
+            ),
+            Cause::Partition(sides) => {
+                let sides = sides
+                    .iter()
+                    .map(|side| format!("{{{}}}", replicas.names(side.iter().copied())));
+                format!(
+                    "the replicas report a network partition into {}: restore the connections. A \
+                     partition puts no data at risk",
+                    sides.collect::<Vec<_>>().join(" and ")
+                )
+            }
+            Cause::ClockSkew { replica, ms, tolerance_ms } => format!(
+                "the clock of replica {} is {} {} the median, and clocks must agree within {}: \
+                 synchronise them",
+                replicas.name(*replica),
+                span(ms.unsigned_abs()),
+                if *ms < 0 { "behind" } else { "ahead of" },
+                span(*tolerance_ms)
+            ),
+            Cause::NearlyFull { bytes, limit } => format!(
+                "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
+                 delete data, or raise data_bytes with 'quorate member set'"
+            ),
+            Cause::NoProgress(ms) => {
+                format!("nothing has been executed for {} although requests are pending", span(*ms))
+            }
+        }
+    }
+}
+
+/// Finds all causes, the most basic one first.
+pub(super) fn find_causes(
+    rows: &[Row],
+    data_bytes: Option<u64>,
+    is_available: bool,
+    committee: Committee,
+    parameters: &Parameters,
+) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
+    let lost =
+        statuses().filter(|(_, status)| status.participation == Participation::AwaitingNextEpoch);
+    let lost: Vec<ReplicaId> = lost.map(|(id, _)| id).collect();
+    if !is_available && lost.len() + committee.quorum() > committee.size() {
+        causes.push(Cause::KeysLost(lost));
+    }
+    let sides = find_sides(rows);
+    if sides.len() > 1 {
+        causes.push(Cause::Partition(sides));
+    }
+    let tolerance_ms = parameters.time_tolerance.0 / 1_000;
+    causes.extend(rows.iter().filter_map(|row| {
+        let ClockOffset { ms, error_ms } = row.clock?;
+        let is_skewed = ms.unsigned_abs().saturating_sub(error_ms) > tolerance_ms / SKEW_DIVISOR;
+        is_skewed.then_some(Cause::ClockSkew { replica: row.id, ms, tolerance_ms })
+    }));
+    let limit = parameters.data_bytes;
+    let is_large =
+        |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
+    causes.extend(data_bytes.filter(is_large).map(|bytes| Cause::NearlyFull { bytes, limit }));
+    let waits = statuses().map(|(_, status)| status.no_progress_ms);
+    let wait = highest_credible(waits, committee.faults());
+    causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(Cause::NoProgress));
+    causes
+}
+
+/// Groups the replicas that respond by their connections. A connection counts unless one of its ends denies
+/// it, so a faulty replica can neither hide a partition nor separate two correct replicas.
+fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
+    let mut sides: Vec<Vec<&Row>> = Vec::new();
+    for row in rows.iter().filter(|row| row.answer.is_ok()) {
+        let is_connected =
+            |other: &&Row| !row.cannot_reach(other.id) && !other.cannot_reach(row.id);
+        let (joined, apart): (Vec<_>, Vec<_>) =
+            sides.into_iter().partition(|side| side.iter().any(is_connected));
+        sides = apart;
+        sides.push(joined.into_iter().flatten().chain([row]).collect());
+    }
+    let mut sides: Vec<BTreeSet<ReplicaId>> =
+        sides.iter().map(|side| side.iter().map(|row| row.id).collect()).collect();
+    sides.sort();
+    sides
+}
+
+/// Returns each clock's offset from the median, so that the local clock does not matter. Among `2f + 1` clocks,
+/// the median lies between two correct ones. With fewer, the result is empty.
+pub(super) fn offsets_from_median(
+    clocks: &BTreeMap<ReplicaId, ClockOffset>,
+    committee: Committee,
+) -> BTreeMap<ReplicaId, ClockOffset> {
+    if clocks.len() <= 2 * committee.faults() {
+        return BTreeMap::new();
+    }
+    let mut sorted: Vec<ClockOffset> = clocks.values().copied().collect();
+    sorted.sort_by_key(|clock| clock.ms);
+    let median = sorted[(sorted.len() - 1) / 2];
+    let from_median = |clock: &ClockOffset| ClockOffset {
+        ms: clock.ms.saturating_sub(median.ms),
+        error_ms: clock.error_ms.saturating_add(median.error_ms),
+    };
+    clocks.iter().map(|(id, clock)| (*id, from_median(clock))).collect()
+}
