@@ -8,6 +8,7 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Committee;
+use quorate_message::ActiveEpoch;
 use quorate_node::internal::ReplicaConfig;
 use serde_json::json;
 use std::path::PathBuf;
@@ -108,8 +109,8 @@ fn describe_replica(config: &ReplicaConfig) -> Result<(ClusterId, String), Strin
     let listen = config.listen_address().map_err(|error| error.to_string())?;
     let id = config.directory.cluster();
     let text = format!(
-        "replica {} of cluster {}: listens at {listen}, admin at {}, data in {}",
-        config.id,
+        "{} of cluster {}: listens at {listen}, admin at {}, data in {}",
+        ActiveEpoch::first(config.directory.genesis().clone()).label(config.id),
         id.0.short(),
         config.admin,
         config.data.display(),

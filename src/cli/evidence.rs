@@ -118,7 +118,8 @@ impl Collection {
         for (replica, answer) in answers {
             match answer {
                 Err(error) => {
-                    collection.warnings.push(format!("no answer from replica {replica}: {error}"))
+                    let replica = verifier.epoch().label(replica);
+                    collection.warnings.push(format!("no answer from {replica}: {error}"))
                 }
                 Ok(exhibits) => collection.add(replica, &exhibits, verifier),
             }
@@ -145,7 +146,8 @@ impl Collection {
             0 => String::new(),
             count => format!("; {count} more are invalid"),
         };
-        self.warnings.push(format!("replica {from} sent invalid evidence: {first}{others}"));
+        let from = verifier.epoch().label(from);
+        self.warnings.push(format!("{from} sent invalid evidence: {first}{others}"));
     }
 }
 
@@ -194,11 +196,10 @@ impl List {
             note!("no evidence: none of the replicas that answered holds a record");
             return Ok(());
         }
-        let faulty: BTreeSet<String> =
-            found.values().map(|found| found.conflict.evidence.accused().to_string()).collect();
+        let faulty: BTreeSet<String> = found.values().map(|found| label(&found.conflict)).collect();
         let faulty: Vec<String> = faulty.into_iter().collect();
         let message = format!(
-            "evidence against replica {}: it signed conflicting messages, so it is faulty, its key \
+            "evidence against {}: it signed conflicting messages, so it is faulty, its key \
              is stolen or it runs twice; run 'quorate evidence show ID' for details",
             faulty.join(", ")
         );
@@ -279,6 +280,7 @@ fn record_json(found: &Found) -> Value {
     json!({
         "id": id(evidence),
         "replica": evidence.accused().0,
+        "name": found.conflict.name.as_str(),
         "epoch": found.conflict.epoch.0,
         "description": describe(&found.conflict),
         "held_by": found.holders.iter().map(|replica| replica.0).collect::<Vec<_>>(),
@@ -301,7 +303,7 @@ pub(super) fn parse_record(
 
 /// Describes the conflicting messages in one line.
 pub(super) fn describe(conflict: &ProvedConflict) -> String {
-    let (replica, epoch) = (conflict.evidence.accused(), conflict.epoch.0);
+    let (replica, epoch) = (label(conflict), conflict.epoch.0);
     let what = match &*conflict.evidence {
         Evidence::PrePrepare(first, second) => {
             let (seq, view) = (first.body.seq, first.body.view);
@@ -327,7 +329,12 @@ pub(super) fn describe(conflict: &ProvedConflict) -> String {
     };
     // Views and numbers of votes belong to an epoch. Most clusters are in the first one.
     let epoch = if epoch == 0 { String::new() } else { format!(" in epoch {epoch}") };
-    format!("replica {replica} signed conflicting {what}{epoch}")
+    format!("{replica} signed conflicting {what}{epoch}")
+}
+
+/// The accused replica, with its name.
+fn label(conflict: &ProvedConflict) -> String {
+    conflict.name.label(conflict.evidence.accused())
 }
 
 /// Two digests in sorted order, so that equal records have equal descriptions.
@@ -381,6 +388,8 @@ mod tests {
         let replicas: Vec<_> = (0..4).map(|seed| key(seed).public()).collect();
         let genesis = Genesis {
             name: b"test".to_vec().into(),
+            replica_names: quorate_core::name::Name::sequence("replica", 4),
+            client_profiles: quorate_message::ClientProfile::sequence(1),
             replicas: replicas.clone().into(),
             identities: replicas.into(),
             clients: vec![key(200).public()].into(),

@@ -1,24 +1,28 @@
 //! `quorate init`: creates the files of a new cluster.
 
-use super::Failure;
+use super::{Failure, party};
 use clap::Args;
 use quorate_config as config;
-use quorate_config::{InitError, InitOptions, Ports};
+use quorate_config::party::PartyFile;
+use quorate_config::{InitError, InitOptions, Ports, founding};
 use quorate_core::types::Committee;
 use std::path::PathBuf;
 
-/// Create the configuration and keys of a new cluster
+/// Create a new cluster, from party files or for a trial
 ///
-/// Writes `cluster.toml` and, for each replica and client, a configuration file and private keys.
-/// Existing files are never overwritten.
+/// With --party, writes only `cluster.toml`, which contains no secrets. Anyone can run this, and gets the
+/// same bytes from the same party files. See 'quorate party --help'.
+///
+/// Without --party, writes the configuration and private keys of all replicas and clients. This machine
+/// then has every key, so use that only for trials. Existing files are never overwritten.
 #[derive(Args)]
 #[command(after_help = "Examples:
+  quorate init --name trade --party *.party --dir out
   quorate init --dir demo
   quorate init --dir demo --replicas 7 --clients 20 --name payments
   quorate init --dir demo --host 10.0.0.5 --base-port 9000
 
-Replica N listens on port BASE + N; its admin port is 100 higher. For replicas on several hosts,
-edit the addresses in cluster.toml; they are not part of the cluster's identity.")]
+In a trial, replica N listens on port BASE + N; its admin port is 100 higher.")]
 pub struct Init {
     /// Directory for the new files
     #[arg(long, value_name = "DIR")]
@@ -38,17 +42,30 @@ pub struct Init {
     #[arg(long, value_name = "PORT", default_value_t = 7100,
           value_parser = clap::value_parser!(u16).range(1..))]
     base_port: u16,
-    /// Name of the cluster
-    #[arg(long, default_value = "demo")]
-    name: String,
+    /// Name of the cluster [default for a trial: demo]
+    #[arg(long)]
+    name: Option<String>,
+    /// Party files from 'quorate party new', one for each party
+    #[arg(long, value_name = "FILE", num_args = 1.., requires = "name",
+          conflicts_with_all = ["replicas", "clients", "host", "base_port"])]
+    party: Vec<PathBuf>,
+    /// Number of parties that must approve a change [default: a quorum, e.g. 3 of 4]
+    #[arg(long, value_name = "N", requires = "party")]
+    admin_signatures: Option<u16>,
+    /// Parameter that differs from its default, e.g. window=1024; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", requires = "party")]
+    set: Vec<String>,
 }
 
 impl Init {
     /// Runs the command. As the last step, it suggests running a command with these arguments as a client.
     pub fn run(&self, (command, arguments): (&str, &str)) -> Result<(), Failure> {
+        if !self.party.is_empty() {
+            return self.assemble();
+        }
         let options = InitOptions {
             directory: self.dir.clone(),
-            name: self.name.clone(),
+            name: self.name().into(),
             replicas: self.replicas,
             clients: self.clients,
             host: self.host.clone(),
@@ -65,7 +82,7 @@ impl Init {
         say!(
             "Created cluster {} ({}): {} replicas, tolerates {} faulty, {} clients.",
             layout.id.0.short(),
-            self.name,
+            self.name(),
             self.replicas,
             committee.faults(),
             self.clients,
@@ -80,10 +97,26 @@ impl Init {
             say!("  quorate {command} --config {}{arguments}", client.display());
         }
         say!(
-            "\nFor several hosts: edit the addresses in cluster.toml and copy it to every host. \
-             Give\n\
-             each host only the configuration and keys of its own replica."
+            "\nThis machine has all private keys, so use this cluster only for trials. For \
+             production,\n\
+             see 'quorate party --help'."
         );
+        Ok(())
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or("demo")
+    }
+
+    fn assemble(&self) -> Result<(), Failure> {
+        let parties = self.party.iter().map(|path| PartyFile::load(path).map_err(party::unusable));
+        let parties = parties.collect::<Result<Vec<_>, _>>()?;
+        let (path, file) =
+            founding::assemble(&self.dir, self.name(), &parties, self.admin_signatures, &self.set)?;
+        say!("{}", party::describe(&file, None));
+        say!("\nWrote {}. It contains no secrets.", path.display());
+        say!("\nNext step, for each party on its own host:");
+        say!("  quorate party join {} --dir DIR", path.display());
         Ok(())
     }
 }

@@ -33,6 +33,7 @@ mod init;
 mod list;
 mod member;
 mod node;
+mod party;
 mod put;
 mod receipt;
 mod serve;
@@ -121,6 +122,8 @@ enum ServiceCommand {
 enum ClusterCommand {
     Init(init::Init),
     #[command(subcommand)]
+    Party(party::Command),
+    #[command(subcommand)]
     Config(Config),
     Node(node::Run),
     Status(status::ShowStatus),
@@ -137,6 +140,7 @@ impl ClusterCommand {
     fn run(self, service: Arc<dyn RawService>, first_request: (&str, &str)) -> Result<(), Failure> {
         match self {
             ClusterCommand::Init(command) => command.run(first_request),
+            ClusterCommand::Party(command) => command.run(),
             ClusterCommand::Config(Config::Check(command)) => command.run(),
             ClusterCommand::Node(command) => command.run(service),
             ClusterCommand::Status(command) => command.run(),

@@ -582,6 +582,8 @@ mod tests {
         let replicas: List<PublicKey> = (0..4).map(|replica| key(replica).public()).collect();
         let genesis = Genesis {
             name: b"test".to_vec().into(),
+            replica_names: quorate_core::name::Name::sequence("replica", 4),
+            client_profiles: quorate_message::ClientProfile::sequence(1),
             replicas,
             identities: (20..24).map(|replica| key(replica).public()).collect(),
             admins: Default::default(),

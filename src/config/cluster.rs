@@ -2,11 +2,13 @@
 
 use super::parse::{Kind, parse};
 use super::text::{Time, table};
-use super::{ConfigError, read, template, wrong};
+use super::{ConfigError, Grant, read, template, wrong};
 use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::name::Name;
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_message::Admins;
-use quorate_message::genesis::{Genesis, Parameters};
+use quorate_message::command::MAX_ADDRESS_BYTES;
+use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
 use quorate_net::{Directory, Listed};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -33,6 +35,7 @@ pub struct ClusterFile {
 /// An entry for a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaEntry {
+    pub name: Name,
     /// Address, as `host:port`.
     pub address: String,
     /// Public key that verifies its votes in the first epoch.
@@ -44,6 +47,9 @@ pub struct ReplicaEntry {
 /// An entry for a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientEntry {
+    pub name: Name,
+    /// The keys that it may read and write.
+    pub allow: Vec<Grant>,
     /// Public key that verifies its requests.
     pub key: PublicKey,
     /// Public key for TLS.
@@ -58,7 +64,7 @@ const MAX_NAME_BYTES: usize = 256;
 struct RawCluster {
     name: String,
     #[serde(default)]
-    admins: Vec<String>,
+    admins: Vec<RawAdmin>,
     admin_signatures: Option<u16>,
     #[serde(default)]
     parameters: RawParameters,
@@ -73,6 +79,13 @@ struct RawCluster {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct RawAdmin {
+    name: String,
+    key: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawJoined {
     id: u16,
     address: String,
@@ -83,6 +96,7 @@ struct RawJoined {
 #[serde(deny_unknown_fields)]
 struct RawReplica {
     id: u16,
+    name: String,
     address: String,
     key: String,
     tls_key: String,
@@ -92,6 +106,8 @@ struct RawReplica {
 #[serde(deny_unknown_fields)]
 struct RawClient {
     id: u32,
+    name: String,
+    allow: Vec<String>,
     key: String,
     tls_key: String,
 }
@@ -128,13 +144,19 @@ impl ClusterFile {
         Ok(file)
     }
 
-    /// The genesis of the cluster. Its digest is the cluster's id. It covers the name, all keys and
-    /// all parameters, but no address.
+    /// The genesis of the cluster. Its digest is the cluster's id. It covers all names, keys, rights and
+    /// parameters, but no address.
     pub fn genesis(&self) -> Genesis {
+        let profile = |client: &ClientEntry| ClientProfile {
+            name: client.name.clone(),
+            rights: Grant::rights(&client.allow),
+        };
         Genesis {
             name: self.name.as_bytes().to_vec().into(),
             replicas: self.replicas.iter().map(|replica| replica.key).collect(),
             identities: self.replicas.iter().map(|replica| replica.tls_key).collect(),
+            replica_names: self.replicas.iter().map(|replica| replica.name.clone()).collect(),
+            client_profiles: self.clients.iter().map(profile).collect(),
             clients: self.clients.iter().map(|client| client.key).collect(),
             client_identities: self.clients.iter().map(|client| client.tls_key).collect(),
             admins: self.admins.clone(),
@@ -207,12 +229,14 @@ impl RawCluster {
         }
         let replicas = self.replica.into_iter().map(RawReplica::checked);
         let clients = self.client.into_iter().map(RawClient::checked);
-        let admins = self.admins.iter().map(|text| key("admins", "key", text));
+        let admins = self.admins.iter().map(|admin| key("admins", "key", &admin.key));
+        let admin_names = self.admins.iter().map(|admin| name("admins", &admin.name));
         Ok(ClusterFile {
             name: self.name,
             parameters: self.parameters.into(),
             admins: Admins {
                 keys: admins.collect::<Result<_, _>>()?,
+                names: admin_names.collect::<Result<_, _>>()?,
                 needed: self.admin_signatures.unwrap_or(u16::from(!self.admins.is_empty())),
             },
             replicas: replicas.collect::<Result<_, _>>()?,
@@ -238,10 +262,9 @@ fn require_numbered(kind: &str, ids: impl Iterator<Item = u64>) -> Result<(), St
 fn require_distinct_addresses(replicas: &[RawReplica]) -> Result<(), String> {
     let mut seen = BTreeMap::new();
     for replica in replicas {
-        let address = replica.address.to_ascii_lowercase();
-        if let Some(other) = seen.insert(address, replica.id) {
+        if let Some(other) = seen.insert(canonical_address(&replica.address), replica.id) {
             return Err(format!(
-                "replicas {other} and {} have the same address, {}: give each replica its own",
+                "replicas {other} and {} have the same address, {:?}: give each replica its own",
                 replica.id, replica.address
             ));
         }
@@ -255,7 +278,12 @@ impl RawReplica {
         require_address(&self.address).map_err(|what| format!("{owner}: {what}"))?;
         let signing_key = key(&owner, "key", &self.key)?;
         let tls_key = key(&owner, "tls_key", &self.tls_key)?;
-        Ok(ReplicaEntry { address: self.address, key: signing_key, tls_key })
+        Ok(ReplicaEntry {
+            name: name(&owner, &self.name)?,
+            address: self.address,
+            key: signing_key,
+            tls_key,
+        })
     }
 }
 
@@ -273,21 +301,36 @@ impl RawClient {
         let owner = format!("client {}", self.id);
         let signing_key = key(&owner, "key", &self.key)?;
         let tls_key = key(&owner, "tls_key", &self.tls_key)?;
-        Ok(ClientEntry { key: signing_key, tls_key })
+        let (name, allow) = (name(&owner, &self.name)?, grants(&owner, &self.allow)?);
+        Ok(ClientEntry { name, allow, key: signing_key, tls_key })
     }
 }
 
-fn key(owner: &str, field: &str, text: &str) -> Result<PublicKey, String> {
+pub(super) fn name(owner: &str, text: &str) -> Result<Name, String> {
+    text.parse().map_err(|error| format!("{owner}: {error}"))
+}
+
+pub(super) fn grants(owner: &str, texts: &[String]) -> Result<Vec<Grant>, String> {
+    texts.iter().map(|text| text.parse().map_err(|error| format!("{owner}: {error}"))).collect()
+}
+
+/// The host and port of an address, in a form that ignores case and leading zeros of the port.
+pub(super) fn canonical_address(address: &str) -> (String, Option<u16>) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    (host.to_ascii_lowercase(), port.parse().ok())
+}
+
+pub(super) fn key(owner: &str, field: &str, text: &str) -> Result<PublicKey, String> {
     text.parse().map_err(|error| format!("{owner}: {field}: {error}"))
 }
 
 /// Checks that an address has the form `host:port`. Does not resolve the host.
-fn require_address(address: &str) -> Result<(), String> {
+pub(super) fn require_address(address: &str) -> Result<(), String> {
     let parts = address.rsplit_once(':');
     let is_valid = parts.is_some_and(|(host, port)| {
         is_host(host) && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
-    if !is_valid {
+    if !is_valid || address.len() > MAX_ADDRESS_BYTES {
         return Err(format!("{address:?} is not an address: write \"host:port\""));
     }
     Ok(())
@@ -297,6 +340,8 @@ fn require_address(address: &str) -> Result<(), String> {
 pub(super) fn is_host(host: &str) -> bool {
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let address = in_brackets.unwrap_or(host).split('%').next().unwrap_or_default();
-    address.parse::<Ipv6Addr>().is_ok() || (!host.is_empty() && host.chars().all(is_in_name))
+    let bare = in_brackets.unwrap_or(host);
+    let (address, zone) = bare.split_once('%').unwrap_or((bare, ""));
+    (address.parse::<Ipv6Addr>().is_ok() && zone.chars().all(is_in_name))
+        || (!host.is_empty() && host.chars().all(is_in_name))
 }

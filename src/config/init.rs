@@ -1,9 +1,10 @@
-//! Writes the files of a new cluster, with new keys.
+//! Writes the files of a trial cluster, and of later replicas and clients, with new keys.
 
 use super::cluster::{ClientEntry, ReplicaEntry, is_host};
 use super::paths::{CONFIG, KEYS, paths};
-use super::{ClusterFile, ConfigError, KeyError, keys, template};
+use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Epoch, MAX_REPLICAS, MIN_REPLICAS};
 use quorate_message::Admins;
 use quorate_message::genesis::Parameters;
@@ -313,30 +314,32 @@ impl InitOptions {
         admins: &[SecretKey],
         ports: &[(u16, u16)],
     ) -> ClusterFile {
-        let replica = |(party, (port, _)): (&NewParty, &(u16, u16))| {
+        let replica = |(id, (party, (port, _))): (u16, (&NewParty, &(u16, u16)))| {
             let (key, tls_key) = party.public();
-            ReplicaEntry { address: format!("{}:{port}", self.host), key, tls_key }
+            let name = Name::numbered("replica", id);
+            ReplicaEntry { name, address: format!("{}:{port}", self.host), key, tls_key }
         };
-        let client = |party: &NewParty| {
+        let client = |(id, party): (u32, &NewParty)| {
             let (key, tls_key) = party.public();
-            ClientEntry { key, tls_key }
+            let (name, allow) = (Name::numbered("client", id), vec![Grant::everything()]);
+            ClientEntry { name, allow, key, tls_key }
         };
         ClusterFile {
             name: self.name.clone(),
             parameters: self.parameters,
-            admins: Admins {
-                keys: admins.iter().map(SecretKey::public).collect(),
-                needed: if admins.is_empty() { 0 } else { self.admins / 2 + 1 },
-            },
-            replicas: replicas.iter().zip(ports).map(replica).collect(),
-            clients: clients.iter().map(client).collect(),
+            admins: Admins::numbered(
+                admins.iter().map(SecretKey::public).collect(),
+                if admins.is_empty() { 0 } else { self.admins / 2 + 1 },
+            ),
+            replicas: (0..).zip(replicas.iter().zip(ports)).map(replica).collect(),
+            clients: (0..).zip(clients).map(client).collect(),
             joined: Vec::new(),
             epoch: Epoch::default(),
         }
     }
 }
 
-fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
+pub(super) fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
     let written = || -> io::Result<()> {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder)?;

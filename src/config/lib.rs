@@ -8,14 +8,18 @@
 //! - Private keys have files of their own ([`keys`]).
 //!
 //! Paths in a file are relative to the file. Unknown keys are refused, because most of them are
-//! spelling mistakes. [`init()`] writes all files of a new cluster.
+//! spelling mistakes. [`init()`] writes all files of a trial cluster; [`founding`] creates a cluster of
+//! several parties.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
 pub mod cluster;
+pub mod founding;
+mod grant;
 pub mod init;
 pub mod keys;
 pub mod parse;
+pub mod party;
 pub mod paths;
 pub mod ports;
 pub mod regular;
@@ -23,6 +27,7 @@ pub mod template;
 pub mod text;
 
 pub use cluster::ClusterFile;
+pub use grant::Grant;
 pub use init::{InitError, InitOptions, Layout, NewClient, Ports, init, init_replica};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 

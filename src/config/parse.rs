@@ -65,6 +65,11 @@ fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError
     ConfigError::Syntax {
         path: path.to_path_buf(),
         line: before.map(|before| 1 + before.matches('\n').count()),
-        what: error.message().replace('\n', " "),
+        what: printable_message(error),
     }
+}
+
+/// The parser's message on one line. It may quote a file from another party.
+pub(super) fn printable_message(error: &toml::de::Error) -> String {
+    error.message().replace(|c: char| !c.is_ascii_graphic(), " ")
 }

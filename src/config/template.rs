@@ -5,20 +5,27 @@
 //! change the cluster. The other files show each setting in a comment, so that the defaults of the
 //! installed release apply.
 
-use super::ClusterFile;
 use super::text::written;
-use quorate_core::crypto::PublicKey;
+use super::{ClusterFile, Grant};
 use quorate_core::types::Epoch;
+use quorate_message::Admins;
 use quorate_net::Listed;
 
 /// Quotes a text for TOML.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
-/// Writes keys as a list in TOML.
-fn list(keys: &[PublicKey]) -> String {
-    let lines: String = keys.iter().map(|key| format!("    \"{key}\",\n")).collect();
+/// Writes rights as a list in TOML.
+pub(super) fn quoted_list(grants: &[Grant]) -> String {
+    let grants: Vec<String> = grants.iter().map(|grant| quoted(&grant.to_string())).collect();
+    format!("[{}]", grants.join(", "))
+}
+
+/// Writes administrators as a list in TOML.
+fn list(admins: &Admins) -> String {
+    let line = |(name, key)| format!("    {{ name = \"{name}\", key = \"{key}\" }},\n");
+    let lines: String = admins.iter().map(line).collect();
     if lines.is_empty() { "[]".to_string() } else { format!("[\n{lines}]") }
 }
 
@@ -34,7 +41,7 @@ pub fn cluster(file: &ClusterFile) -> String {
 # Name of the cluster, for people.
 name = {name}
 {epoch}
-# Public keys of the administrators, who change members and parameters while the cluster runs, and
+# The administrators, who change members and parameters while the cluster runs, and
 # how many of them must sign a change. This is the list of the first day.
 admins = {admins}
 admin_signatures = {admin_signatures}
@@ -75,7 +82,7 @@ recovery_spacing = \"{recovery_spacing}\"
             Epoch(epoch) =>
                 format!("\n# The epoch of the entries for replicas that joined.\nepoch = {epoch}\n"),
         },
-        admins = list(&file.admins.keys),
+        admins = list(&file.admins),
         admin_signatures = file.admins.needed,
         protocol_version = parameters.protocol_version,
         checkpoint_interval = parameters.checkpoint_interval,
@@ -100,15 +107,17 @@ recovery_spacing = \"{recovery_spacing}\"
 ";
     for (id, replica) in file.replicas.iter().enumerate() {
         text += &format!(
-            "\n[[replica]]\nid = {id}\naddress = {}\nkey = \"{}\"\ntls_key = \"{}\"\n",
+            "\n[[replica]]\nid = {id}\nname = \"{}\"\naddress = {}\nkey = \"{}\"\ntls_key = \"{}\"\n",
+            replica.name,
             quoted(&replica.address),
             replica.key,
             replica.tls_key,
         );
     }
-    text += "\n# The first clients, with their public keys. The commands 'quorate client' change the clients.\n";
+    text += "\n# The first clients, with their rights and public keys. The commands 'quorate client' change the\n# clients.\n";
     for (id, client) in file.clients.iter().enumerate() {
-        text += &format!("\n[[client]]\nid = {id}\n");
+        text += &format!("\n[[client]]\nid = {id}\nname = \"{}\"\n", client.name);
+        text += &format!("allow = {}\n", quoted_list(&client.allow));
         text += &format!("key = \"{}\"\ntls_key = \"{}\"\n", client.key, client.tls_key);
     }
     if !file.joined.is_empty() {
@@ -128,6 +137,15 @@ pub(super) fn joining_replica(id: u16, admin: u16, address: &str) -> String {
         quoted(address)
     );
     replica(id, admin).replacen(&format!("id = {id}\n"), &address, 1)
+}
+
+/// Writes `replica.toml` of a founding party.
+pub(super) fn party_replica(id: u16, admin: u16, data: Option<&str>) -> String {
+    let text = replica(id, admin).replace(&format!("replica-{id}"), "replica");
+    match data {
+        Some(data) => text.replace("\"../data/replica\"", &quoted(data)),
+        None => text,
+    }
 }
 
 /// Writes `replica-N.toml`.

@@ -4,6 +4,7 @@ pub mod crypto;
 pub mod hex;
 #[cfg(feature = "testing")]
 pub mod model;
+pub mod name;
 #[cfg(feature = "testing")]
 pub mod random;
 pub mod sync;

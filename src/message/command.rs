@@ -9,7 +9,10 @@ use super::bodies::Request;
 use super::epoch::{Configuration, Contact, Member};
 use super::genesis::Parameters;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{ClusterId, PublicKey, Signature, Signer, Tag, statement};
+use quorate_core::crypto::{
+    Check, ClusterId, PublicKey, Scheme, Signature, Signer, Tag, statement,
+};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::{ClientChange, ClientRefusal};
@@ -48,6 +51,8 @@ pub enum Change {
 pub struct Learner {
     /// The number of the replica.
     pub id: ReplicaId,
+    /// Its name. Only the member that it replaces may have the same one.
+    pub name: Name,
     /// Its permanent key.
     pub identity: PublicKey,
     /// Its address: `host:port`.
@@ -173,8 +178,13 @@ pub enum CommandRefusal {
     #[error(transparent)]
     Client(#[from] ClientRefusal),
     /// The list of administrators is invalid.
-    #[error("administrators need valid keys, at most 16, and not more signatures than keys")]
+    #[error(
+        "administrators need distinct names and valid keys, at most 16, and not more signatures than keys"
+    )]
     Admins,
+    /// Another replica has the name.
+    #[error("replica {0} already has this name: choose another --name")]
+    NameInUse(ReplicaId),
 }
 
 /// The result of a command.
@@ -204,6 +214,14 @@ impl SignedCommand {
         let mut bytes = PREFIX.to_vec();
         bytes.extend(wire::encode(self));
         bytes.into()
+    }
+
+    /// Whether the command has a valid signature of this key.
+    pub fn is_signed_by(&self, key: PublicKey, cluster: &ClusterId, scheme: &impl Scheme) -> bool {
+        let found = self.signatures.iter().find(|(signer, _)| *signer == key);
+        found.is_some_and(|&(_, signature)| {
+            scheme.verify(&Check { key, statement: self.command.statement(cluster), signature })
+        })
     }
 
     /// Whether an operation is a command.

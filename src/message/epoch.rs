@@ -11,6 +11,7 @@ use super::genesis::{Parameters, VerifiedGenesis};
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};
+use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::KeyRange;
@@ -36,6 +37,8 @@ pub fn agreed_time(entry: &[u8]) -> Option<Timestamp> {
 pub struct Member {
     /// The number of the replica.
     pub id: ReplicaId,
+    /// Its name (ID-6).
+    pub name: Name,
     /// The permanent key, for connections and announcements.
     pub identity: PublicKey,
     /// The voting key.
@@ -87,6 +90,7 @@ impl Configuration {
         let keys = genesis.replicas.iter().zip(&genesis.identities);
         let members = (0..).map(ReplicaId).zip(keys).map(|(id, (key, identity))| Member {
             id,
+            name: genesis.replica_names[usize::from(id.0)].clone(),
             identity: *identity,
             key: *key,
             address: Blob::default(),
@@ -116,6 +120,17 @@ impl Configuration {
     pub fn member(&self, replica: ReplicaId) -> Option<&Member> {
         let index = self.members.binary_search_by_key(&replica, |member| member.id).ok()?;
         self.members.get(index)
+    }
+
+    /// The names of those of these replicas that are members.
+    pub fn names_of(&self, replicas: impl IntoIterator<Item = ReplicaId>) -> Vec<Name> {
+        replicas.into_iter().filter_map(|id| Some(self.member(id)?.name.clone())).collect()
+    }
+
+    /// How messages refer to a replica: with its name, if it is a member.
+    pub fn label(&self, replica: ReplicaId) -> String {
+        let member = self.member(replica);
+        member.map_or_else(|| format!("replica {replica}"), |member| member.name.label(replica))
     }
 
     /// The members, if their number is allowed.

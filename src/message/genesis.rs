@@ -5,9 +5,10 @@
 use super::admins::Admins;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
 use quorate_core::wire::{self, List};
-use quorate_state::REPLY_OVERHEAD;
+use quorate_state::{REPLY_OVERHEAD, Rights};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -110,15 +111,41 @@ pub enum BadGenesis {
     /// Two members have the same key.
     #[error("the key {0} is listed twice: each replica and client needs its own key")]
     DuplicateKey(PublicKey),
+    /// The numbers of names and keys differ.
+    #[error("each replica and client needs exactly one name")]
+    Names,
+    /// Two replicas, or two clients, have the same name.
+    #[error(
+        "the name {0} is listed twice: each replica needs its own name, and so does each client"
+    )]
+    DuplicateName(Name),
+    /// The rights of a client exceed the limits.
+    #[error("client {0} has too many rights: the maximum is 64 ranges")]
+    Rights(Name),
     /// The list of administrators is invalid.
     #[error(
-        "the administrators need distinct valid keys, at most 16, and `admin_signatures` must not \
-         exceed their number"
+        "the administrators need distinct names and valid keys, at most 16, and `admin_signatures` \
+         must be from 1 to their number"
     )]
     Admins,
     /// The parameters contradict each other.
     #[error("{0}")]
     Parameters(&'static str),
+}
+
+/// The name and rights of a first client.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ClientProfile {
+    pub name: Name,
+    pub rights: Rights,
+}
+
+impl ClientProfile {
+    /// Clients with the names `client-0`, `client-1` and so on, which may read and write everything.
+    pub fn sequence(count: usize) -> List<ClientProfile> {
+        let names = Name::sequence("client", count).into_iter();
+        names.map(|name| ClientProfile { name, rights: Rights::default() }).collect()
+    }
 }
 
 /// The members and parameters of a cluster.
@@ -130,10 +157,14 @@ pub struct Genesis {
     pub replicas: List<PublicKey>,
     /// The replicas' permanent keys, by replica number. They sign the voting keys of later epochs.
     pub identities: List<PublicKey>,
+    /// The replicas' names, by replica number.
+    pub replica_names: List<Name>,
     /// The signing keys of the first clients, by client number.
     pub clients: List<PublicKey>,
     /// Their TLS keys.
     pub client_identities: List<PublicKey>,
+    /// Their names and rights.
+    pub client_profiles: List<ClientProfile>,
     /// The first administrators.
     pub admins: Admins,
     /// The shared parameters.
@@ -150,6 +181,7 @@ impl Genesis {
     pub fn check(&self) -> Result<Committee, BadGenesis> {
         let committee = self.check_members()?;
         self.check_keys()?;
+        self.check_names_and_rights()?;
         if !self.admins.are_valid() {
             return Err(BadGenesis::Admins);
         }
@@ -165,6 +197,23 @@ impl Genesis {
             .ok()
             .and_then(Committee::new)
             .ok_or(BadGenesis::Replicas(self.replicas.len()))
+    }
+
+    fn check_names_and_rights(&self) -> Result<(), BadGenesis> {
+        let (replicas, clients) = (&self.replica_names, &self.client_profiles);
+        if (replicas.len(), clients.len()) != (self.replicas.len(), self.clients.len()) {
+            return Err(BadGenesis::Names);
+        }
+        let client_names = clients.iter().map(|client| ("client", &client.name));
+        let mut names = replicas.iter().map(|name| ("replica", name)).chain(client_names);
+        let mut seen = BTreeSet::new();
+        if let Some((_, name)) = names.find(|entry| !seen.insert(*entry)) {
+            return Err(BadGenesis::DuplicateName(name.clone()));
+        }
+        match clients.iter().find(|client| !client.rights.are_valid()) {
+            Some(client) => Err(BadGenesis::Rights(client.name.clone())),
+            None => Ok(()),
+        }
     }
 
     fn check_keys(&self) -> Result<(), BadGenesis> {

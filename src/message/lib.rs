@@ -45,7 +45,7 @@ pub use epoch::{
     ActiveEpoch, Admins, Configuration, Contact, EpochProof, Member, VerifiedEpochProof,
 };
 pub use evidence::SavedEvidence;
-pub use genesis::{Genesis, Parameters, VerifiedGenesis};
+pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
 pub use reject::Reject;
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;

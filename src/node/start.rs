@@ -174,6 +174,9 @@ async fn assemble(
     event_loop.follow_members();
     event_loop.follow_clients();
 
+    // A new replica learns its name when it joins.
+    let name = verifier.get().epoch().member(id).map(|member| member.name.to_string());
+
     let mut tasks = JoinSet::new();
     let context = ConnectionContext {
         violations: Arc::new(Counters::default()),
@@ -199,7 +202,7 @@ async fn assemble(
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());
     let admin_server = admin::serve(caller.admin, sources, allowed_hosts);
     tasks.spawn_on(admin_server, &caller.runtime);
-    tracing::info!(replica = id.0, %address, %admin, "started");
+    tracing::info!(replica = id.0, name, %address, %admin, "started");
     let (result, ended) = oneshot::channel();
     let ended = Some(ended);
     let handle = Node { address, admin, published, inbox, ended, tasks, closed };

@@ -11,6 +11,7 @@
 use super::epoch_proofs::verifier_after;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
@@ -124,6 +125,8 @@ pub struct ProvedOperation {
     pub client: ClientId,
     /// The key that signed the request.
     pub key: SigningKey,
+    /// The name of the client, if the key proves it: only a [`SigningKey::Listed`] one does.
+    pub client_name: Option<Name>,
     /// The session of the process that sent the operation.
     pub session: SessionId,
     /// The process's number for the operation.
@@ -136,6 +139,8 @@ pub struct ProvedOperation {
     pub result: Blob,
     /// The replicas that signed.
     pub voters: Vec<ReplicaId>,
+    /// Their names in that epoch.
+    pub voter_names: Vec<Name>,
 }
 
 /// Why a receipt proves nothing.
@@ -214,16 +219,20 @@ pub fn verify<S: Scheme>(
         Some(_) => SigningKey::Different(key),
         None => SigningKey::Unlisted(key),
     };
+    let profile = epoch.genesis().client_profiles.get(certified_for.0 as usize);
+    let profile = profile.filter(|_| matches!(key, SigningKey::Listed(_)));
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
         epoch: epoch.number(),
         client: certified_for,
         key,
+        client_name: profile.map(|profile| profile.name.clone()),
         session: request.body.session,
         number,
         seq: certificate.seq(),
         operation: operation.clone(),
         result: result.clone(),
         voters: certificate.voters().collect(),
+        voter_names: epoch.names_of(certificate.voters()),
     })
 }

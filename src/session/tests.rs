@@ -66,6 +66,8 @@ fn genesis(replicas: u16) -> Genesis {
         (0..replicas).map(|replica| replica_key(replica).public()).collect();
     Genesis {
         name: List(b"test".to_vec()),
+        replica_names: quorate_core::name::Name::sequence("replica", keys.len()),
+        client_profiles: quorate_message::ClientProfile::sequence(1),
         replicas: keys.clone(),
         identities: keys,
         admins: Default::default(),

@@ -40,6 +40,11 @@ fn creates_and_serves_a_cluster() -> Result<(), Box<dyn Error>> {
     assert!(String::from_utf8(init.stdout)?.contains("\n  bank status --config "));
     let layout = existing_layout(&ledger)?.ok_or("init created no cluster")?;
 
+    let mut party = Command::new(&bank);
+    party.args(["party", "new", "acme", "--address", "127.0.0.1:1", "--dir", "acme"]);
+    let party = party.current_dir(directory.path()).output()?;
+    assert!(String::from_utf8(party.stdout)?.contains(" bank party join "));
+
     // The default ports may be in use.
     for (id, (port, admin_port)) in quorate_config::ports::free(4).into_iter().enumerate() {
         for path in [&layout.cluster, &layout.replicas[id]] {

@@ -330,6 +330,9 @@ fn dead_machine_is_replaced_in_three_commands() {
     assert!(refusal.contains("of the other members are healthy, and 3 are needed"), "{refusal}");
     let replace = ["member", "replace", "3", "--by", "4", "--address", &address];
     let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
+    let taken = processes.run(&[&replace[..], &["--name", "replica-2"]].concat());
+    assert!(String::from_utf8_lossy(&taken.stderr).contains("replica 2 already has this name"));
+    let replace = [&replace[..], &["--name", "replica-3"]].concat();
     assert!(processes.run(&replace).status.success());
     assert_eq!(processes.run(&replace).status.code(), Some(1), "the number is in use");
     until_found("the status names the change", || {
@@ -357,6 +360,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     });
     let ids: Vec<_> = members.as_array().expect("a list").iter().map(|one| &one["id"]).collect();
     assert_eq!(ids, [0, 1, 2, 4]);
+    assert_eq!(members[3]["name"], "replica-3", "it took over the name");
     // The new replica is needed for a quorum.
     processes.kill(0);
     assert!(processes.run(&["put", "b", "2"]).status.success());
@@ -377,7 +381,7 @@ fn change_needs_both_of_two_administrators() {
     let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key keys/admin-1.key");
     let old = list()["admins"][0].as_str().expect("a key").to_owned();
     let new = expect_exit(&cluster.layout, 0, "member key keys/admin-1.key");
-    let admins = format!("member admins {old} {new} --needed 2 {first}");
+    let admins = format!("member admins admin-0={old} admin-1={new} --needed 2 {first}");
     assert!(processes.expect(1, &admins).contains("new administrators must sign"));
     processes.expect(0, &format!("{admins} {second}"));
     assert_eq!(in_epoch(1)["admin_signatures"], 2);
@@ -390,7 +394,7 @@ fn change_needs_both_of_two_administrators() {
     assert_eq!(in_epoch(2)["parameters"]["window"], 64);
     assert!(sign(1, second).contains("in the meantime"), "a replay");
 
-    processes.expect(0, &format!("member admins {new} {first} {second}"));
+    processes.expect(0, &format!("member admins admin-1={new} {first} {second}"));
     in_epoch(3);
     let by_removed = processes.expect(1, &format!("member set window=32 {first}"));
     assert!(by_removed.contains("1 administrators, and has 0"), "{by_removed}");
@@ -615,7 +619,7 @@ fn keep_alive_keeps_trying_during_outage() {
 
 #[test]
 fn each_help_page_has_examples() {
-    let commands = "init config config-check demo node byzantine-node put get del txn list status \
+    let commands = "init party config config-check demo node byzantine-node put get del txn list status \
                     evidence evidence-list evidence-show evidence-verify receipt receipt-verify \
                     watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
                     member client simulate bench completions";

@@ -12,6 +12,7 @@ mod coordination;
 mod disks;
 #[cfg(target_os = "linux")]
 mod floods;
+mod founding;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod health;

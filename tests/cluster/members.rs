@@ -4,6 +4,7 @@ use crate::support::{Cluster, POLL_INTERVAL, connect, frequent_checkpoints, unti
 use quorate_client::{Action, Client, KeyValueClient, Receipt};
 use quorate_config as config;
 use quorate_config::keys;
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
@@ -74,7 +75,8 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let (path, identity) = made.expect("new files");
     let (id, address) = (ReplicaId(id), Blob::from(address.as_str()));
     let replaces = replaces.map(ReplicaId);
-    admin.change(Change::Admit(Learner { id, identity, address, replaces })).await;
+    let name = Name::numbered("replica", id.0);
+    admin.change(Change::Admit(Learner { id, name, identity, address, replaces })).await;
     let node = NodeBuilder::load(&path)
         .expect("a valid file and keys")
         .start()

@@ -402,6 +402,8 @@ fn genesis() -> impl Strategy<Value = Genesis> {
         };
         Genesis {
             name: List(name),
+            replica_names: quorate_core::name::Name::sequence("replica", replicas.len()),
+            client_profiles: quorate_message::ClientProfile::sequence(clients.len()),
             replicas: List(replicas),
             identities: List(identities),
             admins: Default::default(),

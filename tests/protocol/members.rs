@@ -1,6 +1,7 @@
 //! Tests of administrators' commands and of new members (EP-10 to EP-14).
 
 use quorate_core::crypto::{Ed25519, PublicKey, SecretKey, Signature};
+use quorate_core::name::Name;
 use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
     Span, View,
@@ -28,6 +29,7 @@ fn signed(solo: &Cluster, after: Digest, change: Change) -> SignedCommand {
 fn learner(id: u16, key_number: u16, replaces: Option<u16>) -> Learner {
     Learner {
         id: ReplicaId(id),
+        name: Name::numbered("replica", id),
         identity: replica_key(key_number).public(),
         address: Blob::from("host:1"),
         replaces: replaces.map(ReplicaId),
@@ -75,7 +77,7 @@ fn command_without_enough_signatures_stays_invalid_in_the_next_epoch() {
     let all = [client_key(98), client_key(99)];
     let admins = |needed| {
         let keys = all.iter().map(SecretKey::public).collect();
-        Change::SetAdmins(Admins { keys, needed })
+        Change::SetAdmins(Admins::numbered(keys, needed))
     };
     let sign = |solo: &Solo, change: Change, signers: &[&SecretKey]| {
         let after = solo.replica().agreed().next_epoch.last_command();

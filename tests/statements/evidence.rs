@@ -28,8 +28,8 @@ fn check<T: Body>(
     });
     let epoch = cluster.epoch_proofs.len();
     let expected = format!(
-        "cluster: {} epoch: {epoch} replica: 1 voting key: {} signed conflicting messages: \
-         {first_text} {second_text}",
+        "cluster: {} epoch: {epoch} replica: 1 replica name: \"replica-1\" voting key: {} \
+         signed conflicting messages: {first_text} {second_text}",
         cluster.id(),
         key([1, 9][epoch]),
     );

@@ -99,6 +99,7 @@ fn judge(cluster: &Cluster, report: &Report) {
     let mut expected = json!({
         "cluster": id, "checkpoint": 256, "agreed_time_us": TIME.0, "range": proven["range"],
         "all_items_in_range": items, "signed_by_replicas": [0, 1, 3], "signed_in_epoch": epoch,
+        "signed_by": ["replica-0", "replica-1", "replica-3"],
     });
     let quote = |bytes: &Vec<u8>| format!("\"{}\"", bytes.escape_ascii());
     let range = match &key {
@@ -120,7 +121,8 @@ fn judge(cluster: &Cluster, report: &Report) {
     let items = if texts.is_empty() { "none".to_owned() } else { texts.join(" ") };
     let expected = format!(
         "cluster: {id} checkpoint: 256 agreed time: {TIME_TEXT} range: {range} all items in range: \
-         {items} signed by replicas: 0, 1, 3 signed in epoch: {epoch}"
+         {items} signed by replicas: 0, 1, 3 \
+         signed by: - \"replica-0\" - \"replica-1\" - \"replica-3\" signed in epoch: {epoch}"
     );
     assert_eq!(proven_text(report), expected);
 }

@@ -110,7 +110,7 @@ impl Store {
         let expected = one_line(&format!(
             r#"cluster: {} executed as client: 0 client name: "client-0" signing key: {}
             session: "{SESSION}" request number: {} sequence number: {} operation: {operation_text} result: {result_text}
-            signed by replicas: 0, 1, 3 signed in epoch: {}"#,
+            signed by replicas: 0, 1, 3 signed by: - "replica-0" - "replica-1" - "replica-3" signed in epoch: {}"#,
             self.cluster.id(),
             client_key(),
             self.executed,

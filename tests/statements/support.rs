@@ -45,6 +45,8 @@ impl Cluster {
     pub fn new() -> Cluster {
         let genesis = Genesis {
             name: b"test".to_vec().into(),
+            replica_names: quorate_core::name::Name::sequence("replica", 4),
+            client_profiles: quorate_message::ClientProfile::sequence(1),
             replicas: public_keys(4).into(),
             identities: public_keys(4).into(),
             clients: vec![client_key()].into(),

@@ -172,11 +172,10 @@ impl Cluster {
         let replicas: List<PublicKey> = (0..replicas).map(|id| replica_key(id).public()).collect();
         let genesis = Genesis {
             name: List(b"a cluster for tests".to_vec()),
+            replica_names: quorate_core::name::Name::sequence("replica", replicas.len()),
+            client_profiles: quorate_message::ClientProfile::sequence(clients as usize),
             identities: replicas.clone(),
-            admins: quorate_message::Admins {
-                keys: vec![client_key(99).public()].into(),
-                needed: 1,
-            },
+            admins: quorate_message::Admins::numbered(vec![client_key(99).public()].into(), 1),
             replicas,
             clients: (0..clients).map(|id| client_key(id).public()).collect(),
             client_identities: (0..clients).map(|id| client_key(id).public()).collect(),

@@ -122,6 +122,10 @@ fn cluster_id_covers_everything_but_the_addresses() {
         [file.replicas[1].tls_key, file.replicas[0].tls_key] = keys;
     }));
     assert!(changes_id(|file| file.clients.truncate(1)));
+    assert!(changes_id(|file| file.clients[0].allow.clear()));
+    assert!(changes_id(|file| file.clients[0].name = file.replicas[0].name.clone()));
+    assert!(changes_id(|file| file.replicas[0].name = file.clients[0].name.clone()));
+    assert!(changes_id(|file| file.admins.names.0[0] = file.clients[0].name.clone()));
 }
 
 #[test]
@@ -145,6 +149,11 @@ fn invalid_cluster_file_is_refused_with_an_explanation() {
         ("127.0.0.1:7100", "a host:7100".into(), "is not an address"),
         ("127.0.0.1:7100", "node.example:99:7100".into(), "is not an address"),
         ("127.0.0.1:7100", "127.0.0.1:7101".into(), "replicas 0 and 1 have the same address"),
+        ("127.0.0.1:7100", "[::1%\\u001b]:7100".into(), "is not an address"),
+        ("\"replica-1\"", "\"replica-0\"".into(), "the name replica-0 is listed twice"),
+        ("\"client-1\"", "\"client-0\"".into(), "the name client-0 is listed twice"),
+        ("\"admin-0\"", "\"Admin\"".into(), "is not a valid name"),
+        ("\"rw:\"", "\"rw:\\n\"".into(), "is not a right"),
         (&key(0), "abc".into(), "64 hexadecimal digits"),
         (&key(0), "é".repeat(32), "64 hexadecimal digits"),
         (&key(0), "00".repeat(32), "small order"),

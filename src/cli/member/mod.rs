@@ -10,6 +10,7 @@ use quorate_client::{Client, Error};
 use quorate_config as config;
 use quorate_config::keys;
 use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
@@ -27,7 +28,7 @@ use std::path::PathBuf;
   quorate member list --config admin/config/client-0.toml
   quorate member new --dir quorate --cluster cluster.toml --id 4 --address db5:7100
   quorate member replace --config admin/config/client-0.toml --admin-key admin/keys/admin-0.key \\
-      3 --by 4 --address db5:7100 --tls-key KEY
+      3 --by 4 --name dune --address db5:7100 --tls-key KEY
   quorate node --config quorate/config/replica-4.toml")]
 pub enum Command {
     /// List the members and any pending change
@@ -52,6 +53,8 @@ pub enum Command {
     Key(NewKey),
     /// Co-sign and submit a change that another administrator has saved
     Sign(signing::Sign),
+    /// Show or co-sign a saved change on a machine that cannot reach the cluster
+    SignOffline(signing::SignOffline),
 }
 
 /// List the members and any pending change
@@ -98,6 +101,9 @@ pub struct New {
 /// The identity of a new replica, as `quorate member new` prints it.
 #[derive(Args)]
 struct NewReplica {
+    /// Name of the new replica; it may be that of the member it replaces [default: replica-ID]
+    #[arg(long)]
+    name: Option<Name>,
     /// Address of the new replica, as host:port
     #[arg(long)]
     address: String,
@@ -172,9 +178,9 @@ pub struct SetParameters {
 /// Replace the list of admin keys
 #[derive(Args)]
 pub struct SetAdmins {
-    /// All public admin keys, effective from the next epoch
-    #[arg(required = true, value_name = "KEY")]
-    keys: Vec<PublicKey>,
+    /// Names and public keys of all administrators, effective from the next epoch
+    #[arg(required = true, value_name = "NAME=KEY", value_parser = parse_admin)]
+    admins: Vec<(Name, PublicKey)>,
     /// Number of admin signatures that a change requires
     #[arg(long, value_name = "N", default_value_t = 1)]
     needed: u16,
@@ -212,6 +218,7 @@ impl Command {
             Command::Admins(command) => command.run(),
             Command::Key(command) => command.run(),
             Command::Sign(command) => command.run(),
+            Command::SignOffline(command) => command.run(),
         }
     }
 }
@@ -239,10 +246,17 @@ impl SetAdmins {
     fn run(&self) -> Result<(), Failure> {
         self.signing.submit(|overview, _| {
             require_no_change(overview)?;
-            let keys = self.keys.clone().into();
-            Ok(Change::SetAdmins(Admins { keys, needed: self.needed }))
+            let names = self.admins.iter().map(|(name, _)| name.clone()).collect();
+            let keys = self.admins.iter().map(|(_, key)| *key).collect();
+            Ok(Change::SetAdmins(Admins { keys, names, needed: self.needed }))
         })
     }
+}
+
+fn parse_admin(text: &str) -> Result<(Name, PublicKey), Box<dyn std::error::Error + Send + Sync>> {
+    let (name, key) =
+        text.split_once('=').ok_or("write NAME=KEY, as 'quorate member list' does")?;
+    Ok((name.parse()?, key.parse()?))
 }
 
 impl NewKey {
@@ -284,7 +298,8 @@ fn require_no_change(overview: &Overview) -> Result<(), Failure> {
 impl NewReplica {
     fn admission(&self, id: u16, replaces: Option<ReplicaId>) -> Change {
         let (identity, address) = (self.tls_key, Blob::from(self.address.as_str()));
-        Change::Admit(Learner { id: ReplicaId(id), identity, address, replaces })
+        let name = self.name.clone().unwrap_or_else(|| Name::numbered("replica", id));
+        Change::Admit(Learner { id: ReplicaId(id), name, identity, address, replaces })
     }
 }
 
@@ -296,7 +311,7 @@ impl New {
         let text = format!(
             "Created the files of replica {id}.\n\nNext steps:\n  On a host with an admin key, \
              run 'quorate member add {id}' or 'quorate member replace OLD --by {id}' with\n    \
-             --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
+             --name NAME --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
              --config {}\n",
             path.display()
         );
@@ -363,35 +378,36 @@ fn state_of(overview: &Overview) -> String {
         return "no end is planned".into();
     }
     let missing = overview.next.iter().filter(|next| !next.has_announced);
-    let missing: Vec<String> = missing.map(|next| next.member.id.to_string()).collect();
-    format!("a change waits about two minutes for replica {}", missing.join(", "))
+    let missing: Vec<String> = missing.map(|next| next.member.name.label(next.member.id)).collect();
+    format!("a change waits about two minutes for {}", missing.join(", "))
 }
 
 fn overview_text(overview: &Overview) -> String {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["REPLICA", "STATE", "ADDRESS", "TLS KEY"]);
-    let mut add = |contact: Contact<'_>, state: &str| {
+    table.load_style(NOTHING).set_header(["REPLICA", "NAME", "STATE", "ADDRESS", "TLS KEY"]);
+    let mut add = |contact: Contact<'_>, name: &Name, state: &str| {
         let address = match String::from_utf8_lossy(contact.address) {
             address if address.is_empty() => "as in cluster.toml".to_string(),
             address => address.into_owned(),
         };
         let key = contact.identity.to_string();
-        table.add_row([contact.id.to_string(), state.into(), address, key]);
+        table.add_row([contact.id.to_string(), name.to_string(), state.into(), address, key]);
     };
     let (present, next) = (&overview.configuration, &overview.next);
     for member in &*present.members {
         let stays = next.iter().any(|next| next.member.id == member.id);
-        add(member.contact(), if stays { "member" } else { "leaves" });
+        add(member.contact(), &member.name, if stays { "member" } else { "leaves" });
     }
     let joins = next.iter().filter(|next| present.member(next.member.id).is_none());
-    joins.for_each(|next| add(next.member.contact(), "joins"));
+    joins.for_each(|next| add(next.member.contact(), &next.member.name, "joins"));
     for learner in &*overview.learners {
         let replaced = |id: ReplicaId| format!("may replace {id}");
         let state = learner.replaces.map_or_else(|| "may join".into(), replaced);
-        add(learner.contact(), &state);
+        add(learner.contact(), &learner.name, &state);
     }
-    let Admins { keys, needed } = &present.admins;
-    let keys: String = keys.iter().map(|key| format!("\n  {key}")).collect();
+    let needed = present.admins.needed;
+    let keys: String =
+        present.admins.iter().map(|(name, key)| format!("\n  {name}={key}")).collect();
     format!(
         "epoch {}: {}\n\n{table}\n\nadministrators, of which {needed} must sign a change:{keys}\n",
         present.epoch,
@@ -404,6 +420,7 @@ fn overview_json(overview: &Overview, parameters: &toml::Table) -> serde_json::V
     let members = overview.configuration.members.iter().map(|member| {
         json!({
             "id": member.id.0,
+            "name": member.name.as_str(),
             "address": text(&member.address),
             "tls_key": member.identity.to_string(),
         })
@@ -411,6 +428,7 @@ fn overview_json(overview: &Overview, parameters: &toml::Table) -> serde_json::V
     let learners = overview.learners.iter().map(|learner| {
         json!({
             "id": learner.id.0,
+            "name": learner.name.as_str(),
             "address": text(&learner.address),
             "tls_key": learner.identity.to_string(),
             "replaces": learner.replaces.map(|id| id.0),
@@ -428,6 +446,7 @@ fn overview_json(overview: &Overview, parameters: &toml::Table) -> serde_json::V
         "joining": learners.collect::<Vec<_>>(),
         "parameters": parameters,
         "admins": admins.keys.iter().map(PublicKey::to_string).collect::<Vec<_>>(),
+        "admin_names": admins.names.iter().map(Name::as_str).collect::<Vec<_>>(),
         "admin_signatures": admins.needed,
         "next_members": next.collect::<Vec<_>>(),
         "is_ending": overview.is_ending,

@@ -1,6 +1,6 @@
 //! Signs changes of the members as an administrator, and submits them.
 
-use super::super::access::{CommonArgs, print, quote_full};
+use super::super::access::{CommonArgs, Output, quote_full};
 use super::super::status::Problem;
 use super::super::{Failure, files};
 use super::overview;
@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_client::Client;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, keys};
-use quorate_core::crypto::{ClusterId, PublicKey, Signature};
+use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, Signature};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire;
 use quorate_message::{
@@ -17,7 +17,7 @@ use quorate_message::{
 use quorate_net::status::Status;
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Maximum time for which a command waits until enough members take part: after a change, they need a moment.
@@ -59,6 +59,9 @@ struct Approval {
 pub struct Sign {
     /// The file that another administrator wrote with --save
     change: PathBuf,
+    /// Submit the change without adding a signature
+    #[arg(long, conflicts_with = "save")]
+    submit: bool,
     #[command(flatten)]
     common: CommonArgs,
     #[command(flatten)]
@@ -67,26 +70,76 @@ pub struct Sign {
 
 impl Sign {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let saved = files::read(&self.change)?;
-        let signed: SignedCommand = wire::decode(&saved, wire::MAX_BYTES).map_err(|_| {
-            Failure::local(format!(
-                "{} is not a saved change: pass a file written by --save",
-                self.change.display()
-            ))
-        })?;
-        if self.signatures.by.admin_keys.is_empty() {
-            let file = self.common.config()?.cluster;
-            let changes = signed.command.changes.iter().map(|change| describe(change, &file));
-            let changes: Vec<String> = changes.collect();
-            return print(format!("not submitted yet: {}\n", changes.join("\n")).as_bytes());
-        }
+        let (signed, approval) = (load(&self.change)?, &self.signatures);
+        let file = self.common.config()?.cluster;
         self.common.with_client(async |client| {
+            let context = Context { file, overview: Some(overview(client).await?) };
+            if approval.by.admin_keys.is_empty() && !self.submit {
+                return approval.report(&signed, &context, false, self.common.output());
+            }
             for change in &*signed.command.changes {
                 let change = |_: &Overview| Ok(change.clone());
-                self.signatures.safe_change(client, &self.common, change).await?;
+                approval.safe_change(client, &self.common, change).await?;
             }
-            self.signatures.finish(client, signed, &self.common).await
+            approval.finish(client, signed, &context, &self.common).await
         })
+    }
+}
+
+/// Show or co-sign a saved change on a machine that cannot reach the cluster
+///
+/// It shows names and administrators as the cluster file lists them, which may be outdated.
+#[derive(Args)]
+pub struct SignOffline {
+    /// The file that was written with --save
+    change: PathBuf,
+    /// The cluster file, cluster.toml
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// Private admin key to sign with
+    #[arg(long, value_name = "FILE", requires = "save")]
+    admin_key: Option<PathBuf>,
+    /// Write the signed change to this new file
+    #[arg(long, value_name = "FILE", requires = "admin_key")]
+    save: Option<PathBuf>,
+}
+
+impl SignOffline {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let by = Signatures { admin_keys: self.admin_key.iter().cloned().collect() };
+        let approval = Approval { by, save: self.save.clone(), force: false };
+        let context = Context { file: ClusterFile::load(&self.cluster)?, overview: None };
+        let signed = approval.sign(load(&self.change)?, &context)?;
+        approval.report(&signed, &context, false, Output::Table)
+    }
+}
+
+fn load(path: &Path) -> Result<SignedCommand, Failure> {
+    wire::decode(&files::read(path)?, wire::MAX_BYTES).map_err(|_| {
+        let path = path.display();
+        Failure::local(format!("{path} is not a saved change: pass a file written by --save"))
+    })
+}
+
+/// Where the names in a description come from. Offline, only the cluster file is known.
+struct Context {
+    file: ClusterFile,
+    overview: Option<Overview>,
+}
+
+impl Context {
+    fn admins(&self) -> &Admins {
+        self.overview.as_ref().map_or(&self.file.admins, |overview| &overview.configuration.admins)
+    }
+
+    fn label(&self, id: ReplicaId) -> String {
+        let first = self.file.replicas.get(usize::from(id.0)).map(|replica| &replica.name);
+        let later = self.overview.as_ref().and_then(|overview| {
+            let next = overview.next.iter().map(|next| (next.member.id, &next.member.name));
+            let learners = overview.learners.iter().map(|learner| (learner.id, &learner.name));
+            next.chain(learners).find_map(|(other, name)| (other == id).then_some(name))
+        });
+        first.or(later).map_or_else(|| format!("replica {id}"), |name| name.label(id))
     }
 }
 
@@ -96,9 +149,9 @@ impl Signing {
         &self,
         change: impl Fn(&Overview, &ClusterFile) -> Result<Change, Failure>,
     ) -> Result<(), Failure> {
-        if self.signatures.by.admin_keys.is_empty() {
+        if self.signatures.by.admin_keys.is_empty() && self.signatures.save.is_none() {
             return Err(Failure::usage(
-                "this change must be signed: pass an admin key with --admin-key",
+                "this change must be signed: pass an admin key with --admin-key, or --save it unsigned",
             ));
         }
         let file = self.common.config()?.cluster;
@@ -109,7 +162,8 @@ impl Signing {
             require_free_address(&change, &overview, &file)?;
             let command = Command { after: overview.last_command, changes: vec![change].into() };
             let signed = SignedCommand { command, signatures: Vec::new().into() };
-            self.signatures.finish(client, signed, &self.common).await
+            let context = Context { file: file.clone(), overview: Some(overview) };
+            self.signatures.finish(client, signed, &context, &self.common).await
         })
     }
 }
@@ -174,29 +228,61 @@ impl Approval {
         &self,
         client: &Client,
         signed: SignedCommand,
+        context: &Context,
         common: &CommonArgs,
     ) -> Result<(), Failure> {
-        let file = &common.config()?.cluster;
+        let signed = self.sign(signed, context)?;
+        if self.save.is_none() {
+            client.command(&signed).await?.map_err(Failure::refused)?;
+        }
+        self.report(&signed, context, self.save.is_none(), common.output())
+    }
+
+    fn sign(&self, signed: SignedCommand, context: &Context) -> Result<SignedCommand, Failure> {
         let SignedCommand { command, signatures } = signed;
         let mut signatures = signatures.to_vec();
-        signatures.extend(self.by.sign(&command, &file.id())?);
+        signatures.extend(self.by.sign(&command, &context.file.id())?);
         signatures.sort();
         signatures.dedup();
-        let changes: Vec<String> =
-            command.changes.iter().map(|change| describe(change, file)).collect();
-        let count = signatures.len();
-        let signed = SignedCommand { command, signatures: signatures.into() };
-        let mut text = changes.join("\n");
-        if let Some(path) = &self.save {
-            files::write_new(path, &wire::encode(&signed))?;
-            text = format!("saved to {} with {count} signature(s): {text}", path.display());
-        } else {
-            let result = client.command(&signed).await?;
-            result.map_err(Failure::refused)?;
-        }
-        let is_saved = self.save.is_some();
-        let json = json!({ "changes": changes, "signatures": count, "is_saved": is_saved });
-        common.output().print(&format!("{text}\n"), &json)
+        Ok(SignedCommand { command, signatures: signatures.into() })
+    }
+
+    /// Saves a command if requested, and prints its changes and who has approved them.
+    fn report(
+        &self,
+        signed: &SignedCommand,
+        context: &Context,
+        is_submitted: bool,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let changes = signed.command.changes.iter().map(|change| describe(change, context));
+        let changes: Vec<String> = changes.collect();
+        let (admins, cluster) = (context.admins(), context.file.id());
+        let signers =
+            admins.iter().filter(|(_, key)| signed.is_signed_by(**key, &cluster, &Ed25519));
+        let signers: Vec<&str> = signers.map(|(name, _)| name.as_str()).collect();
+        let state = match &self.save {
+            Some(path) => {
+                files::write_new(path, &wire::encode(signed))?;
+                format!("saved to {}: ", path.display())
+            }
+            None if is_submitted => String::new(),
+            None => "not submitted yet: ".into(),
+        };
+        let text = format!(
+            "{state}{}\napproved by {}: {} of {}\n",
+            changes.join("\n"),
+            if signers.is_empty() { "nobody".into() } else { signers.join(", ") },
+            signers.len(),
+            admins.needed,
+        );
+        let json = json!({
+            "changes": changes,
+            "signatures": signed.signatures.len(),
+            "approved_by": signers,
+            "is_saved": self.save.is_some(),
+        });
+        output.print(&text, &json)
     }
 }
 
@@ -237,29 +323,41 @@ fn require_free_address(
 }
 
 /// Says what a change does, and what the operator does next.
-fn describe(change: &Change, file: &ClusterFile) -> String {
+fn describe(change: &Change, context: &Context) -> String {
     match change {
-        Change::Admit(Learner { id, replaces, address, identity }) => {
-            let old = replaces.map_or("join".into(), |old| format!("replace replica {old}"));
+        Change::Admit(Learner { id, name, replaces, address, identity }) => {
+            let old =
+                replaces.map_or("join".into(), |old| format!("replace {}", context.label(old)));
             let address = quote_full(address);
-            format!("replica {id} may {old}: start it now. Address {address}, TLS key {identity}")
+            let new = name.label(*id);
+            format!("{new} may {old}: start it now. Address {address}, TLS key {identity}")
         }
         Change::Remove(id) => format!(
-            "replica {id} will not be in the next epoch. If it is a member, keep it running: it stops \
-             by itself when the others do not need it"
+            "{} will not be in the next epoch. If it is a member, keep it running: it stops \
+             by itself when the others do not need it",
+            context.label(*id)
         ),
         Change::Move(id, address) => {
             let address = quote_full(address);
-            format!("from the next epoch on, replica {id} has the address {address}")
+            format!("from the next epoch on, {} has the address {address}", context.label(*id))
         }
         Change::SetParameters(parameters) => {
-            let parameters = file.table_of(parameters);
+            let parameters = context.file.table_of(parameters);
             let parameters = parameters.iter().map(|(name, value)| format!("\n  {name} = {value}"));
             format!("the next epoch has these parameters:{}", parameters.collect::<String>())
         }
         Change::Client(change) => format!("{change:?}"),
-        Change::SetAdmins(Admins { keys, needed }) => {
-            let keys: String = keys.iter().map(|key| format!("\n  {key}")).collect();
+        // The cluster refuses such a list, and its names would not show all keys.
+        Change::SetAdmins(admins) if !admins.are_valid() => {
+            "an invalid list of administrators".into()
+        }
+        Change::SetAdmins(admins) => {
+            // Whoever wrote the change chose the names, and could put its own key under another's.
+            let line = |(name, key)| {
+                let is_known = context.admins().iter().any(|known| known == (name, key));
+                format!("\n  {name}={key}{}", if is_known { "" } else { " (NEW)" })
+            };
+            let (keys, needed) = (admins.iter().map(line).collect::<String>(), admins.needed);
             format!("the next epoch has these administrators; {needed} must sign a change:{keys}")
         }
     }

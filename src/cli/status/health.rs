@@ -334,6 +334,8 @@ mod tests {
         };
         let genesis = Genesis {
             name: b"story".to_vec().into(),
+            replica_names: quorate_core::name::Name::sequence("replica", 4),
+            client_profiles: quorate_message::ClientProfile::sequence(1),
             replicas: keys(0..4),
             identities: keys(0..4),
             admins: Default::default(),

@@ -74,6 +74,8 @@ impl TestCluster {
             (0..u32::from(CLIENTS)).map(|id| tls(client(id))).collect();
         let genesis = Genesis {
             name: self.name.as_bytes().to_vec().into(),
+            replica_names: quorate_core::name::Name::sequence("replica", REPLICAS.into()),
+            client_profiles: quorate_message::ClientProfile::sequence(CLIENTS.into()),
             replicas: (1..=REPLICAS).map(public).collect(),
             identities: replica_keys.clone().into(),
             admins: Default::default(),

@@ -226,7 +226,7 @@ impl NextEpoch {
         draft.learners.0.retain(|other| other.id != learner.id);
         draft.members.0.retain(|planned| Some(planned.member.id) != learner.replaces);
         let (id, identity, address) = (learner.id, learner.identity, learner.address.clone());
-        let member = Member { id, identity, key: next.key, address };
+        let member = Member { id, name: learner.name.clone(), identity, key: next.key, address };
         let joined = Planned { has_new_disk: true, ..Planned::unchanged(member, None) };
         let index = draft.members.partition_point(|planned| planned.member.id < id);
         draft.members.0.insert(index, joined);
@@ -300,7 +300,7 @@ impl NextEpoch {
         }
         // Otherwise, a wrong key in the new list could lock out all administrators.
         for change in &*signed.command.changes {
-            let Change::SetAdmins(Admins { keys, needed }) = change else { continue };
+            let Change::SetAdmins(Admins { keys, needed, .. }) = change else { continue };
             let (needed, found) = (*needed, count(&|key| keys.contains(key)));
             if found < needed {
                 return Err(CommandRefusal::NewAdmins { needed, found });
@@ -373,6 +373,13 @@ impl NextEpoch {
             if self.learners.iter().any(|other| other.replaces == learner.replaces) {
                 return Err(CommandRefusal::Replaced(replaced));
             }
+        }
+        let members = self.members.iter().map(|planned| (planned.member.id, &planned.member.name));
+        let mut named = members.chain(self.learners.iter().map(|other| (other.id, &other.name)));
+        let has_name =
+            named.find(|(id, name)| **name == learner.name && Some(*id) != learner.replaces);
+        if let Some((other, _)) = has_name {
+            return Err(CommandRefusal::NameInUse(other));
         }
         if self.learners.len() >= self.members.len() {
             return Err(CommandRefusal::TooManyChanges(0));

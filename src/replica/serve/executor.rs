@@ -329,14 +329,16 @@ impl Executor {
     }
 }
 
-/// The clients of the genesis. They have the names `client-0`, `client-1` and so on.
+/// The clients of the genesis.
 fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, ClientRecord)> {
     let keys = genesis.clients.iter().zip(&genesis.client_identities);
-    (0..).map(ClientId).zip(keys).map(|(id, (signing, tls))| {
-        let keys = ClientKeys { signing: *signing, tls: *tls, until: None };
-        let name = Blob::from(format!("client-{id}").as_str());
-        (id, ClientRecord { name, keys: vec![keys].into(), ..ClientRecord::default() })
-    })
+    (0..).map(ClientId).zip(keys).zip(&genesis.client_profiles).map(
+        |((id, (signing, tls)), profile)| {
+            let keys = ClientKeys { signing: *signing, tls: *tls, until: None };
+            let (name, rights) = (Blob::from(profile.name.as_str()), profile.rights.clone());
+            (id, ClientRecord { name, keys: vec![keys].into(), rights, is_revoked: false })
+        },
+    )
 }
 
 fn limits(parameters: &Parameters) -> Limits {

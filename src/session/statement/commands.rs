@@ -75,6 +75,7 @@ fn describe_refusal(refusal: &CommandRefusal) -> (&'static str, Fields) {
         CommandRefusal::Replaced(replica) => ("already being replaced", fields! { replica }),
         CommandRefusal::Joining(replica) => ("replica is joining", fields! { replica }),
         CommandRefusal::TooManyChanges(limit) => ("too many member changes", fields! { limit }),
+        CommandRefusal::NameInUse(replica) => ("replica name in use", fields! { replica }),
         CommandRefusal::Size => ("invalid cluster size", fields! {}),
         CommandRefusal::Address => ("invalid address", fields! {}),
         CommandRefusal::Parameters => ("invalid parameters", fields! {}),
@@ -125,12 +126,12 @@ macro_rules! describe_structs {
 }
 
 describe_structs! {
-    Admins { keys, needed }
+    Admins { names, keys, needed }
     ClientKeys { signing, tls, until: or_else(until, "no end") }
     ClientRecord { name, keys, rights, is_revoked }
     Configuration { epoch, previous, start, members, primary, parameters, admins }
-    Learner { id, identity, address, replaces: or_else(replaces, "none") }
-    Member { id, identity, key, address }
+    Learner { id, name, identity, address, replaces: or_else(replaces, "none") }
+    Member { id, name, identity, key, address }
     NextMember { member, has_announced }
     Parameters {
         protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,

@@ -1,6 +1,6 @@
 //! The report of each kind of statement: what it proves, and what it does not.
 
-use super::report::{Describe, Fields, Report, Value, fields};
+use super::report::{Describe, Fields, Report, Value, fields, or_else};
 use super::verification::{ProvedConflict, ProvedKeys, Statement};
 use super::{commands, evidence, operations};
 use crate::receipt::{ProvedOperation, SigningKey};
@@ -22,20 +22,21 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         epoch,
         client,
         key,
+        client_name,
         session,
         number,
         seq,
         operation,
         result,
         voters,
+        voter_names,
     } = receipt;
     let author = "Managers and administrators can replace a client's keys and act as that\n\
         client. Attribute the operation only to whoever you know to hold the\n\
         signing key.";
     let (key, name, doubt) = match key {
         SigningKey::Listed(key) => {
-            let client_name = Blob::from(format!("client-{client}").as_str());
-            (key, fields! { client_name }, fields! {})
+            (key, fields! { client_name: or_else(client_name, "none") }, fields! {})
         }
         SigningKey::Different(key) => {
             let client_name = "The cluster file lists ANOTHER key for this client.";
@@ -55,7 +56,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         sequence_number: seq,
         operation,
         result,
-        signed_by_replicas: voters,
+        signed_by_replicas: voters, signed_by: voter_names,
         signed_in_epoch: epoch,
     });
     let not_proven = doubt.and(fields! {
@@ -66,13 +67,13 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
 }
 
 fn report_proof(proof: &ProvedKeys) -> Report {
-    let ProvedKeys { cluster, epoch, checkpoint, time, keys, items, voters } = proof;
+    let ProvedKeys { cluster, epoch, checkpoint, time, keys, items, voters, voter_names } = proof;
     let contents = fields! { range: keys }
         .and_if(keys.is_single(), fields! { key_exists: !items.is_empty() })
         .and(fields! { all_items_in_range: items });
-    let proven = fields! { cluster, checkpoint, agreed_time: time }
-        .and(contents)
-        .and(fields! { signed_by_replicas: voters, signed_in_epoch: epoch });
+    let proven = fields! { cluster, checkpoint, agreed_time: time }.and(contents).and(
+        fields! { signed_by_replicas: voters, signed_by: voter_names, signed_in_epoch: epoch },
+    );
     let not_proven = fields! {
         query: "Nobody signed who asked, or with which options.",
         store_revision: "A proof contains only the revisions of its keys.",
@@ -84,12 +85,13 @@ fn report_proof(proof: &ProvedKeys) -> Report {
 impl ProvedConflict {
     /// The statement as it is shown.
     pub fn report(&self) -> Report {
-        let ProvedConflict { cluster, epoch, key, evidence } = self;
+        let ProvedConflict { cluster, epoch, name, key, evidence } = self;
         let messages: Value = evidence::describe(evidence).into_iter().collect();
         let proven = fields! {
             cluster,
             epoch,
             replica: evidence.accused(),
+            replica_name: name,
             voting_key: key,
             signed_conflicting_messages: messages,
         };

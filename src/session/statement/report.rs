@@ -5,6 +5,7 @@
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
 use quorate_core::hex::hex;
+use quorate_core::name::Name;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp, View,
 };
@@ -84,6 +85,7 @@ describe! {
     Digest, PublicKey, Signature => |bytes| Value::Hex(bytes.0.to_vec());
     ClusterId => |id| id.0.describe();
     SigningDomain => |domain| domain.0.describe();
+    Name => |name| Value::Bytes(name.as_str().into());
     Blob => |bytes| Value::Bytes(bytes.clone());
 }
 

@@ -4,6 +4,7 @@ use crate::epoch_proofs::verifier_after;
 use crate::proved::{InvalidProof, SavedProof};
 use crate::receipt::{self, InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::name::Name;
 use quorate_core::types::{Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::Malformed;
 use quorate_kv as kv;
@@ -40,6 +41,8 @@ pub struct ProvedKeys {
     pub items: Vec<Item>,
     /// The replicas that signed the checkpoint.
     pub voters: Vec<ReplicaId>,
+    /// Their names in that epoch.
+    pub voter_names: Vec<Name>,
 }
 
 /// Two conflicting messages that one voting key has signed (EV-1).
@@ -49,6 +52,8 @@ pub struct ProvedConflict {
     pub cluster: ClusterId,
     /// The epoch for which the messages were signed.
     pub epoch: Epoch,
+    /// The name of the accused replica in that epoch.
+    pub name: Name,
     /// The voting key of the accused replica in that epoch.
     pub key: PublicKey,
     /// The messages. Only their own signatures were checked, not the certificates in them.
@@ -106,6 +111,7 @@ fn verify_proof<S: Scheme>(
         keys,
         items,
         voters: answer.certificate.voters().collect(),
+        voter_names: verifier.epoch().names_of(answer.certificate.voters()),
     })
 }
 
@@ -127,7 +133,8 @@ pub fn verify_evidence_record<S: Scheme>(
     let verifier = verifier_after(verifier, epoch_proofs).map_err(VerifyError::Evidence)?;
     let evidence = verifier.evidence(evidence.clone()).map_err(VerifyError::Evidence)?;
     let epoch = verifier.epoch();
-    let key = epoch.voting_key(evidence.accused());
-    let key = key.ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
-    Ok(ProvedConflict { cluster: epoch.cluster(), epoch: epoch.number(), key, evidence })
+    let accused = epoch.member(evidence.accused());
+    let accused = accused.ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
+    let (name, key) = (accused.name.clone(), accused.key);
+    Ok(ProvedConflict { cluster: epoch.cluster(), epoch: epoch.number(), name, key, evidence })
 }

@@ -131,12 +131,16 @@ fn receipts_prove_executed_operations() {
             epoch: quorate_core::types::Epoch::FIRST,
             client: ME,
             key: SigningKey::Listed(client_key().public()),
+            client_name: "client-0".parse().ok(),
             session: SESSION,
             number: RequestNumber(number),
             seq: Seq(9),
             operation: operation.into(),
             result: result.into(),
             voters: [0, 1, 3].map(ReplicaId).to_vec(),
+            voter_names: [0_u16, 1, 3]
+                .map(|id| quorate_core::name::Name::numbered("replica", id))
+                .to_vec(),
         };
         assert_eq!(verify(&verifier(4), &decoded), Ok(proved));
     }
@@ -361,6 +365,7 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
     let mut both = genesis(4);
     both.clients.0.push(second.public());
     both.client_identities.0.push(second.public());
+    both.client_profiles = message::ClientProfile::sequence(2);
     let cluster = both.cluster();
     let request = Request {
         client: ClientId(1),

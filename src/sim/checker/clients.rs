@@ -25,13 +25,13 @@ impl Clients {
     /// Returns the clients of the genesis.
     pub fn new(genesis: &Genesis) -> Clients {
         let keys = genesis.clients.iter().zip(&genesis.client_identities);
-        let record = |(id, (signing, tls)): (u32, (&PublicKey, &PublicKey))| ClientRecord {
-            name: Blob::from(format!("client-{id}").as_str()),
+        let record = |(id, (signing, tls)): (usize, (&PublicKey, &PublicKey))| ClientRecord {
+            name: Blob::from(genesis.client_profiles[id].name.as_str()),
             keys: vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into(),
-            rights: Rights::default(),
+            rights: genesis.client_profiles[id].rights.clone(),
             is_revoked: false,
         };
-        Clients { records: (0..).zip(keys).map(record).collect(), paid: BTreeMap::new() }
+        Clients { records: keys.enumerate().map(record).collect(), paid: BTreeMap::new() }
     }
 
     fn present(&mut self, id: ClientId) -> Result<&mut ClientRecord, ClientRefusal> {

@@ -4,6 +4,7 @@
 
 use super::clients::Clients;
 use quorate_core::crypto::{PublicKey, SigningDomain};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
@@ -42,6 +43,7 @@ pub(super) fn id_of(configuration: &Configuration) -> SigningDomain {
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct NextMember {
+    name: Name,
     identity: PublicKey,
     key: PublicKey,
     address: Blob,
@@ -82,8 +84,8 @@ pub struct Members {
 
 impl NextMember {
     fn to_member(&self, id: ReplicaId) -> Member {
-        let NextMember { identity, key, address, .. } = self.clone();
-        Member { id, identity, key, address }
+        let NextMember { name, identity, key, address, .. } = self.clone();
+        Member { id, name, identity, key, address }
     }
 
     fn summary(&self, id: ReplicaId) -> Summary {
@@ -94,9 +96,12 @@ impl NextMember {
 impl Draft {
     fn new(first: &Configuration) -> Draft {
         let members = first.members.iter().map(|member| {
-            let Member { id, identity, key, address } = member.clone();
+            let Member { id, name, identity, key, address } = member.clone();
             let (has_announced, has_new_disk, last_loss) = (false, false, None);
-            (id, NextMember { identity, key, address, has_announced, has_new_disk, last_loss })
+            (
+                id,
+                NextMember { name, identity, key, address, has_announced, has_new_disk, last_loss },
+            )
         });
         Draft {
             members: members.collect(),
@@ -148,13 +153,14 @@ impl Draft {
                 == (next.replica, next.identity, next.replaces)
         };
         let Some(index) = self.learners.iter().position(is_named) else { return false };
-        let Learner { id, identity, address, replaces } = self.learners.remove(index);
+        let Learner { id, name, identity, address, replaces } = self.learners.remove(index);
         if let Some(replaced) = replaces {
             self.members.remove(&replaced);
         }
         let (has_announced, has_new_disk, last_loss) = (true, true, None);
         let key = next.key;
-        let joined = NextMember { identity, key, address, has_announced, has_new_disk, last_loss };
+        let joined =
+            NextMember { name, identity, key, address, has_announced, has_new_disk, last_loss };
         self.members.insert(id, joined);
         next.disk_was_lost
     }
@@ -208,6 +214,12 @@ impl Draft {
                 return Err(CommandRefusal::Replaced(replaced));
             }
         }
+        let members = self.members.iter().map(|(id, member)| (*id, &member.name));
+        for (id, name) in members.chain(self.learners.iter().map(|other| (other.id, &other.name))) {
+            if *name == new.name && new.replaces != Some(id) {
+                return Err(CommandRefusal::NameInUse(id));
+            }
+        }
         if self.learners.len() >= self.members.len() {
             return Err(CommandRefusal::TooManyChanges(0));
         }
@@ -222,6 +234,7 @@ impl Members {
         let keys = genesis.identities.iter().zip(&genesis.replicas);
         let members = (0u16..).zip(keys).map(|(id, (identity, key))| Member {
             id: ReplicaId(id),
+            name: genesis.replica_names[usize::from(id)].clone(),
             identity: *identity,
             key: *key,
             address: Blob::default(),

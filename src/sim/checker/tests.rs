@@ -32,9 +32,11 @@ fn genesis() -> Genesis {
     let key = |seed: u8| SecretKey::from_seed(&[seed; 32]).public();
     Genesis {
         name: b"checked".to_vec().into(),
+        replica_names: quorate_core::name::Name::sequence("replica", 4),
+        client_profiles: quorate_message::ClientProfile::sequence(2),
         replicas: (1..5).map(key).collect(),
         identities: (1..5).map(key).collect(),
-        admins: Admins { keys: vec![key(ADMIN)].into(), needed: 1 },
+        admins: Admins::numbered(vec![key(ADMIN)].into(), 1),
         clients: (5..7).map(key).collect(),
         client_identities: (5..7).map(key).collect(),
         parameters: Parameters {

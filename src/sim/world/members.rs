@@ -7,6 +7,7 @@ use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
 use crate::plan::{ClientAttack, ClientEdit, MemberChange, Plan};
 use quorate_core::model::public_keys;
+use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Span};
 use quorate_core::wire::{self, Blob, List};
@@ -68,7 +69,7 @@ pub(super) fn admins(plan: &Plan) -> Admins {
 
 fn admins_without(without: u8, needed: u8) -> Admins {
     let listed = ADMIN_KEYS.into_iter().filter(|key| *key != ADMIN_KEYS[usize::from(without % 4)]);
-    Admins { keys: listed.map(|key| public_keys(key + 1)[key]).collect(), needed: needed.into() }
+    Admins::numbered(listed.map(|key| public_keys(key + 1)[key]).collect(), needed.into())
 }
 
 /// Draws rights to a few keys.
@@ -183,7 +184,8 @@ impl World {
                 };
                 let identity = self.plan.signatures.identity(self.identity_index(id)).0;
                 let address = Blob::from(format!("replica{}:7100", id.0).as_str());
-                Change::Admit(Learner { id, identity, address, replaces })
+                let name = Name::numbered("replica", id.0);
+                Change::Admit(Learner { id, name, identity, address, replaces })
             }
         }
     }

@@ -391,6 +391,8 @@ fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
     let all = public_keys(replicas + clients);
     let genesis = Genesis {
         name: b"simulated".to_vec().into(),
+        replica_names: quorate_core::name::Name::sequence("replica", replicas),
+        client_profiles: quorate_message::ClientProfile::sequence(all.len() - replicas),
         replicas: all[..replicas].to_vec().into(),
         identities: all[..replicas].to_vec().into(),
         admins: members::admins(plan),

@@ -1,0 +1,306 @@
+//! Founds a cluster of several parties, without a trusted machine (ID-7).
+//!
+//! Each party creates its keys with [`new_party`]. Anyone builds the cluster file from the party files with
+//! [`assemble`]. Each party checks that file and writes its configuration with [`join`].
+//!
+//! No step overwrites a file, and each can be repeated.
+
+use super::cluster::{ClientEntry, ReplicaEntry, canonical_address, require_address};
+use super::init::write_new;
+use super::party::{Founder, PartyFile};
+use super::paths::{CONFIG, KEYS, paths};
+use super::{ClusterFile, ConfigError, Grant, InitError, KeyError, keys, template};
+use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::name::{Name, NameError};
+use quorate_core::types::{Committee, Epoch, MIN_REPLICAS};
+use quorate_message::command::MAX_ADMINS;
+use quorate_message::{Admins, Parameters};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A party's own copy of its party file, in the directory of its configuration.
+const OWN_FILE: &str = "own.party";
+
+/// Why a step of founding fails.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundingError {
+    /// An option is invalid.
+    #[error("{0}")]
+    Option(String),
+    /// The name of the cluster is invalid.
+    #[error("the cluster's name: {0}")]
+    ClusterName(#[from] NameError),
+    /// Too few or too many parties.
+    #[error(
+        "found {0} parties, but a cluster is founded by {MIN_REPLICAS} to {MAX_ADMINS}: with fewer, it \
+         tolerates no faulty party; further replicas can join later"
+    )]
+    Count(usize),
+    /// Two parties have the same name.
+    #[error("two parties have the name {0}: pass each file once, or let one choose another name")]
+    SameName(Name),
+    /// Two parties have the same address.
+    #[error("{0} and {1} have the same address, {2}: each replica needs its own")]
+    SameAddress(Name, Name, String),
+    /// A key is listed twice.
+    #[error("{0} and {1} list the same key, {2}: each party must create its own keys")]
+    SameKey(Name, Name, PublicKey),
+    /// The admin key has not signed a party file.
+    #[error(
+        "the admin key of {0} has not signed its party file: {0} must run 'quorate party sign' on the \
+         machine with that key"
+    )]
+    Unsigned(Name),
+    /// The directory belongs to a party with other options.
+    #[error(
+        "{path} describes a party with another `{field}`: repeat the same options, or choose another \
+         --dir. If no cluster uses this party yet, you can delete that file; the keys are kept"
+    )]
+    OtherParty { path: PathBuf, field: &'static str },
+    /// The directory belongs to no party.
+    #[error("{0} belongs to no party: pass the --dir that you gave to 'quorate party new'")]
+    NoParty(PathBuf),
+    /// The cluster file has entries that belong to no party.
+    #[error(
+        "the cluster file does not list exactly one replica, administrator and client for each party, \
+         or lists later members: do not use it; build it yourself with 'quorate init --party'"
+    )]
+    NotFounding,
+    /// The cluster file does not list this party.
+    #[error(
+        "the cluster file does not list {0}: build it with 'quorate init --party', with your file \
+         among the others"
+    )]
+    NotListed(Name),
+    /// The cluster file has another entry for this party.
+    #[error(
+        "the cluster file lists {field} = {found} for {party}, but your party file has {expected}: do \
+         not use it; build it yourself with 'quorate init --party'"
+    )]
+    Altered { party: Name, field: &'static str, found: String, expected: String },
+    /// The party has joined another cluster.
+    #[error(
+        "this party has already joined another cluster, in {0}. If its replica has never run, delete \
+         cluster.toml, replica.toml and client.toml there; otherwise create a new party in another --dir"
+    )]
+    OtherCluster(PathBuf),
+    /// An output file exists with other content.
+    #[error("{0} exists with other content and is not overwritten: move it away, and try again")]
+    Exists(PathBuf),
+    #[error(transparent)]
+    Init(#[from] InitError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+}
+
+/// Options for a new party.
+#[derive(Clone, Debug)]
+pub struct PartyOptions {
+    /// Directory for its keys and configuration.
+    pub directory: PathBuf,
+    pub name: Name,
+    /// Address of its replica, as `host:port`.
+    pub address: String,
+    /// Rights of its first client.
+    pub allow: Vec<Grant>,
+    /// The public admin key, if the private one is on another machine.
+    pub admin_key: Option<PublicKey>,
+}
+
+/// Creates the keys of a party, and writes its party file to `output`.
+pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, FoundingError> {
+    require_address(&options.address).map_err(FoundingError::Option)?;
+    if !Grant::rights(&options.allow).are_valid() {
+        return Err(FoundingError::Option("too many rights: give at most 64".into()));
+    }
+    if let Some(Err(reason)) = options.admin_key.map(PublicKey::listed) {
+        return Err(FoundingError::Option(format!("invalid admin key: {reason}")));
+    }
+    let own = options.directory.join(CONFIG).join(OWN_FILE);
+    // The first start deletes the voting key, and it must not be created again (EP-2).
+    if !own.exists() {
+        write_new(&own, &create_keys(options)?.to_text())?;
+    }
+    let file = PartyFile::load(&own)?;
+    let founder = file.founder();
+    let differences = [
+        ("name", *founder.name() != options.name),
+        ("address", founder.replica.address != options.address),
+        ("allow", founder.client.allow != options.allow),
+        ("admin_key", options.admin_key != (!file.is_complete()).then_some(founder.admin_key)),
+    ];
+    if let Some((field, _)) = differences.into_iter().find(|(_, differs)| *differs) {
+        return Err(FoundingError::OtherParty { path: own, field });
+    }
+    // The admin key may have signed the output since.
+    match PartyFile::load(output) {
+        Ok(existing) if existing.founder() == founder => Ok(existing),
+        _ => write_once(output, &file.to_text()).map(|()| file),
+    }
+}
+
+/// Creates the keys that an interrupted attempt has not created yet, and signs with all of them.
+fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
+    let PartyOptions { directory, name, address, allow, admin_key } = options.clone();
+    let folder = directory.join(KEYS);
+    let created = fs::create_dir_all(&directory).and_then(|()| keys::make_folder(&folder));
+    created.map_err(|error| InitError::Write { path: folder.clone(), error })?;
+    keys::require_private_folder(&folder)?;
+    let mut secrets = Vec::new();
+    let mut create = |path: PathBuf| -> Result<PublicKey, FoundingError> {
+        if !path.exists() {
+            keys::store(&path, &keys::generate().map_err(InitError::Randomness)?)?;
+        }
+        let secret: SecretKey = keys::load(&path, false)?;
+        let public = secret.public();
+        secrets.push(secret);
+        Ok(public)
+    };
+    let [_, key, tls_key] = paths(&directory, "replica");
+    let (key, tls_key) = (create(key)?, create(tls_key)?);
+    let replica = ReplicaEntry { name: name.clone(), address, key, tls_key };
+    let [_, key, tls_key] = paths(&directory, "client");
+    let client = ClientEntry { name, allow, key: create(key)?, tls_key: create(tls_key)? };
+    let admin_key = admin_key.map_or_else(|| create(folder.join("admin.key")), Ok)?;
+    Ok(PartyFile::new(Founder { replica, admin_key, client }, &secrets))
+}
+
+/// Writes `cluster.toml` to a directory. Its bytes do not depend on the order of the parties.
+///
+/// By default, a quorum of the parties must approve a change. Each of `parameters` has the form `name=value`.
+pub fn assemble(
+    directory: &Path,
+    name: &str,
+    parties: &[PartyFile],
+    approvals: Option<u16>,
+    parameters: &[String],
+) -> Result<(PathBuf, ClusterFile), FoundingError> {
+    if let Some(party) = parties.iter().find(|party| !party.is_complete()) {
+        return Err(FoundingError::Unsigned(party.founder().name().clone()));
+    }
+    let mut founders: Vec<Founder> = parties.iter().map(|party| party.founder().clone()).collect();
+    founders.sort_by(|first, second| first.name().cmp(second.name()));
+    let quorum = u16::try_from(check_founders(name, &founders)?.quorum());
+    let mut file = ClusterFile {
+        name: name.to_string(),
+        parameters: Parameters::default(),
+        admins: Admins {
+            keys: founders.iter().map(|founder| founder.admin_key).collect(),
+            names: founders.iter().map(|founder| founder.name().clone()).collect(),
+            needed: approvals.unwrap_or(quorum.expect("there are at most 16 parties")),
+        },
+        replicas: founders.iter().map(|founder| founder.replica.clone()).collect(),
+        clients: founders.iter().map(|founder| founder.client.clone()).collect(),
+        joined: Vec::new(),
+        epoch: Epoch::FIRST,
+    };
+    let changed = file.changed_parameters(&file.parameters, parameters);
+    file.parameters = changed.map_err(FoundingError::Option)?;
+    file.directory().map_err(|error| FoundingError::Option(error.to_string()))?;
+    let path = directory.join("cluster.toml");
+    write_once(&path, &file.to_text())?;
+    Ok((path, file))
+}
+
+/// The rules that both [`assemble`] and [`join`] check: a party does not trust whoever ran the former.
+fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {
+    cluster.parse::<Name>()?;
+    let (mut names, mut addresses, mut keys) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    for founder in founders {
+        let (name, address) = (founder.name(), &founder.replica.address);
+        if !names.insert(name) {
+            return Err(FoundingError::SameName(name.clone()));
+        }
+        if let Some(other) = addresses.insert(canonical_address(address), name) {
+            return Err(FoundingError::SameAddress(other.clone(), name.clone(), address.clone()));
+        }
+        for (_, key) in founder.keys() {
+            if let Some(other) = keys.insert(key, name) {
+                return Err(FoundingError::SameKey(other.clone(), name.clone(), key));
+            }
+        }
+    }
+    let count = u16::try_from(founders.len()).ok().filter(|_| founders.len() <= MAX_ADMINS);
+    count.and_then(Committee::new).ok_or(FoundingError::Count(founders.len()))
+}
+
+/// The parties of a cluster file. None if it has an entry that belongs to no party.
+fn founders_of(file: &ClusterFile) -> Option<Vec<Founder>> {
+    let names = || file.replicas.iter().map(|replica| &replica.name);
+    // The cluster id does not cover later members, and a node would accept their TLS keys.
+    let is_founding = file.joined.is_empty()
+        && file.epoch == Epoch::FIRST
+        && names().eq(&file.admins.names)
+        && names().eq(file.clients.iter().map(|client| &client.name));
+    let entries = file.replicas.iter().cloned().zip(&file.admins.keys).zip(file.clients.clone());
+    let founders =
+        entries.map(|((replica, key), client)| Founder { replica, admin_key: *key, client });
+    is_founding.then(|| founders.collect())
+}
+
+/// A party that has joined a cluster.
+#[derive(Clone, Debug)]
+pub struct Joined {
+    pub name: Name,
+    /// Path of its replica's configuration.
+    pub replica: PathBuf,
+    /// Path of its client's configuration.
+    pub client: PathBuf,
+    /// Whether it had joined before. Then existing files were kept as they are.
+    pub is_repeated: bool,
+}
+
+/// Checks that a cluster file lists the party of a directory exactly as it wrote, and writes the
+/// configuration of its replica and client. `data` is the replica's data directory, as an absolute path.
+pub fn join(
+    directory: &Path,
+    file: &ClusterFile,
+    admin_port: u16,
+    data: Option<&str>,
+) -> Result<Joined, FoundingError> {
+    let config = directory.join(CONFIG);
+    if !config.join(OWN_FILE).exists() {
+        return Err(FoundingError::NoParty(directory.to_path_buf()));
+    }
+    let own = PartyFile::load(&config.join(OWN_FILE))?;
+    let (own, name) = (own.founder(), own.founder().name().clone());
+    let founders = founders_of(file).ok_or(FoundingError::NotFounding)?;
+    check_founders(&file.name, &founders)?;
+    let listed = (0_u16..).zip(&founders).find(|(_, founder)| *founder.name() == name);
+    let (id, listed) = listed.ok_or_else(|| FoundingError::NotListed(name.clone()))?;
+    for ((field, found), (_, expected)) in listed.fields().into_iter().zip(own.fields()) {
+        if found != expected {
+            return Err(FoundingError::Altered { party: name, field, found, expected });
+        }
+    }
+
+    let cluster = config.join("cluster.toml");
+    let is_repeated = cluster.exists();
+    if is_repeated && ClusterFile::load(&cluster)?.id() != file.id() {
+        return Err(FoundingError::OtherCluster(config));
+    }
+    let ([replica, ..], [client, ..]) = (paths(directory, "replica"), paths(directory, "client"));
+    // The cluster file comes last, so its presence shows that the other files are for its cluster.
+    for (path, text) in [
+        (&replica, template::party_replica(id, admin_port, data)),
+        (&client, template::client(id.into(), "client")),
+        (&cluster, file.to_text()),
+    ] {
+        if !(is_repeated && path.exists()) {
+            write_once(path, &text)?;
+        }
+    }
+    Ok(Joined { name, replica, client, is_repeated })
+}
+
+/// Writes a new file. Succeeds if the file already has this content.
+fn write_once(path: &Path, text: &str) -> Result<(), FoundingError> {
+    match write_new(path, text) {
+        Err(InitError::Exists(_)) if super::read(path).is_ok_and(|found| found == text) => Ok(()),
+        Err(InitError::Exists(path)) => Err(FoundingError::Exists(path)),
+        result => Ok(result?),
+    }
+}

@@ -1,0 +1,267 @@
+//! Four parties found a cluster. Each has a directory of its own, and only public files move between them.
+
+use crate::support::{ReplicaProcesses, TEST_TIMEOUT, quorate, until_found};
+use quorate_config::{ClusterFile, Layout, keys, ports};
+use quorate_core::hex::hex;
+use quorate_testkit::internal::Processes;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
+const INIT: &str = "init --name trade --party acme.party bolt.party cora.party dune.party";
+
+/// One directory for each host. `mail` is public, and `vault` is the machine with the admin key of dune.
+struct Hosts {
+    root: TempDir,
+    ports: Vec<(u16, u16)>,
+}
+
+impl Hosts {
+    /// Creates the parties, and collects their files in `mail`.
+    fn with_parties() -> Hosts {
+        let hosts =
+            Hosts { root: tempfile::tempdir().expect("a directory"), ports: ports::free(4) };
+        keys::make_folder(&hosts.path("vault")).expect("a directory");
+        let admin_key = hosts.run("vault", 0, "member key admin.key");
+        for (id, name) in PARTIES.into_iter().enumerate() {
+            let offline = format!("--admin-public-key {admin_key}");
+            let options = if name == "dune" { offline.as_str() } else { "" };
+            hosts.run(name, 0, &format!("{} {options}", hosts.party_new(id)));
+            hosts.send(&format!("{name}/{name}.party"), &format!("mail/{name}.party"));
+        }
+        let refusal = hosts.run("mail", 4, &format!("{INIT} --dir out"));
+        assert!(refusal.contains("the admin key of dune has not signed"), "{refusal}");
+        hosts.run("vault", 2, "party sign ../mail/acme.party --admin-key admin.key");
+        hosts.run("vault", 0, "party sign ../mail/dune.party --admin-key admin.key");
+        hosts
+    }
+
+    fn party_new(&self, id: usize) -> String {
+        format!("party new {} --address 127.0.0.1:{} --dir etc", PARTIES[id], self.ports[id].0)
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.root.path().join(path)
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.path(path)).expect("a text file")
+    }
+
+    fn send(&self, from: &str, to: &str) {
+        fs::create_dir_all(self.path(to).parent().expect("a host")).expect("a directory");
+        fs::copy(self.path(from), self.path(to)).expect("a copy");
+    }
+
+    /// Runs a command on a host, and requires an exit code. Returns all output.
+    fn run(&self, host: &str, code: i32, line: &str) -> String {
+        fs::create_dir_all(self.path(host)).expect("a directory");
+        let output = quorate().current_dir(self.path(host)).args(line.split_whitespace()).output();
+        let output = output.expect("the binary starts");
+        assert_eq!(output.status.code(), Some(code), "{host}: {line}: {output:?}");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(!text.contains('\x1b'), "{text:?}");
+        text
+    }
+
+    /// Runs a command of a party's first client.
+    fn client(&self, host: &str, code: i32, line: &str) -> String {
+        let timeout = TEST_TIMEOUT.as_secs();
+        self.run(
+            host,
+            code,
+            &format!("{line} --config etc/config/client.toml --timeout {timeout}s"),
+        )
+    }
+}
+
+/// The content of all files under a directory.
+fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            files.extend(files_in(&path));
+        } else {
+            files.insert(path.clone(), fs::read(path).expect("a file"));
+        }
+    }
+    files
+}
+
+/// Each private key as PEM, in hexadecimal and as raw bytes, with the directory of its owner.
+fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
+    let mut found = Vec::new();
+    for host in PARTIES.into_iter().chain(["vault"]) {
+        for path in files_in(&hosts.path(host)).into_keys() {
+            let Ok(key) = keys::load(&path, false) else { continue };
+            let pem = key.to_pem().lines().nth(1).expect("a body").into();
+            found.push((hosts.path(host), [pem, hex(&*key.seed()).into(), key.seed().to_vec()]));
+        }
+    }
+    found
+}
+
+/// The commands of "Found a cluster" in docs/operations.md (ID-7).
+#[test]
+fn four_parties_found_a_cluster_and_no_private_key_leaves_its_host() {
+    let hosts = Hosts::with_parties();
+    let secrets = private_keys(&hosts);
+    assert_eq!(secrets.len(), 4 * 5);
+    let mut printed = hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    let reversed = "init --name trade --party dune.party cora.party bolt.party acme.party";
+    hosts.run("mail", 0, &format!("{reversed} --dir other"));
+    assert_eq!(hosts.read("mail/out/cluster.toml"), hosts.read("mail/other/cluster.toml"));
+    let cluster = hosts.path("mail/out/cluster.toml");
+    let id = ClusterFile::load(&cluster).expect("a valid file").id();
+
+    let join = |index: usize| {
+        let port = hosts.ports[index].1;
+        let line = format!("party join ../mail/out/cluster.toml --dir etc --admin-port {port}");
+        hosts.run(PARTIES[index], 0, &line)
+    };
+    for (index, name) in PARTIES.into_iter().enumerate() {
+        let shown = join(index);
+        for expected in [
+            &format!("Cluster id: {}", id.0),
+            &format!("{name} (you): replica {index}"),
+            "approval of 3 of the 4 parties",
+            "bolt may read and write keys under \"bolt/\"; read all keys",
+        ] {
+            assert!(shown.contains(expected) && !shown.contains("WARNING"), "{shown}");
+        }
+        printed += &shown;
+    }
+
+    let replicas =
+        PARTIES.map(|name| hosts.path(&format!("{name}/etc/config/replica.toml"))).into();
+    let (directory, clients, admins) = (hosts.path("mail"), Vec::new(), Vec::new());
+    let layout = Layout { directory, id, cluster, replicas, clients, admins };
+    let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
+    let mut processes = ReplicaProcesses(processes.expect("valid configurations"));
+    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+
+    hosts.client("bolt", 0, "put bolt/price 7 --receipt ../mail/receipt");
+    let refusal = hosts.client("acme", 1, "put bolt/price 0");
+    assert!(refusal.contains("bolt/price"), "{refusal}");
+    assert_eq!(hosts.client("acme", 0, "get bolt/price"), "7");
+    let receipt = hosts.run("mail", 0, "receipt verify receipt --cluster out/cluster.toml");
+    assert!(receipt.contains("client name: \"bolt\""), "{receipt}");
+
+    // Three parties approve a change; dune does so offline.
+    let key = "--admin-key etc/keys/admin.key";
+    hosts.client("acme", 0, &format!("member set batch_items=500 {key} --save ../mail/one"));
+    let refusal = hosts.client("bolt", 1, &format!("member sign ../mail/one {key}"));
+    assert!(refusal.contains("3 administrators, and has 2"), "{refusal}");
+    hosts.client("bolt", 0, &format!("member sign ../mail/one {key} --save ../mail/two"));
+    let offline = "--cluster ../mail/out/cluster.toml --admin-key admin.key --save ../mail/three";
+    let shown = hosts.run("vault", 0, &format!("member sign-offline ../mail/two {offline}"));
+    assert!(shown.contains("approved by acme, bolt, dune: 3 of 3"), "{shown}");
+    hosts.client("dune", 0, "member sign ../mail/three --submit");
+    let members = until_found("the next epoch", || {
+        Some(hosts.client("cora", 0, "member list")).filter(|list| list.starts_with("epoch 1"))
+    });
+    assert!(PARTIES.iter().all(|name| members.matches(name).count() == 2), "{members}");
+    for id in 0..4 {
+        processes.kill(id);
+    }
+
+    // Repeating the commands changes nothing. Above all, it does not bring back a first voting key.
+    let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| files_in(&hosts.path(path)));
+    let before = files();
+    printed += &hosts.run("acme", 0, &hosts.party_new(0));
+    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    assert!(join(0).contains("already joined"));
+    hosts.run("acme", 7, "party new acme --address other.example:1 --dir etc");
+    assert!(files() == before);
+
+    // The data directories are large, and nothing but a replica writes to them.
+    for name in PARTIES {
+        fs::remove_dir_all(hosts.path(&format!("{name}/etc/data"))).expect("a data directory");
+    }
+    fs::write(hosts.path("mail/printed"), printed).expect("a writable disk");
+    for (path, content) in files_in(hosts.root.path()) {
+        for (_, forms) in secrets.iter().filter(|(owner, _)| !path.starts_with(owner)) {
+            let contains = |form: &Vec<u8>| content.windows(form.len()).any(|part| part == form);
+            assert!(!forms.iter().any(contains), "a private key is in {}", path.display());
+        }
+    }
+}
+
+#[test]
+fn init_refuses_tampered_and_conflicting_party_files() {
+    let hosts = Hosts::with_parties();
+    let refused = |code, files: &str, complaint: &str| {
+        let line = format!("init --name trade --dir out --party bolt.party cora.party {files}");
+        let refusal = hosts.run("mail", code, &line);
+        assert!(refusal.contains(complaint), "{complaint:?} is not in: {refusal}");
+        assert!(!hosts.path("mail/out").exists());
+    };
+    let (acme, dune) = (hosts.read("mail/acme.party"), hosts.read("mail/dune.party"));
+    let with_acme = |text: String, complaint| {
+        fs::write(hosts.path("mail/changed.party"), text).expect("a writable disk");
+        refused(4, "dune.party changed.party", complaint);
+    };
+    // Each field and each signature in turn is that of another party.
+    let lines = acme.lines().zip(dune.lines()).filter(|(own, other)| own != other);
+    assert_eq!(lines.clone().count(), 8 + 5);
+    lines.for_each(|(own, other)| with_acme(acme.replace(own, other), "missing or invalid"));
+    with_acme(acme.replace("\"acme\"", "\"a\\u001b[2J\""), "is not a valid name");
+    with_acme(format!("\"\\u001b[2J\" = 1\n{acme}"), "not a party file");
+
+    refused(2, "dune.party", "found 3 parties");
+    refused(4, "dune.party dune.party", "two parties have the name dune");
+    hosts.run("echo", 0, &hosts.party_new(1).replace("bolt", "echo"));
+    refused(4, "dune.party ../echo/echo.party", "bolt and echo have the same address");
+    fs::remove_file(hosts.path("bolt/etc/config/own.party")).expect("a file");
+    hosts.run("bolt", 0, "party new twin --address twin.example:1 --dir etc");
+    refused(4, "dune.party ../bolt/twin.party", "bolt and twin list the same key");
+}
+
+#[test]
+fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
+    let hosts = Hosts::with_parties();
+    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    let text = hosts.read("mail/out/cluster.toml");
+    let file = ClusterFile::load(&hosts.path("mail/out/cluster.toml")).expect("a valid file");
+    let join = |code, text: String| {
+        fs::write(hosts.path("acme/cluster.toml"), text).expect("a writable disk");
+        hosts.run("acme", code, "party join cluster.toml --dir etc")
+    };
+    let refused = |text: String, complaint: &str| {
+        let refusal = join(4, text);
+        assert!(refusal.contains(complaint), "{complaint:?} is not in: {refusal}");
+        assert_eq!(files_in(&hosts.path("acme/etc/config")).len(), 1, "nothing was written");
+    };
+    let other = || keys::generate().expect("randomness").public().to_string();
+    let (replica, client) = (&file.replicas[0], &file.clients[0]);
+    for key in [replica.key, replica.tls_key, file.admins.keys[0], client.key, client.tls_key] {
+        refused(text.replace(&key.to_string(), &other()), "but your party file has");
+    }
+    refused(text.replace(&replica.address, "evil.example:1"), "lists address = ");
+    refused(text.replace("rw:acme/", "r:acme/"), "lists allow = ");
+    refused(text.replace("\"acme\"", "\"acne\""), "does not list acme");
+    let (key, tls_key) = (other(), other());
+    for extra in [
+        format!("[[client]]\nid = 4\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'"),
+        format!("[[joined]]\nid = 9\naddress = 'evil.example:1'\ntls_key = '{tls_key}'"),
+    ] {
+        refused(format!("{text}\n{extra}"), "exactly one replica");
+    }
+    let admins = format!("admins = [{{ name = 'x', key = '{key}' }},");
+    refused(text.replace("admins = [", &admins), "exactly one replica");
+
+    let changed = text.replace("rw:dune/", "rw:").replace("signatures = 3", "signatures = 1");
+    let shown = join(0, changed.replace("\nwindow = 512", "\nwindow = 256"));
+    for expected in [
+        "WARNING: the client of dune may write outside",
+        "WARNING: any 1 of the parties can take over",
+        "window = 256 (default: 512)",
+    ] {
+        assert!(shown.contains(expected), "{shown}");
+    }
+    assert!(!shown.contains(&file.id().0.to_string()));
+    assert!(join(7, text).contains("already joined another cluster"));
+}
