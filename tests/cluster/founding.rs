@@ -150,6 +150,13 @@ fn four_parties_found_a_cluster_and_no_private_key_leaves_its_host() {
     let receipt = hosts.run("mail", 0, "receipt verify receipt --cluster out/cluster.toml");
     assert!(receipt.contains("client name: \"bolt\""), "{receipt}");
 
+    let status = until_found("an available cluster", || {
+        let config = hosts.path("cora/etc/config/client.toml");
+        let output = quorate().args(["status", "--config"]).arg(config).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    });
+    assert!(status.contains("3 (dune)"), "{status}");
+
     // Three parties approve a change; dune does so offline.
     let key = "--admin-key etc/keys/admin.key";
     hosts.client("acme", 0, &format!("member set batch_items=500 {key} --save ../mail/one"));

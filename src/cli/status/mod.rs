@@ -87,8 +87,10 @@ impl ShowStatus {
                 let epoch = survey.epoch();
                 let committee = epoch.committee();
                 let address = |id| Some((id, directory.address_of(id)?));
-                let replicas =
-                    Replicas { addresses: committee.replicas().filter_map(address).collect() };
+                let replicas = Replicas {
+                    addresses: committee.replicas().filter_map(address).collect(),
+                    names: epoch.members.iter().map(|it| (it.id, it.name.clone())).collect(),
+                };
                 let is_refused = is_refused(&answers, committee);
                 let observed = Observations {
                     is_probe_executed,
@@ -242,6 +244,7 @@ fn health_json(health: &Health, cluster: &str, replicas: &Replicas) -> Value {
     let row = |row: &Row| {
         json!({
             "id": row.id.0,
+            "name": replicas.names.get(&row.id).map(ToString::to_string),
             "address": replicas.addresses.get(&row.id),
             "participating": row.problem.is_none(),
             "problem": row.problem.map(|problem| problem.to_string()),

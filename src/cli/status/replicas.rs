@@ -1,5 +1,6 @@
 //! How the output refers to replicas.
 
+use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use std::collections::BTreeMap;
 
@@ -7,12 +8,14 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(super) struct Replicas {
     pub(super) addresses: BTreeMap<ReplicaId, String>,
+    pub(super) names: BTreeMap<ReplicaId, Name>,
 }
 
 impl Replicas {
-    /// How all texts and tables name a replica.
+    /// How all texts and tables name a replica: `2 (cora)`. A default name is omitted.
     pub(super) fn name(&self, id: ReplicaId) -> String {
-        id.to_string()
+        let name = self.names.get(&id).filter(|name| **name != Name::numbered("replica", id.0));
+        name.map_or_else(|| id.to_string(), |name| format!("{id} ({name})"))
     }
 
     /// The names of several replicas, separated by commas.
