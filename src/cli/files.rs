@@ -23,7 +23,9 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
-    let written = File::create(&new).and_then(|mut file| {
+    // A file of this name may be left over, or be a link that someone planted to overwrite a key.
+    let _ = std::fs::remove_file(&new);
+    let written = create_new(Path::new(&new)).and_then(|mut file| {
         file.write_all(bytes)?;
         if let Ok(old) = std::fs::metadata(path) {
             // Only root may change the owner.

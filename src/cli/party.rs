@@ -166,13 +166,18 @@ impl Join {
         let data = data.map_err(|error| Failure::usage(format!("invalid --data: {error}")))?;
         let data = data.map(|path| path.display().to_string());
         let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref())?;
+        // A repeated join keeps the installed file, whose addresses may differ.
+        let installed = joined.replica.with_file_name("cluster.toml");
+        let file = ClusterFile::load(&installed).map_err(unusable)?;
         say!("{}", describe(&file, Some(&joined.name)));
         if joined.is_repeated {
             say!("\n{} has already joined this cluster: its files were kept.", joined.name);
         }
         say!("\nNext steps:");
-        say!("  Compare the whole id with every other party, over a channel that you trust.");
-        say!("  Only if all have the same id:");
+        say!(
+            "  Compare the whole id and the addresses with every other party, over a channel that you trust."
+        );
+        say!("  Only if all have the same:");
         say!("    quorate node --config {}", joined.replica.display());
         say!("    quorate status --config {}", joined.client.display());
         Ok(())
@@ -213,6 +218,7 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>) -> String {
             warnings.push(format!("the client of {name} may write outside \"{name}/\""));
         }
     }
+    text += "  No client has a quota yet: each one that may write can fill the store.\n";
 
     let defaults = file.table_of(&Parameters::default());
     let parameters = file.table_of(&file.parameters);
@@ -230,8 +236,8 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>) -> String {
         text += &format!("\nWARNING: {warning}.\n");
     }
     text + &format!(
-        "\nCluster id: {}\nThe id covers all keys and everything above except the addresses. A wrong \
-         address makes\na replica unreachable, but lets nobody impersonate it.",
+        "\nCluster id: {}\nThe id covers all keys and everything above except the addresses. Whoever \
+         controls an\naddress can cut that replica off, but cannot impersonate it.",
         file.id().0
     )
 }

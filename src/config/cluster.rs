@@ -167,8 +167,14 @@ impl ClusterFile {
     /// The parameters as this file would list them.
     pub fn table_of(&self, parameters: &Parameters) -> toml::Table {
         let file = ClusterFile { parameters: *parameters, ..self.clone() };
-        let file: toml::Table = toml::from_str(&file.to_text()).expect("the template is valid");
-        file["parameters"].as_table().expect("the template has parameters").clone()
+        let text = file.to_text();
+        let lines = text.lines().skip_while(|line| *line != "[parameters]").skip(1);
+        let lines =
+            lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
+        // Parameters come from other parties, and may exceed the range of TOML's integers.
+        let value = |text: &str| text.parse().unwrap_or_else(|_| toml::Value::from(text));
+        let entries = lines.filter_map(|line| line.split_once(" = "));
+        entries.map(|(name, text)| (name.to_owned(), value(text))).collect()
     }
 
     /// Changes some of the present parameters. Each change has the form `name=value`.

@@ -211,6 +211,12 @@ fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, Foun
     let (mut names, mut addresses, mut keys) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
     for founder in founders {
         let (name, address) = (founder.name(), &founder.replica.address);
+        // Output uses these for replicas without a name, and for no approval at all.
+        if name.as_str() == "nobody" || name.as_str().starts_with("replica-") {
+            return Err(FoundingError::Option(format!(
+                "the name {name} is reserved: choose another"
+            )));
+        }
         if !names.insert(name) {
             return Err(FoundingError::SameName(name.clone()));
         }
