@@ -188,7 +188,7 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
 
 /// WK-2, X6: each operation sorts all keys, in the event loop of every replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(debug_assertions, ignore = "the price of an entry is set for optimised builds")]
+#[cfg_attr(debug_assertions, ignore = "the prices of work are set for optimised builds")]
 async fn writes_stay_fast_under_ordered_scans() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);

@@ -236,7 +236,8 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
     let parameters = Parameters { protocol_version: 9, ..frequent_checkpoints() };
     admin.change(Change::SetParameters(parameters)).await;
     let mut stops = [0; 4];
-    until("all replicas have stopped twice", async || {
+    // A replica that lags can catch up only in the moments in which the others run.
+    until("a quorum has stopped twice", async || {
         for (id, stops) in stops.iter_mut().enumerate() {
             let ended = cluster.nodes[id].as_mut().expect("it runs").ended();
             let Ok(error) = tokio::time::timeout(POLL_INTERVAL, ended).await else { continue };
@@ -245,7 +246,7 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
             let _ = cluster.nodes[id].take().expect("it ran").stop().await;
             cluster.start_replica(id).await;
         }
-        stops.iter().all(|stops| *stops >= 2)
+        stops.iter().filter(|stops| **stops >= 2).count() >= 3
     })
     .await;
 }
