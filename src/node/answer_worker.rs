@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 /// or asks another replica.
 const MAX_WAITING: usize = 1_024;
 
+/// Answers that may wait for each process, even if its siblings have used up [`MAX_WAITING`].
+const RESERVED: usize = 4;
+
 /// Age at which a waiting answer is dropped. Each one keeps an old state in memory, so this limits
 /// how much old data is kept.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -136,7 +139,8 @@ impl<T> Queues<T> {
     /// Adds an answer, unless too many wait for the same recipient.
     fn put(&mut self, to: Remote, answer: T, now: Instant) {
         let of_party = self.waiting.iter().filter(|(other, _)| party_of(**other) == party_of(to));
-        if of_party.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING {
+        let own = self.waiting.get(&to).map_or(0, VecDeque::len);
+        if own >= RESERVED && of_party.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING {
             return;
         }
         let queue = self.waiting.entry(to).or_default();
@@ -211,8 +215,10 @@ mod tests {
         for process in (0..2 * MAX_WAITING as u128).map(|number| ProcessId(number % 8)) {
             queues.put(Remote::Client(ClientProcess { client: ClientId(0), process }), (), now);
         }
+        let sibling = Remote::Client(ClientProcess { client: ClientId(0), process: ProcessId(8) });
+        (0..9).for_each(|_| queues.put(sibling, (), now));
         queues.put(client(1), (), now);
-        assert_eq!(queues.take_old(now + MAX_AGE).len(), MAX_WAITING + 1);
+        assert_eq!(queues.take_old(now + MAX_AGE).len(), MAX_WAITING + RESERVED + 1);
     }
 
     /// K6: a client that reads nothing cannot keep old states in memory.
