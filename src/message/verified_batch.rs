@@ -122,6 +122,11 @@ impl VerifiedBatch {
         VerifiedBatch(batch.0)
     }
 
+    /// The size of the encoded batch.
+    pub fn size(&self) -> usize {
+        self.0.size()
+    }
+
     /// Accepts the batch of a proposal if `W` replicas other than `own` did (OP-1).
     ///
     /// The pre-prepare counts for the primary, matching prepares for backups. Each replica counts

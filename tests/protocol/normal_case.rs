@@ -1,4 +1,4 @@
-//! Normal case: rules NC-1 to NC-12.
+//! Normal case: rules NC-1 to NC-13.
 
 use quorate_core::types::{ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
 use quorate_message::batch::NULL;

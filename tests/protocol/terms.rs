@@ -1,10 +1,10 @@
 //! Terms and hand-overs: rules VC-20 and VC-21.
 
 use quorate_core::types::{ReplicaId, Span, View};
-use quorate_message::PeerMessage;
+use quorate_message::{Batch, Item, Parameters, PeerMessage};
 use quorate_replica::{Input, Notice, Settings, ViewChangeReason};
-use world::solo::Solo;
-use world::{R0, R1, R2, R3, World, parameters};
+use world::solo::{Out, Solo};
+use world::{R0, R1, R2, R3, World, parameters, put};
 
 const TERM: Span = Span::seconds(4);
 
@@ -110,6 +110,53 @@ fn faulty_primary_cannot_choose_its_successor() {
     assert_eq!(entered(&world, R3), [1]);
 }
 
+/// NC-13, P16: the primary leaves number 1 out, so nothing is executed and its successor is up to date.
+#[test]
+fn successor_fetches_few_of_the_batches_that_were_hidden_from_it() {
+    for numbers in [(2..=30).collect::<Vec<u64>>(), (2..=30).rev().collect()] {
+        let mut world = World::with(4, small_batches(), settings());
+        world.crash(R0);
+        for seq in numbers {
+            propose_large_batch(&mut world, seq, &[R2, R3]);
+        }
+        for to in [R1, R2, R3] {
+            world.inject(R0, to, PeerMessage::Complaint(View(1)));
+        }
+        world.pass(Span::milliseconds(500));
+        assert_eq!(entered(&world, R3), [1]);
+        let fetched = world
+            .history
+            .iter()
+            .filter(|flight| flight.to == R1 && matches!(flight.message, PeerMessage::Batch(_)));
+        assert_eq!(fetched.count(), 5);
+    }
+}
+
+/// VC-10: all faulty replicas have voted for the batch, and none of them sends it.
+#[test]
+fn successor_asks_a_correct_voter_within_a_quarter_of_the_timeout() {
+    let mut solo = Solo::of(13, 1);
+    let hidden = solo.prepared(0, 1, solo.batch(1).digest(), &[2, 3, 4, 5, 6, 7, 8, 9]);
+    let mut out = Out::default();
+    for by in 2..10 {
+        let view_change = solo.view_change_with(ReplicaId(by), 1, None, vec![hidden.clone()]);
+        out.extend(solo.peer(by, PeerMessage::ViewChange(view_change)));
+    }
+    out.extend(solo.pass(Span::milliseconds(250)));
+    assert_eq!(out.fetches().len(), solo.committee.weak_quorum());
+}
+
+/// NC-13: the primary fills the backups from the end of the window, and then closes the gap.
+#[test]
+fn backup_keeps_few_proposals_behind_a_gap_and_still_takes_the_next() {
+    let mut world = World::with(4, small_batches(), settings());
+    world.crash(R0);
+    (1..=30).rev().for_each(|seq| propose_large_batch(&mut world, seq, &[R1, R2, R3]));
+    assert!(world.running().all(|replica| replica.executed().0 == 1));
+    (2..=25).for_each(|seq| propose_large_batch(&mut world, seq, &[R1, R2, R3]));
+    assert!(world.running().all(|replica| replica.executed().0 == 30));
+}
+
 /// VC-21.
 #[test]
 fn stopping_primary_hands_over_immediately() {
@@ -138,6 +185,20 @@ fn reconnected_replica_gets_its_turn() {
     [R0, R2, R3].into_iter().for_each(|id| world.input(id, Input::Disconnected(R1)));
     write_for(&mut world, Span::seconds(6));
     assert_eq!(entered(&world, R3), [1]);
+}
+
+/// Parameters with which five large batches exceed the limit of NC-13.
+fn small_batches() -> Parameters {
+    Parameters { batch_bytes: 50_000, bundle_bytes: 45_000, ..parameters() }
+}
+
+/// Replica 0 proposes a batch of 40 kB to these replicas.
+fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
+    let request = world.request(0, seq, seq - 1, &[&put("large", &"x".repeat(40_000))]);
+    let batch = Batch::new(world.now_at(R1).wall, vec![Item::Request(request)]);
+    let message = PeerMessage::Propose(world.pre_prepare(0, seq, batch.digest()), Some(batch));
+    to.iter().for_each(|to| world.inject(R0, *to, message.clone()));
+    world.deliver_all();
 }
 
 fn settings() -> Settings {

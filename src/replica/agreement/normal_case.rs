@@ -1,5 +1,6 @@
-//! The normal case: propose, prepare, commit, execute (NC-3 to NC-9).
+//! The normal case: propose, prepare, commit, execute (NC-3 to NC-9, NC-13).
 
+use super::slot::Slot;
 use super::tally::Counted;
 use super::views::EarlyVote;
 use crate::observation::observe;
@@ -10,6 +11,10 @@ use quorate_message::{
     Batch, Commit, CommitCertificate, Item, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
     Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
+
+/// A backup holds proposals of this many times `batch_bytes` (NC-13). A correct primary has less than
+/// half of that in progress.
+const MAX_HELD_BATCHES: u64 = 4;
 
 impl Replica {
     // Proposing, as the primary.
@@ -41,8 +46,8 @@ impl Replica {
             && self.views.is_primary()
             && in_flight < self.pipeline()
             && next <= self.window_end()
-            && self.views.bytes_in_flight(self.executed(), next.previous())
-                < self.epoch.parameters.batch_bytes
+            // More bytes would only queue up in the network, until backups suspect the primary.
+            && self.proposed_bytes_above(self.executed()) < self.epoch.parameters.batch_bytes
             && !self.vote_guard.is_lost(self.view(), next);
         may_propose.then_some(next)
     }
@@ -100,6 +105,9 @@ impl Replica {
         if self.vote_guard.has_prepared_other(&proposal.body) {
             return Err(Reject::Conflict);
         }
+        if !self.has_room_for_proposal(seq) {
+            return Err(Reject::AboveWindow);
+        }
         match batch {
             Proposed::Null => Err(Reject::NotChosen),
             Proposed::Invalid(_, reject) => {
@@ -108,6 +116,27 @@ impl Replica {
             }
             Proposed::Unverified(batch) => self.on_unchecked_batch(from, proposal, batch),
         }
+    }
+
+    /// Whether the successor of the primary could still fetch all unexecuted batches in time (NC-13).
+    ///
+    /// The next number is exempt, so proposals in any order cannot block execution.
+    fn has_room_for_proposal(&self, seq: Seq) -> bool {
+        // A replica that fetches a state keeps voting.
+        let done = self.executed().max(self.checkpoints.highest_certified());
+        let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
+        seq <= done.next() || self.proposed_bytes_above(done) < limit
+    }
+
+    /// Returns the size of the proposed batches above a number.
+    fn proposed_bytes_above(&self, seq: Seq) -> u64 {
+        let bytes = |slot: &Slot| match &slot.unaccepted {
+            Some(unaccepted) => unaccepted.body.size(),
+            None => {
+                slot.digest().and_then(|digest| self.entries.batch(digest)).map_or(0, Batch::size)
+            }
+        };
+        self.views.slots(seq.next()).map(|(_, slot)| bytes(slot) as u64).sum()
     }
 
     /// Handles a pre-prepare for a number with an accepted proposal.
@@ -161,14 +190,13 @@ impl Replica {
     fn accept_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>, batch: Option<Batch>) {
         self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let seq = proposal.body.seq;
-        let bytes = batch.as_ref().map_or(0, Batch::size);
         if let Some(batch) = batch {
             self.mark_proposed(seq, &batch);
             self.store_batch(batch);
         }
         let now = self.now.instant;
         self.fetches.remove(Missing::Proposal(seq));
-        self.views.accept(proposal, now).bytes = bytes;
+        self.views.accept(proposal, now);
         self.advance_slot(seq);
         // If the number was decided before its batch arrived, it can be executed now.
         self.execute_decided();

@@ -48,6 +48,13 @@ impl BatchState {
         }
     }
 
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.size(),
+            BatchState::Verified(batch) => batch.size(),
+        }
+    }
+
     /// The batch, for uses that need no signature check because a certificate names its digest.
     pub(crate) fn exempt(self) -> Batch {
         match self {
@@ -69,8 +76,6 @@ pub(crate) struct Slot {
     pub(crate) rejected: Option<Verified<Signed<PrePrepare>>>,
     pub(crate) prepares: Tally<Prepare>,
     pub(crate) commits: Tally<Commit>,
-    /// The size of the batch, if it came with the proposal.
-    pub(crate) bytes: usize,
     /// When this replica first learned of the number.
     pub(crate) since: Instant,
     /// When the proposal was accepted.
@@ -87,7 +92,6 @@ impl Slot {
             rejected: None,
             prepares: Tally::default(),
             commits: Tally::default(),
-            bytes: 0,
             since,
             accepted_at: None,
             conflict_shown: false,

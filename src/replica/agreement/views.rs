@@ -182,17 +182,12 @@ impl Views {
         self.active_mut().expect("the slot exists").unaccepted_seqs.insert(seq);
     }
 
-    /// Accepts a proposal, and returns its slot.
-    pub(crate) fn accept(
-        &mut self,
-        proposal: Verified<Signed<PrePrepare>>,
-        now: Instant,
-    ) -> &mut Slot {
+    /// Accepts a proposal.
+    pub(crate) fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>, now: Instant) {
         let seq = proposal.body.seq;
         self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
         let slot = self.slot_mut(seq, now);
         (slot.proposal, slot.unaccepted, slot.accepted_at) = (Some(proposal), None, Some(now));
-        slot
     }
 
     /// Returns evidence if this replica rejected another proposal for the same number.
@@ -214,15 +209,6 @@ impl Views {
         if let Some(active) = self.active_mut() {
             active.next_seq = active.next_seq.max(seq.next());
         }
-    }
-
-    /// The size of all batches up to a number that are proposed and not executed.
-    ///
-    /// The primary limits it. More bytes would only queue up in the network, until agreement takes
-    /// so long that backups suspect the primary.
-    pub(crate) fn bytes_in_flight(&self, executed: Seq, up_to: Seq) -> u64 {
-        let slots = self.slots(executed.next()).take_while(|(seq, _)| *seq <= up_to);
-        slots.map(|(_, slot)| slot.bytes as u64).sum()
     }
 
     /// Returns the other backups that voted for a proposal that this replica lacks.

@@ -172,9 +172,7 @@ impl Replica {
     pub(crate) fn tick_fetches(&mut self) {
         for item in self.fetches.due(self.now.instant) {
             match item {
-                Missing::Batch(digest) => {
-                    self.ask_next(item, self.settings.fetch_timeout, Fetch::Batch(digest));
-                }
+                Missing::Batch(digest) => self.ask_for_batch(digest),
                 Missing::Proposal(seq) => self.fetch_proposal(seq),
             }
         }
@@ -202,7 +200,19 @@ impl Replica {
         peers.retain(|peer| *peer != self.id);
         peers.extend(self.others());
         self.fetches.add(item, peers, self.now.instant, Span::ZERO);
-        self.ask_next(item, self.settings.fetch_timeout, Fetch::Batch(digest));
+        self.ask_for_batch(digest);
+    }
+
+    /// Asks the next peer for a batch.
+    ///
+    /// The first `f` peers may be faulty. A new primary must get past them early (VC-10).
+    fn ask_for_batch(&mut self, digest: Digest) {
+        let (faults, mut pause) = (self.committee.faults(), self.settings.fetch_timeout);
+        if !self.is_active() && self.fetches.attempts(Missing::Batch(digest)) < faults {
+            let quarter = self.watchdog.timeouts.view_change().halved().halved();
+            pause = pause.min(Span(quarter.0 / faults as u64));
+        }
+        self.ask_next(Missing::Batch(digest), pause, Fetch::Batch(digest));
     }
 
     // Proposals.
