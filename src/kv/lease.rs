@@ -16,7 +16,7 @@ use quorate_state::Context;
 use quorate_state::data::{Data, Snapshot};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
-use quorate_state::work::{BRANCH, CAP, KEY_BYTE, WRITE, Work};
+use quorate_state::work::{BRANCH, CAP, KEY_BYTE, STALE_BRANCH, Work};
 
 const LEASES: u8 = 0x04;
 const KEYS: u8 = 0x05;
@@ -33,6 +33,19 @@ const MAX_LEASES: u64 = 100_000;
 /// Maximum leases of a client.
 const MAX_LEASES_EACH: u64 = 10_000;
 
+/// The cap on the work of a lease's expiry. Kubernetes attaches 1,000 keys of about 100 bytes to a lease, and on
+/// the deepest possible paths these take more than four times the cap of an operation.
+const MAX_WEIGHT: Work = CAP.times(5);
+
+/// The weight of a lease without keys. It covers the entries and branches that an expiry changes only once.
+pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
+
+/// The weight of a key besides its bytes: four writes, the branches above the key, and its owner's usage.
+const KEY_WEIGHT: Work = Work(25_000);
+
+/// The weight of a value's byte. It counts only twice, but values alone must not take more than one [`CAP`].
+const VALUE_BYTE_WEIGHT: Work = Work(10);
+
 /// A lease, as encoded in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Lease {
@@ -44,18 +57,20 @@ struct Lease {
     ttl: Span,
     /// The agreed time of the last renewal.
     renewed: Timestamp,
-    /// The sum of [`weight`] for its keys.
+    /// [`EMPTY_WEIGHT`] plus the [`weight`] of each key.
     weight: u64,
 }
 
-/// The work of deleting a key when its lease expires, if each nibble of the key had a branch.
+/// An upper bound on the work of deleting a key when its lease expires (WK-1).
 ///
-/// Keys can become deeper after they were attached, but not longer. The expiry walks to the key three times: among
-/// the keys of the lease, the present keys and the deleted keys. The value is removed, and written to the history.
+/// Keys can become deeper after they were attached, but each nibble has at most one branch. The expiry walks to
+/// the key among the current and the deleted keys, where each branch may be stale. It also walks to it among the
+/// keys of the lease, which have fewer branches than keys.
 pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
-    let of_byte = BRANCH.times(3 * 2).plus(KEY_BYTE.times(5));
-    let of_key = WRITE.times(4).plus(BRANCH.times(80)).plus(of_byte.times(key.len() as u64));
-    of_key.plus(Work(2 * record.value.len() as u64)).0.cast_signed()
+    let of_nibble = BRANCH.times(3).plus(STALE_BRANCH.times(2));
+    let of_key = of_nibble.times(2).plus(KEY_BYTE.times(8)).times(key.len() as u64);
+    let of_value = VALUE_BYTE_WEIGHT.times(record.value.len() as u64);
+    KEY_WEIGHT.plus(of_key).plus(of_value).0.cast_signed()
 }
 
 fn find(view: &Snapshot<'_>, lease: u64) -> Option<Lease> {
@@ -100,7 +115,7 @@ pub(super) fn require(view: &Snapshot<'_>, lease: u64, context: &Context) -> Res
 /// Requires that a lease with this much more weight can still expire in one revision.
 pub(super) fn require_room(view: &Snapshot<'_>, lease: u64, added: i64) -> Result<(), KvRefusal> {
     let weight = find(view, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
-    if Work(weight) <= CAP { Ok(()) } else { Err(KvRefusal::TooMuch) }
+    if Work(weight) <= MAX_WEIGHT { Ok(()) } else { Err(KvRefusal::TooMuch) }
 }
 
 /// Updates the leases of a key after it has changed.
@@ -178,7 +193,7 @@ pub(super) fn execute(
             summary.leases += 1;
             let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
             let (client, is_shared) = (context.client, context.may_do_everything);
-            (id, Lease { client, is_shared, ttl, renewed: context.time, weight: 0 })
+            (id, Lease { client, is_shared, ttl, renewed: context.time, weight: EMPTY_WEIGHT.0 })
         }
         LeaseOperation::KeepAlive(id) => {
             (id, Lease { renewed: context.time, ..require_usable(&data.snapshot(), id, context)? })

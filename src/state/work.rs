@@ -45,7 +45,7 @@ pub const WRITE: Work = Work(1_000);
 pub const BRANCH: Work = Work(50);
 
 /// Changing a branch for the first time in a batch. The next checkpoint copies and hashes it.
-const STALE_BRANCH: Work = Work(1_000);
+pub const STALE_BRANCH: Work = Work(1_000);
 
 /// A byte of a key that is looked up or written. The tree compares keys nibble by nibble.
 pub const KEY_BYTE: Work = Work(2);

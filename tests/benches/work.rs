@@ -95,7 +95,7 @@ fn first_candidates() -> Vec<Candidate> {
         (Kind::Delete, small),
         (Kind::Delete, deep),
         (Kind::Delete, long),
-        (Kind::RevokeLease, deep),
+        (Kind::RevokeLease, Candidate { keys: 110, ..deep }),
         (Kind::RevokeLease, scattered),
         (Kind::Get, scattered),
         (Kind::Get, Candidate { paths: 1_000, ..long }),

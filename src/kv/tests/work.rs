@@ -237,16 +237,13 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
         store.prepare(&attach(&[&prefix[..], &number.to_be_bytes()].concat(), 0, 1))
     });
     let attached = attached.count();
-    assert_eq!(attached, 314);
+    assert_eq!(attached, 115);
     store.deepen(&prefix);
     let before = store.summary().revision;
 
     let mut revoked = Shared { state: store.state.clone(), at: store.at };
     let (result, work) = revoked.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(1)));
-    assert!(
-        matches!(result, KvResult::Done { .. }) && work > Work(CAP.0 / 2) && work <= CAP,
-        "{work:?}"
-    );
+    assert!(matches!(result, KvResult::Done { .. }) && work <= CAP, "{work:?}");
 
     store.report_timers();
     assert_eq!((store.summary().revision, store.summary().leases), (before + 1, 0));
@@ -257,7 +254,29 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
     assert_eq!(events.len(), attached);
 }
 
-/// The weight leaves out the price of copying branches, so an expiry can exceed the cap.
+#[test]
+fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
+    let mut store = Shared::without_quota();
+    let keys = [1, 2, 3, 4].map(|first| [&[b't', b'/', first][..], &[0x11; 97]].concat());
+    assert!(store.prepare(&grant(1)));
+    keys.iter().for_each(|key| assert!(store.prepare(&attach(key, 0, 1))));
+    keys.iter().for_each(|key| store.deepen(key));
+    let weights = keys.iter().map(|key| lease::weight(key, &records::Record::NOTHING));
+    let weight = lease::EMPTY_WEIGHT.plus(Work(weights.sum::<i64>().unsigned_abs()));
+    let (_, work) = store.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(1)));
+    assert!(work <= weight && weight < work.times(2), "{work:?} {weight:?}");
+}
+
+#[test]
+fn lease_holds_a_thousand_kubernetes_events() {
+    let mut store = Shared::without_quota();
+    assert!(store.prepare(&grant(1)));
+    for number in 0..1_000 {
+        assert!(store.prepare(&attach(format!("t/{number:.<98}").as_bytes(), 2_000, 1)));
+    }
+}
+
+/// The weight of a lease may exceed the cap of an operation.
 #[test]
 fn cap_does_not_stop_the_expiry_of_a_lease() {
     let mut store = Solo::new();
@@ -274,7 +293,7 @@ fn transaction_cannot_overfill_a_lease() {
     let mut store = Shared::without_quota();
     assert!(store.prepare(&grant(1)));
     let attach_some = |round: u8| {
-        let keys = (0..128).map(|number| [&[b't', b'/', round, number][..], &[0; 996]].concat());
+        let keys = (0..50).map(|number| [&[b't', b'/', round, number][..], &[0; 996]].concat());
         let put = |key: Vec<u8>| Put {
             key: key.into(),
             value: Some("".into()),
