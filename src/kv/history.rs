@@ -145,7 +145,7 @@ pub(super) fn awaited_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec
     must_wait.then(|| vec![changes_of(revision)])
 }
 
-/// Maximum changes that a watch returns or skips at once, except for those of a single revision.
+/// Maximum changes that an answer to a watch covers from its first event on, except for those of a single revision.
 const MAX_EVENTS: usize = 1_000;
 
 /// The changes after a revision that are in the history: revision, key and replaced record.
@@ -154,12 +154,51 @@ fn changes_after<'v, 'a>(
     after: u64,
     end: u64,
 ) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
-    let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
-    let range = KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]));
-    view.range(&range).map(|(key, before)| {
+    view.range(&changes_range(after, end)).map(|(key, before)| {
         let (place, key) = key[1..].split_at_checked(12).unwrap_or((&[0; 12], &[]));
         (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, before)
     })
+}
+
+fn changes_range(after: u64, end: u64) -> KeyRange {
+    let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
+    KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]))
+}
+
+/// The changes that a watch must examine: those from the first revision on that changes its keys.
+fn changes_for<'v, 'a>(
+    view: &'v Snapshot<'a>,
+    watch: &Watch,
+) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
+    let end = end_of(watch);
+    changes_after(view, first_match(view, watch).map_or(end, |first| first - 1), end)
+}
+
+/// The first revision after the known one that changes a watched key. If that is beyond the watch's end, may be none.
+///
+/// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
+/// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch (RD-8).
+fn first_match(view: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
+    let Watch { keys, after, .. } = watch;
+    let (oldest, _) = view.range(&changes_range(*after, end_of(watch))).next()?;
+    let since = view.written_at(oldest)?;
+    let written = |region| view.range_since(&region_range(region, keys), since);
+    let records = [PRESENT, DELETED].into_iter().flat_map(written).map(record_of);
+    let mut own = records.flat_map(|(key, record)| {
+        let previous =
+            move |record: &Record<'_>| view.get(&change_key(record, key)).map(Record::of);
+        let chain = std::iter::successors(Some(record), previous);
+        chain.map(|record| record.modified).take_while(|revision| revision > after)
+    });
+    let mut lowest = None;
+    for (revision, key, _) in changes_after(view, *after, end_of(watch)) {
+        if keys.contains(key) {
+            return Some(revision);
+        }
+        let Some(found) = own.next() else { return lowest };
+        lowest = Some(found.min(lowest.unwrap_or(found)));
+    }
+    None
 }
 
 /// The last revision that an answer to a watch can cover.
@@ -207,11 +246,9 @@ pub(super) fn awaited(view: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange
         return None;
     }
     let mut unknown = Unknown::new(watch);
-    let has_answer = (1..).zip(changes_after(view, watch.after, end_of(watch))).any(
-        |(scanned, (revision, key, _))| {
-            scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
-        },
-    );
+    let has_answer = (1..).zip(changes_for(view, watch)).any(|(scanned, (revision, key, _))| {
+        scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
+    });
     (!has_answer).then(|| vec![present_range(&watch.keys), KeyRange::single(&[MARKS])])
 }
 
@@ -224,7 +261,7 @@ pub(super) fn events(view: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, Kv
     }
     let (mut last, mut scanned, mut unknown) = (watch.after, 0, Unknown::new(watch));
     let (mut found, mut found_bytes, mut is_cut) = (Vec::new(), 0, false);
-    for (revision, key, before) in changes_after(view, watch.after, end_of(watch)) {
+    for (revision, key, before) in changes_for(view, watch) {
         let is_enough = watch.until == 0 && !found.is_empty() || scanned >= MAX_EVENTS;
         if is_enough && revision != last {
             is_cut = true;

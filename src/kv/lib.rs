@@ -222,6 +222,8 @@ fn apply(
             })
         }
     };
+    // A rollback would restore old changes as written by this batch, and watches rely on their original batch.
+    data.lift_cap();
     // Others may have made these changes. So this client does not pay for their removal.
     data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, bytes));
     history::save(data, &before, &summary);

@@ -6,7 +6,7 @@
 
 use super::namespace::{DATA, key_in};
 use super::timers::{self, Timer};
-use super::tree::{Entries, KeyRange, Tree, Walk};
+use super::tree::{Entries, Entry, KeyRange, Tree, Walk};
 use super::work::{self, CAP, FETCH, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::types::{ClientId, Seq, Span};
 use quorate_core::wire::{self, Blob};
@@ -92,6 +92,15 @@ impl<'a> Snapshot<'a> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value<'a>> {
+        self.entry(key).map(|entry| self.counted(&entry.value))
+    }
+
+    /// The batch that last wrote a key, or restored it in a rollback.
+    pub fn written_at(&self, key: &[u8]) -> Option<Seq> {
+        self.entry(key).map(|entry| entry.changed)
+    }
+
+    fn entry(&self, key: &[u8]) -> Option<&'a Entry> {
         let (key, mut walk) = (data_key(key), Walk::default());
         let found = self.tree.get_counting(&key, &mut walk);
         self.count(READ.plus(KEY_BYTE.times(key.len() as u64)).plus(work::of_reading(walk)));
@@ -99,7 +108,7 @@ impl<'a> Snapshot<'a> {
             Some(entry) => self.note(|| entry.changed),
             None => self.note(|| self.tree.last_change(&KeyRange::single(&key))),
         }
-        found.map(|entry| self.counted(&entry.value))
+        found
     }
 
     /// The keys and values of a range in order. Only those taken from the iterator count as read.
@@ -107,10 +116,23 @@ impl<'a> Snapshot<'a> {
         &'v self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> + use<'v, 'a> {
+        self.range_since(range, Seq::GENESIS)
+    }
+
+    /// Like [`Snapshot::range`], but only the keys that were written in this batch or later. It skips unchanged
+    /// subtrees without visiting their keys.
+    pub fn range_since<'v>(
+        &'v self,
+        range: &KeyRange,
+        seq: Seq,
+    ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> + use<'v, 'a> {
         let bounds = range.from.len() + range.until.as_ref().map_or(0, |until| until.len());
         self.count(READ.plus(KEY_BYTE.times(bounds as u64)));
         let range = data_range(range);
-        let entries = self.tree.range(&range);
+        let mut entries = self.tree.range(&range);
+        if let Some(before) = seq.0.checked_sub(1) {
+            entries = entries.changed_after(Seq(before));
+        }
         Reading { view: self, entries, range, progress: Progress::Nothing }
     }
 

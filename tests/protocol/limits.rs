@@ -188,7 +188,7 @@ fn client_pays_for_long_search_of_history_that_finds_a_change() {
     world.submit(&world.request(0, 1, 0, &puts), R0);
     world.deliver_all();
     let mut searches_after = |after| {
-        let keys = KeyRange::single(format!("{:0>99}", 249).as_bytes());
+        let keys = KeyRange::between(format!("{:0>99}", 125).as_bytes(), b"1");
         let watch = KvOperation::Watch(Watch { keys, after, until: 0, skip: 0 });
         let read = ClientMessage::Read(RequestNumber(1), watch.to_bytes().into());
         let read = world.verifier.client(read).expect("a valid read");

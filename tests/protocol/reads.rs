@@ -346,7 +346,7 @@ fn read_at_future_revision_delays_no_other_read() {
     assert_eq!(answered(&read(&mut solo, &get("a"))), 1);
 }
 
-/// RD-8, LI-2: each byte of the watched key has a neighbour. Each examination of a watch searches their history.
+/// RD-8, LI-2: each byte of the watched key has a neighbour. So each examination of its watch is charged.
 #[test]
 fn watches_are_examined_only_when_their_keys_change() {
     let mut solo = Solo::new(1);
@@ -359,7 +359,8 @@ fn watches_are_examined_only_when_their_keys_change() {
     for watched in std::iter::repeat_n(key.as_str(), 200).chain(["a"]) {
         let watch =
             Watch { keys: KeyRange::single(watched.as_bytes()), after: 1, until: 0, skip: 0 };
-        assert_eq!(examined(&read(&mut solo, &KvOperation::Watch(watch).to_bytes())), 1);
+        let out = read(&mut solo, &KvOperation::Watch(watch).to_bytes());
+        assert_eq!(examined(&out), usize::from(watched == key));
     }
     let mut write = |number: u64, key: &str| {
         let request = solo.request(1, number, number - 1, &[&put(key, "1")]);
@@ -369,7 +370,7 @@ fn watches_are_examined_only_when_their_keys_change() {
         (examined(&out), answered(&out), in_first_step)
     };
     assert_eq!(write(1, &format!("{}j", &key[..249])), (0, 0, 0));
-    assert_eq!(write(2, "a"), (1, 1, 1));
+    assert_eq!(write(2, "a"), (0, 1, 1));
     let (examined, answered, in_first_step) = write(3, &key);
     assert!((examined, answered) == (200, 200) && in_first_step < 50, "{in_first_step}");
 }

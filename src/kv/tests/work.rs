@@ -118,7 +118,7 @@ fn counts_are_stable() {
         total = total.plus(store.run(TENANT, &operation).1);
         store.pass(MINUTE);
     }
-    assert_eq!((put, total), (Work(7_915), Work(4_808_413)));
+    assert_eq!((put, total), (Work(7_915), Work(4_869_090)));
 }
 
 #[test]
@@ -346,6 +346,40 @@ fn client_with_quota_cannot_erase_the_history_within_a_minute() {
         }
         assert_eq!(store.query(&get_at("other", revision)).items().len(), usize::from(is_kept));
     }
+}
+
+/// RD-8: a later change of the watched key must not change the answer.
+#[test]
+fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
+    let mut store = Shared::without_quota();
+    (0..500_u16).for_each(|key| {
+        _ = store.run(CLIENT, &KvOperation::put(format!("idle/{key}").as_bytes(), b""))
+    });
+    store.pass(MINUTE);
+    store.run(CLIENT, &KvOperation::put(b"idle/0", b""));
+    let after = store.summary().revision;
+    for key in 0..3_000_u16 {
+        store.run(CLIENT, &KvOperation::put(format!("idle{key}").as_bytes(), b""));
+        store.pass(MINUTE);
+    }
+    let through = store.summary().revision;
+    let watch = |after, until| {
+        KvOperation::Watch(Watch { keys: KeyRange::prefix(b"idle/"), after, until, skip: 0 })
+    };
+    let reader = store.state.reader();
+    let answer = reader.query(CLIENT, &watch(after, through).to_bytes());
+    let (awaited, work) = reader.awaits(CLIENT, &watch(through - 900, 0).to_bytes());
+    assert!(awaited.is_some() && work.max(answer.work) < Work(10_000), "{work:?} {answer:?}");
+
+    store.run(CLIENT, &KvOperation::delete(b"idle/7"));
+    let outcome = KvOutcome::Events { events: List::default(), through };
+    assert_eq!(KvResult::from_bytes(&answer.result), Ok(KvResult::Done { revision: 0, outcome }));
+    assert_eq!(store.query(&watch(after, through)).to_bytes(), answer.result);
+    let later = store.query(&watch(after, through + 1));
+    let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = later else {
+        panic!("{later:?}")
+    };
+    assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [through + 1]);
 }
 
 #[test]
