@@ -216,6 +216,9 @@ fn apply(
         operation => {
             let evaluated = evaluate(operation, &mut summary, context, &data.snapshot());
             evaluated.map(|(outcome, changes)| {
+                // New data ends up in the history, and a client without a quota may put it there (WK-2).
+                let growth = changes.bytes.get(&context.client).copied().unwrap_or(0);
+                data.count_history(growth.try_into().unwrap_or(0));
                 let written = history::write(data, &mut summary, &changes.records, &changes.bytes);
                 bytes = bytes.max(written);
                 outcome

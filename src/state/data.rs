@@ -308,7 +308,8 @@ impl<'a> Data<'a> {
         self.meter.lift_cap();
     }
 
-    /// Counts bytes that the operation adds to the service's history. Clients with a quota pay for them (WK-2).
+    /// Counts bytes that the operation adds to the service's history, now or when others delete its data. Clients
+    /// with a quota pay for them (WK-2).
     pub fn count_history(&self, bytes: u64) {
         self.meter.count_history(bytes);
     }

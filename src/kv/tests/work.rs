@@ -382,6 +382,23 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [through + 1]);
 }
 
+/// The tenant first fills its quota slowly. Then a consumer without a quota deletes all that it writes.
+#[test]
+fn client_with_quota_cannot_erase_the_history_through_a_consumer() {
+    let mut store = Shared::new(Some(16 << 20), 32 << 20);
+    write_large_values(&mut store, 15);
+    store.run(CLIENT, &KvOperation::put(b"other", b"1"));
+    let revision = store.summary().revision;
+    let all = Delete { keys: KeyRange::prefix(b"t/"), returns_previous: false };
+    for _ in 0..60 {
+        store.run(CLIENT, &KvOperation::Do(Action::Delete(all.clone())));
+        store.run(TENANT, &attach(b"t/job", MAX_VALUE_BYTES, 0));
+        store.pass(Span::seconds(1));
+    }
+    assert!(store.summary().history_bytes > 25 << 20, "{:?}", store.summary());
+    assert_eq!(store.query(&get_at("other", revision)).items().len(), 1);
+}
+
 #[test]
 fn client_with_quota_can_write_without_any_history() {
     assert!(Shared::new(Some(1 << 20), 0).prepare(&KvOperation::put(b"t/", b"")));
