@@ -11,7 +11,7 @@ fn main() -> std::process::ExitCode {
 
 /// Disables transparent huge pages, which mimalloc requests.
 ///
-/// Clearing them takes half of the processor time with large values, and they double the memory of
+/// Clearing them takes half of the CPU time with large values, and they double the memory of
 /// an empty store. Failure is harmless.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]

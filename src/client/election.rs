@@ -52,7 +52,7 @@ impl Election {
         Ok(None)
     }
 
-    /// Follows the leaders, beginning with the present one.
+    /// Follows the leaders, beginning with the current one.
     pub async fn observe(&self) -> Result<Leaders, Error> {
         let changes = self.client.watch(queue(&self.name).keys).await?;
         Ok(Leaders { election: self.clone(), changes, must_read: true, last: None })

@@ -282,7 +282,7 @@ impl Driver {
     }
 
     /// Notices if the clock of the deadlines stood still, as it does while the machine sleeps. The
-    /// members may have changed meanwhile, and the former ones may have turned faulty.
+    /// members may have changed meanwhile, and the previous ones may have turned faulty.
     fn notice_sleep(&mut self) {
         let offset = clock_offset(self.began);
         if offset.abs_diff(self.clock_offset) > MAX_CLOCK_DRIFT_MS {

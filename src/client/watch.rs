@@ -197,7 +197,7 @@ async fn ask(
     if !matches!(result, KvResult::Refused(ref refusal) if *refusal != KvRefusal::Future) {
         return Ok((until, Some(result)));
     }
-    // A replica that lags may not know the present rights yet, and a faulty one could say the same.
+    // A replica that lags may not know the current rights yet, and a faulty one could say the same.
     let ordered = client.client().submit_one(question).await?;
     Ok((until, Some(decoded(&ordered.result)?)))
 }

@@ -177,7 +177,7 @@ impl ClusterFile {
         entries.map(|(name, text)| (name.to_owned(), value(text))).collect()
     }
 
-    /// Changes some of the present parameters. Each change has the form `name=value`.
+    /// Changes some of the current parameters. Each change has the form `name=value`.
     pub fn changed_parameters(
         &self,
         present: &Parameters,

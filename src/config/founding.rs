@@ -205,7 +205,7 @@ pub fn assemble(
     Ok((path, file))
 }
 
-/// The rules that both [`assemble`] and [`join`] check: a party does not trust whoever ran the former.
+/// The rules that both [`assemble`] and [`join`] check: a party does not trust whoever ran [`assemble`].
 fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {
     cluster.parse::<Name>()?;
     let (mut names, mut addresses, mut keys) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());

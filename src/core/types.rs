@@ -304,7 +304,7 @@ impl Latency {
         self.0 = Span((self.average().0 * 3 + sample.0) / 4);
     }
 
-    /// The present estimate.
+    /// The current estimate.
     pub fn average(self) -> Span {
         self.0
     }

@@ -217,7 +217,7 @@ impl Gateway {
         }
     }
 
-    /// The present leader of an election: the key under its name that was created first.
+    /// The current leader of an election: the key under its name that was created first.
     async fn leader_of(&self, name: &[u8]) -> Result<(u64, Option<Item>), Error> {
         let (first, mut revision) = (Range { limit: 1, ..queue(name) }, 0);
         // Other keys may have the same beginning.
@@ -258,7 +258,7 @@ impl Lock for Gateway {
         let lock::LockRequest { name, lease } = request.into_inner();
         let lease = self.lease_or_new(lease).await?;
         let (key, created) = self.lead(name, lease, Bytes::new()).await?;
-        // A read at this revision shows what the former holder has written.
+        // A read at this revision shows what the previous holder has written.
         let revision = self.0.revisions.latest().await.unwrap_or(created);
         Ok(Response::new(lock::LockResponse { header: self.header(revision), key: key.into() }))
     }

@@ -51,12 +51,12 @@ impl Marks {
     }
 }
 
-/// The key of the state's tree for a present key. Proofs show its entry.
+/// The key of the state's tree for a current key. Proofs show its entry.
 pub fn entry_key(key: &[u8]) -> Vec<u8> {
     data_key(&key_in(PRESENT, &[key]))
 }
 
-/// The entries of the present keys in a range.
+/// The entries of the current keys in a range.
 pub(super) fn present_range(keys: &KeyRange) -> KeyRange {
     region_range(PRESENT, keys)
 }
@@ -71,7 +71,7 @@ fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
     key_in(CHANGES, &[&record.modified.to_be_bytes(), &record.index.to_be_bytes(), key])
 }
 
-/// The present record of a key.
+/// The current record of a key.
 pub(super) fn latest<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
     view.get(&key_in(PRESENT, &[key])).map(Record::of)
 }
@@ -81,7 +81,7 @@ fn deleted<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
     view.get(&key_in(DELETED, &[key])).map(Record::of)
 }
 
-/// The present records of a range, in the order of their keys.
+/// The current records of a range, in the order of their keys.
 pub(super) fn latest_in<'v, 'a>(
     view: &'v Snapshot<'a>,
     keys: &KeyRange,
@@ -330,7 +330,7 @@ fn data_bytes(key: &[u8], value_bytes: usize) -> u64 {
     ENTRY_BYTES + (key.len() + value_bytes) as u64
 }
 
-/// The bytes that a present key takes. A lease has another entry for it.
+/// The bytes that a current key takes. A lease has another entry for it.
 pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> i64 {
     let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, 0) };
     (data_bytes(key, record.value.len()) + of_lease).cast_signed()
@@ -377,7 +377,7 @@ pub(super) fn write(
     written
 }
 
-/// Deletes present keys in the next revision, without looking them up first. Returns the bytes of the new records.
+/// Deletes current keys in the next revision, without looking them up first. Returns the bytes of the new records.
 pub(super) fn delete_all(
     data: &mut Data<'_>,
     summary: &mut Summary,

@@ -178,9 +178,9 @@ pub enum Field {
 pub struct Put {
     /// The key.
     pub key: Blob,
-    /// The new value; none to keep the present one.
+    /// The new value; none to keep the current one.
     pub value: Option<Blob>,
-    /// The lease with which the key ends: 0 for no lease, none to keep the present one.
+    /// The lease with which the key ends: 0 for no lease, none to keep the current one.
     pub lease: Option<u64>,
     /// Whether to return the previous item.
     pub returns_previous: bool,
@@ -213,7 +213,7 @@ pub struct Compare {
     pub keys: KeyRange,
     /// The expected field.
     pub target: Target,
-    /// How the present field relates to the expected one.
+    /// How the current field relates to the expected one.
     pub relation: Relation,
 }
 
@@ -239,9 +239,9 @@ pub enum Relation {
     Equal,
     /// They differ.
     NotEqual,
-    /// The present one is greater.
+    /// The current one is greater.
     Greater,
-    /// The present one is less.
+    /// The current one is less.
     Less,
 }
 
@@ -330,7 +330,7 @@ pub enum KvOutcome {
     Size {
         /// The lowest revision that can be read; 0 if no history was deleted.
         first: u64,
-        /// The bytes of all present keys.
+        /// The bytes of all current keys.
         data_bytes: u64,
         /// The bytes of the history.
         history_bytes: u64,

@@ -17,7 +17,7 @@ pub struct Summary {
     pub revision: u64,
     /// The lowest revision that can be read; 0 if no history was deleted.
     pub first: u64,
-    /// The bytes of all present keys.
+    /// The bytes of all current keys.
     pub data_bytes: u64,
     /// The bytes of the history.
     pub history_bytes: u64,

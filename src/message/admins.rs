@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// Maximum administrators of a cluster.
 pub const MAX_ADMINS: usize = 16;
 
-/// Maximum signatures of administrators in a request: of all present and of all new ones.
+/// Maximum signatures of administrators in a request: of all current and of all new ones.
 pub(super) const MAX_COMMAND_SIGNATURES: usize = 2 * MAX_ADMINS;
 
 /// The administrators, who sign commands (EP-18).

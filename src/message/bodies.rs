@@ -104,12 +104,12 @@ pub struct NextKey {
     pub replica: ReplicaId,
     /// Its permanent key, which signs the announcement.
     pub identity: PublicKey,
-    /// The key that the state lists for the next epoch at present. So no earlier announcement can
+    /// The key that the state lists for the next epoch now. So no earlier announcement can
     /// replace a later one.
     pub replaces: PublicKey,
     /// The new key.
     pub key: PublicKey,
-    /// Whether the replica lost its disk, and with it the present key, or is new. That ends the epoch
+    /// Whether the replica lost its disk, and with it the current key, or is new. That ends the epoch
     /// (EP-5).
     pub disk_was_lost: bool,
 }

@@ -95,7 +95,7 @@ pub struct NextMember {
     pub has_announced: bool,
 }
 
-/// The present configuration, and the changes for the next one.
+/// The current configuration, and the changes for the next one.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Overview {
     /// The configuration of this epoch.
@@ -148,7 +148,7 @@ pub enum CommandRefusal {
          'member remove {0}' cancels its admission"
     )]
     InUse(ReplicaId),
-    /// The permanent key is invalid, or belongs to a present or former member.
+    /// The permanent key is invalid, or belongs to a current or previous member.
     #[error(
         "the TLS key of replica {0} is invalid or was used before: 'member new' creates another one"
     )]

@@ -95,7 +95,7 @@ struct ClientKey {
     until: Option<Timestamp>,
 }
 
-/// The replicas that may connect at present, and the rules for connections.
+/// The replicas that may connect now, and the rules for connections.
 #[derive(Debug)]
 struct Replicas {
     listed: BTreeMap<ReplicaId, Listed>,
@@ -308,7 +308,7 @@ impl Directory {
         &self.name
     }
 
-    /// The protocol version that the cluster uses at present.
+    /// The protocol version that the cluster uses now.
     pub fn protocol_version(&self) -> u16 {
         self.replicas.read().protocol_version
     }

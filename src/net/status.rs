@@ -175,12 +175,12 @@ pub struct ClientsStatus {
 pub struct ChangeStatus {
     /// Replicas that may join and have not done so.
     pub may_join: Vec<u16>,
-    /// Whether the present epoch ends soon.
+    /// Whether the current epoch ends soon.
     pub is_ending: bool,
     /// Members that have not announced a key for the next epoch yet. It waits about two minutes
     /// for them.
     pub missing_keys: Vec<u16>,
-    /// The last sequence number of the present epoch, once it is known.
+    /// The last sequence number of the current epoch, once it is known.
     pub end: Option<u64>,
 }
 

@@ -1,11 +1,11 @@
-//! Processor-time budgets: how much work each replica and client may cause at this node (LI-2).
+//! CPU-time budgets: how much work each replica and client may cause at this node (LI-2).
 //!
 //! A sender is charged for its messages and for the answers that it asks for. Short work runs on
 //! the event loop's thread; its cost is estimated beforehand, from the bytes and signatures of the
 //! message. Long work runs on other threads, one piece at a time for each sender, and its cost is
 //! measured.
 //!
-//! Each sender regains a fixed share of one processor. Its reserve covers the most work that a
+//! Each sender regains a fixed share of one core. Its reserve covers the most work that a
 //! correct sender may cause at once ([`Reserves`]). A sender that is over its budget must wait,
 //! before its next message is handled or its next answer is made.
 //!
@@ -32,23 +32,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-/// A replica may use one fourth of a processor. The requests that it relays have the share of a client.
+/// A replica may use one fourth of a core. The requests that it relays have the share of a client.
 const REPLICA_SHARE: u64 = 4;
 
-/// Extra processor time for one sender, each time the event loop becomes idle.
+/// Extra CPU time for one sender, each time the event loop becomes idle.
 const IDLE_GRANT: Span = Span::microseconds(500);
 
-/// Processor time charged for a bad signature, after the sender's reserve is used up.
+/// CPU time charged for a bad signature, after the sender's reserve is used up.
 const PENALTY: Span = Span::seconds(2);
 
 /// Wait from which on a client pays for no further forwarded requests. A faulty primary can have the requests of
 /// a correct client forwarded again and again.
 const MAX_FORWARDING_DEBT: Duration = Duration::from_secs(1);
 
-/// Estimated cost of a message, in microseconds of processor time.
+/// Estimated cost of a message, in microseconds of CPU time.
 const MICROSECONDS_PER_MESSAGE: u64 = 5;
 
-/// Estimated cost of checking a signature, in microseconds of processor time.
+/// Estimated cost of checking a signature, in microseconds of CPU time.
 const MICROSECONDS_PER_SIGNATURE: u64 = 30;
 
 /// Bytes handled or sent in a microsecond.
@@ -77,7 +77,7 @@ pub(super) fn cost_of_signatures(count: usize) -> Span {
     Span(MICROSECONDS_PER_SIGNATURE.saturating_mul(count as u64))
 }
 
-/// The most work that a correct sender may cause at once, in processor time.
+/// The most work that a correct sender may cause at once, in CPU time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Reserves {
     replica: Span,
@@ -169,7 +169,7 @@ impl Budgets {
         }
     }
 
-    /// Runs some work on this thread, and charges a sender for the processor time.
+    /// Runs some work on this thread, and charges a sender for the CPU time.
     pub(super) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
         let (done, time) = measure(work);
         self.charge(source, time);
@@ -254,7 +254,7 @@ impl Budgets {
     }
 }
 
-/// Microseconds in which a sender regains one microsecond of processor time.
+/// Microseconds in which a sender regains one microsecond of CPU time.
 fn regain_factor(source: Source) -> u64 {
     match source {
         Source::Peer(_) => REPLICA_SHARE,
@@ -263,13 +263,13 @@ fn regain_factor(source: Source) -> u64 {
     }
 }
 
-/// Runs some work on this thread, and returns its result with its processor time.
+/// Runs some work on this thread, and returns its result with its CPU time.
 pub(super) fn measure<T>(work: impl FnOnce() -> T) -> (T, Span) {
     let before = processor_time();
     (work(), processor_time().minus(before))
 }
 
-/// Processor time used by this thread. It does not include pauses, nor the time of other processes.
+/// CPU time used by this thread. It does not include pauses, nor the time of other processes.
 fn processor_time() -> Span {
     let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
     Span::from(used)

@@ -42,7 +42,7 @@ const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Minimum time between two updates of the published status.
 const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
 
-/// Processor time that a client pays for each operation beyond twice its window (LI-6). Every replica must
+/// CPU time that a client pays for each operation beyond twice its window (LI-6). Every replica must
 /// execute or refuse the operation.
 const EXCESS_OPERATION_COST: Span = Span::microseconds(16);
 
@@ -441,7 +441,7 @@ impl EventLoop {
             self.budgets.charge(Source::Client(*client), EXCESS_OPERATION_COST.times(*operations));
         }
         if matches!(notice, Notice::TransferDone(_)) {
-            // After a divergence, the former state may have had other clients.
+            // After a divergence, the previous state may have had other clients.
             self.followed_clients = None;
         }
     }

@@ -23,10 +23,10 @@ pub(super) const MAX_BYTES: usize = 16 << 20;
 /// Maximum waiting bytes of all clients together.
 pub(super) const MAX_CLIENTS_BYTES: usize = 64 << 20;
 
-/// Maximum work for one source in one step, in processor time.
+/// Maximum work for one source in one step, in CPU time.
 const MAX_WORK_PER_SOURCE: Span = Span::milliseconds(2);
 
-/// Maximum work in one step, in processor time.
+/// Maximum work in one step, in CPU time.
 const MAX_WORK: Span = Span::milliseconds(16);
 
 /// Client messages taken in each round, in which every peer has one message taken.
@@ -73,7 +73,7 @@ impl From<Party> for Source {
 pub(super) struct Weight {
     /// Size of its frame.
     pub(super) bytes: usize,
-    /// Processor time that the event loop needs for it.
+    /// CPU time that the event loop needs for it.
     pub(super) work: Span,
 }
 

@@ -97,7 +97,7 @@ fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {
     (change.is_ending || !change.may_join.is_empty()).then_some(change)
 }
 
-/// All evidence that a replica holds. It is of the present epoch.
+/// All evidence that a replica holds. It is of the current epoch.
 pub(super) fn evidence_of(replica: &Replica) -> Vec<EvidenceRecord> {
     let record = |evidence: &Verified<Evidence>| {
         let evidence = Evidence::clone(evidence);
@@ -124,7 +124,7 @@ fn participation_of(replica: &Replica) -> status::Participation {
     }
 }
 
-/// The epoch proofs from epoch 0 to the present one.
+/// The epoch proofs from epoch 0 to the current one.
 fn epoch_proofs_of(replica: &Replica) -> List<EpochProof> {
     replica.epoch_proofs().iter().map(|epoch_proof| EpochProof::clone(epoch_proof)).collect()
 }

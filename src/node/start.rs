@@ -33,7 +33,7 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// Maximum processors with which the node's own thread serves its connections. Another thread would
+/// Maximum cores with which the node's own thread serves its connections. Another thread would
 /// only compete with it.
 const FEW_PROCESSORS: usize = 2;
 

@@ -112,7 +112,7 @@ pub struct Replica {
     id: ReplicaId,
     epoch: Arc<ActiveEpoch>,
     committee: Committee,
-    /// The epoch proofs from the first epoch to the present one.
+    /// The epoch proofs from the first epoch to the current one.
     epoch_proofs: Vec<Arc<EpochProof>>,
     settings: Settings,
     participation: Participation,

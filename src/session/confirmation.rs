@@ -1,4 +1,4 @@
-//! The confirmation of the present members (EP-14, EP-19).
+//! The confirmation of the current members (EP-14, EP-19).
 //!
 //! Replicas that left the cluster may have become faulty since then. So a session counts answers only
 //! if a quorum of the latest members that it knows has confirmed its epoch within the last minute.
@@ -21,7 +21,7 @@ pub(super) struct Confirmation {
     /// Whether members can change at all. They cannot without administrators.
     is_needed: bool,
     nonce: Nonce,
-    /// When the session first sent the present nonce.
+    /// When the session first sent the current nonce.
     asked: Option<Instant>,
     retry_at: Instant,
     retry_interval: Span,
@@ -82,7 +82,7 @@ impl Confirmation {
         out.send(Recipient::All, ClientMessage::Confirm(self.nonce));
     }
 
-    /// Requires that a member has not confirmed the present question. To check a signature takes long.
+    /// Requires that a member has not confirmed the current question. To check a signature takes long.
     pub(super) fn require_open(&self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
         self.asked.filter(|_| nonce == self.nonce).ok_or(Reject::WrongNonce)?;
         if self.confirmed.contains(&from) { Err(Reject::Duplicate) } else { Ok(()) }

@@ -52,7 +52,7 @@ impl ClientKeys {
 pub struct ClientRecord {
     /// Its name, which no other client has.
     pub name: Blob,
-    /// Its present keys, and perhaps the former ones.
+    /// Its current keys, and perhaps the previous ones.
     pub keys: List<ClientKeys>,
     /// What it may do.
     pub rights: Rights,
@@ -101,7 +101,7 @@ impl ClientRecord {
 pub enum ClientChange {
     /// Adds a client. Its number is the lowest that no client ever had.
     Add(ClientRecord),
-    /// Replaces the keys of a client. The former ones remain valid for this time.
+    /// Replaces the keys of a client. The previous ones remain valid for this time.
     ReplaceKeys(ClientId, PublicKey, PublicKey, Span),
     /// Replaces the rights of a client.
     SetRights(ClientId, Rights),
@@ -178,7 +178,7 @@ const QUESTION: &[u8; 16] = b"quorate1 clients";
 /// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put (WK-2).
 const ENOUGH_BYTES: usize = 8 << 10;
 
-/// Maximum keys of a client: the present ones, and former ones that are still valid.
+/// Maximum keys of a client: the current ones, and previous ones that are still valid.
 const MAX_KEYS: usize = 4;
 
 /// Encodes the question for the clients from a number on. Any client may ask.

@@ -60,7 +60,7 @@ pub struct Context {
 /// How much data a service may store. It refuses operations that would need more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Maximum bytes of present data.
+    /// Maximum bytes of current data.
     pub data: u64,
     /// Bytes of earlier versions of the data, above which the oldest are deleted.
     pub history: u64,

@@ -256,7 +256,7 @@ impl Log {
         old_segments.extend(leftover.into_keys().map(|number| (number, Seq::GENESIS)));
         (log.old_segments, log.compacted) = (old_segments, compacted);
         log.remove_before(manifest.first)?;
-        // A crash may have come before the removal of a former epoch's segments.
+        // A crash may have come before the removal of a previous epoch's segments.
         log.must_erase = erases;
         log.remove_old_segments()?;
         log.must_erase = false;
@@ -313,7 +313,7 @@ impl Log {
         Ok(())
     }
 
-    /// Puts the next entry at the beginning of a new segment. So the former ones can be deleted.
+    /// Puts the next entry at the beginning of a new segment. So the previous ones can be deleted.
     fn begin_segment(&mut self) {
         if self.buffer.len() > HEAD_BYTES {
             let full = std::mem::replace(&mut self.buffer, vec![0; HEAD_BYTES]);
@@ -402,7 +402,7 @@ impl Log {
             self.start_segment(bytes)?;
         }
         if self.segment_start == Some(0) {
-            // Nothing in the former segments is needed once this frame is durable.
+            // Nothing in the previous segments is needed once this frame is durable.
             self.old_segments.values_mut().for_each(|highest| *highest = Seq::GENESIS);
         }
         let unsealed_bytes = self.buffer.len();

@@ -175,7 +175,7 @@ impl Queue {
 
 /// Pauses during the writing of a state.
 ///
-/// All replicas take checkpoints at the same numbers, so at the same time. If they share processors
+/// All replicas take checkpoints at the same numbers, so at the same time. If they share cores
 /// and write without pauses, the next batches wait on all of them. The pauses do not relieve the
 /// disk: most data goes there at the commit.
 struct Throttle<'a> {

@@ -44,7 +44,7 @@ impl Shared {
         matches!(result, KvResult::Done { .. })
     }
 
-    /// Gives each nibble of a key a branch, among the present keys and among the deleted ones.
+    /// Gives each nibble of a key a branch, among the current keys and among the deleted ones.
     fn deepen(&mut self, key: &[u8]) {
         for (at, flip) in (3..key.len()).flat_map(|at| [(at, 0x80), (at, 0x08)]) {
             let neighbour = |last| [&key[..at], &[key[at] ^ flip, last]].concat();

@@ -313,7 +313,7 @@ impl Replica {
         }
     }
 
-    /// Whether this replica has left, and a quorum of the present members has the state.
+    /// Whether this replica has left, and a quorum of the current members has the state.
     pub fn is_removed(&self) -> bool {
         let identity = self.voting_keys.identity();
         let mut former = self.epoch.former_members().iter();
@@ -369,7 +369,7 @@ impl Replica {
         Err(Reject::OtherEpoch)
     }
 
-    /// Confirms to a client that this replica is a member of the present epoch (EP-14).
+    /// Confirms to a client that this replica is a member of the current epoch (EP-14).
     pub(crate) fn on_confirm(&mut self, from: ClientProcess, nonce: Nonce) -> Result<(), Reject> {
         if !self.may_vote() || self.has_executed_epoch() {
             return Err(Reject::NotReady);
@@ -405,7 +405,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the epoch proofs from epoch 0 to the present one.
+    /// Returns the epoch proofs from epoch 0 to the current one.
     pub fn epoch_proofs(&self) -> &[Arc<EpochProof>] {
         &self.epoch_proofs
     }

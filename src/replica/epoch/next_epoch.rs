@@ -98,9 +98,9 @@ pub struct NextEpoch {
     admins: Admins,
     /// The digest of the last executed command.
     last_command: Digest,
-    /// The time of the first change that ends the present epoch.
+    /// The time of the first change that ends the current epoch.
     ends_since: Option<Timestamp>,
-    /// The last number of the present epoch, once it is known.
+    /// The last number of the current epoch, once it is known.
     end: Option<Seq>,
 }
 
@@ -122,12 +122,12 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the last number of the present epoch, once it is known.
+    /// Returns the last number of the current epoch, once it is known.
     pub fn end(&self) -> Option<Seq> {
         self.end
     }
 
-    /// Whether a change ends the present epoch.
+    /// Whether a change ends the current epoch.
     pub fn is_ending(&self) -> bool {
         self.ends_since.is_some()
     }
@@ -408,9 +408,9 @@ impl NextEpoch {
         Committee::of(self.members.iter().map(|planned| planned.member.id))
     }
 
-    /// Checks whether the next epoch may follow the present one.
+    /// Checks whether the next epoch may follow the current one.
     ///
-    /// A quorum of the present members certifies the last state. At most `f` of them may leave: so one
+    /// A quorum of the current members certifies the last state. At most `f` of them may leave: so one
     /// that is correct stays and has the state. And the next epoch still has a quorum without the
     /// members that are new, lost their disk or moved to another address.
     fn check(&self, current: &Configuration) -> Result<(), CommandRefusal> {
@@ -446,7 +446,7 @@ impl NextEpoch {
 
     /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
     ///
-    /// It waits a while for the keys of all members. A member without a new key keeps its present one
+    /// It waits a while for the keys of all members. A member without a new key keeps its current one
     /// in the next epoch, so it could still sign in this one. Without a quorum of new keys, too few members
     /// may be running to begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
@@ -461,7 +461,7 @@ impl NextEpoch {
         }
     }
 
-    /// Begins the next epoch if the present one ends at this number. Returns its configuration.
+    /// Begins the next epoch if the current one ends at this number. Returns its configuration.
     pub(crate) fn begin(&mut self, at: Seq, current: &Configuration) -> Option<Configuration> {
         self.end.take_if(|end| *end == at)?;
         self.ends_since = None;

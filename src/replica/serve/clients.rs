@@ -166,7 +166,7 @@ impl Replica {
     ) -> Result<(), Reject> {
         let state = self.executor.state();
         let (certificate, epoch) = self.stable_proof();
-        // A proof shows parts of other keys, too. The present rights count, not those at the checkpoint.
+        // A proof shows parts of other keys, too. The current rights count, not those at the checkpoint.
         let all = Touched::read(KeyRange::all());
         let may_read = state.client(from.client).is_some_and(|client| client.rights.allow(&all));
         let certificate =

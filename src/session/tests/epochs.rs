@@ -120,7 +120,7 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(Reject::BadSignature)));
 }
 
-/// CL-13: the members of the former epoch may all be behind.
+/// CL-13: the members of the previous epoch may all be behind.
 #[test]
 fn refusals_of_two_epochs_do_not_count_together() {
     let mut client = TestClient::new();

@@ -22,14 +22,14 @@ pub(super) struct EpochFacts {
 #[derive(Default)]
 pub(super) struct Epochs {
     pub(super) known: BTreeMap<Epoch, EpochFacts>,
-    /// Present epoch of each replica.
+    /// Current epoch of each replica.
     present: BTreeMap<ReplicaId, Epoch>,
     /// Latest epoch in which each replica sent a vote.
     voted_in: BTreeMap<ReplicaId, Epoch>,
 }
 
 impl Checker {
-    /// Returns the present epoch of a replica.
+    /// Returns the current epoch of a replica.
     pub(super) fn epoch_of(&self, id: ReplicaId) -> Epoch {
         self.epochs.present.get(&id).copied().unwrap_or_default()
     }
@@ -103,7 +103,7 @@ impl Checker {
         }
     }
 
-    /// Checks that a new log has only the present voting secret and the next one (EP-2).
+    /// Checks that a new log has only the current voting secret and the next one (EP-2).
     pub fn check_erased_secrets(&mut self, id: ReplicaId, head: &[Record]) {
         if head.iter().filter(|record| matches!(record, Record::VotingSecret(_))).count() > 2 {
             self.fail(Invariant::Honesty, format!("{id:?} keeps the secret of a former epoch"));
@@ -157,7 +157,7 @@ impl Checker {
         }
     }
 
-    /// Checks that a vote belongs to the present epoch of its replica, and to a number of that epoch.
+    /// Checks that a vote belongs to the current epoch of its replica, and to a number of that epoch.
     pub(super) fn check_epoch_of_vote(&mut self, vote: &Vote, present: Epoch) {
         let start = self.start_of(vote.epoch);
         // The members sign the first checkpoint again (EP-7).

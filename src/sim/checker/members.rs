@@ -76,9 +76,9 @@ pub struct Members {
     first_clients: Clients,
     clients: Clients,
     last_command: Digest,
-    /// Agreed time of the first change that ends the present epoch.
+    /// Agreed time of the first change that ends the current epoch.
     changed_at: Option<u64>,
-    /// Last number of the present epoch, once it is known.
+    /// Last number of the current epoch, once it is known.
     end: Option<u64>,
 }
 
@@ -279,7 +279,7 @@ impl Members {
         self.clients.refusal(client, operation, time)
     }
 
-    /// Returns the configuration of the present epoch.
+    /// Returns the configuration of the current epoch.
     pub fn present(&self) -> &Configuration {
         &self.epochs[self.epochs.len() - 1]
     }
@@ -289,12 +289,12 @@ impl Members {
         usize::try_from(epoch.0).ok().and_then(|index| self.epochs.get(index))
     }
 
-    /// Returns the last number of the present epoch, if it is known.
+    /// Returns the last number of the current epoch, if it is known.
     pub fn end(&self) -> Option<u64> {
         self.end
     }
 
-    /// Returns the present epoch and the members without a key for the next, if its end waits for them.
+    /// Returns the current epoch and the members without a key for the next, if its end waits for them.
     pub fn missing_keys(&self) -> Option<(Epoch, Vec<ReplicaId>)> {
         self.changed_at.filter(|_| self.end.is_none())?;
         let missing = self.draft.members.iter().filter(|(_, member)| !member.has_announced);

@@ -144,7 +144,7 @@ struct Observation {
     held: quorate_replica::MemoryUsage,
     wall: Timestamp,
     instant: Instant,
-    /// Whether the replica votes. While it starts, it may hold more votes of former views.
+    /// Whether the replica votes. While it starts, it may hold more votes of previous views.
     may_vote: bool,
     /// Whether the replica takes part in its view, and has not complained about it.
     is_content: bool,
@@ -345,7 +345,7 @@ impl Checker {
         self.faulty.contains(&id) && self.repaired.get(&id).is_none_or(|since| epoch < *since)
     }
 
-    /// Whether the replica's disk may have lost data that the present epoch needs.
+    /// Whether the replica's disk may have lost data that the current epoch needs.
     fn may_lack_data(&self, id: ReplicaId) -> bool {
         self.exempted.get(&id) == Some(&None)
     }
@@ -439,7 +439,7 @@ impl Checker {
                     }
                 }
             }
-            // Notices before a new epoch are about the former one. The records are about the new one.
+            // Notices before a new epoch are about the previous one. The records are about the new one.
             for notice in effects.notices() {
                 match notice {
                     Notice::BeganEpoch(..) => self.record_epoch(id, replica),

@@ -82,7 +82,7 @@ impl Replay {
         }
     }
 
-    /// Returns the parameters of the present epoch.
+    /// Returns the parameters of the current epoch.
     fn limits(&self) -> &Parameters {
         &self.members.present().parameters
     }

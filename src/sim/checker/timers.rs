@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub(super) struct Measurements {
     executed: BTreeMap<ReplicaId, BTreeMap<u64, Instant>>,
     reports: Vec<(ReplicaId, TimerReport)>,
-    /// The total length of each replica's former outages, and the beginning of the present one.
+    /// The total length of each replica's previous outages, and the beginning of the current one.
     outages: BTreeMap<ReplicaId, (Span, Option<Instant>)>,
     /// The end of an outage that a replica may measure, because it only looks at its ticks.
     tolerance: Span,

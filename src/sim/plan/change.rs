@@ -35,7 +35,7 @@ pub enum ClientEdit {
     Add,
     /// Revokes the client, which goes on sending requests.
     Revoke,
-    /// Replaces its keys. It then signs with the new ones or the former ones, which expire.
+    /// Replaces its keys. It then signs with the new ones or the previous ones, which expire.
     ReplaceKeys,
     /// Allows it to read some keys and to write others. It may become a manager.
     Restrict,

@@ -16,7 +16,7 @@ fn run(options: Options) -> Report {
     report
 }
 
-/// Runs all of these, on several processors.
+/// Runs all of these, on several cores.
 fn run_all(all: Vec<Options>) {
     let next = AtomicUsize::new(0);
     let take = || all.get(next.fetch_add(1, Ordering::Relaxed));

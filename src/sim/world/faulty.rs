@@ -25,7 +25,7 @@ const MAX_MOVE: Span = Span::seconds(5);
 const OPERATIONS_AFTER_MOVE: u64 = 3;
 
 impl World {
-    /// Makes a replica byzantine. It knows its present voting key, and the latest messages that it
+    /// Makes a replica byzantine. It knows its current voting key, and the latest messages that it
     /// sent and received.
     pub(super) fn turn_byzantine(&mut self, host: Host, names: &[&'static str]) {
         let id = self.nodes[host].id;
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Records the epoch of a replica. In a new epoch, a correct replica is reliable again if it may
-    /// vote: it needs no data of former epochs.
+    /// vote: it needs no data of previous epochs.
     pub(super) fn follow_epoch(&mut self, host: Host) {
         self.follow_members(host);
         let node = &mut self.nodes[host];

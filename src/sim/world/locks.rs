@@ -143,7 +143,7 @@ impl World {
         self.plan.planned_faults().any(|fault| matches!(fault, Fault::ClockRate(_, 1_010..)))
     }
 
-    /// Checks that the former holder's time is over, and that the fencing token has risen.
+    /// Checks that the previous holder's time is over, and that the fencing token has risen.
     fn record_holder(&mut self, holder: Holder) {
         let Some(former) = self.holder.replace(holder) else { return };
         self.coverage.count_once("run a lock that changed its holder");

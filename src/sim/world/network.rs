@@ -308,7 +308,7 @@ impl World {
         }
     }
 
-    /// Delivers all earlier announcements of a replica's voting keys again, in the present epochs.
+    /// Delivers all earlier announcements of a replica's voting keys again, in the current epochs.
     pub(super) fn replay_keys(&mut self, id: ReplicaId) {
         let is_own = |message: &PeerMessage| match message {
             PeerMessage::NextKey(next) => next.body.replica == id,

@@ -71,7 +71,7 @@ pub(super) struct Node {
     pub(super) departed: BTreeSet<ReplicaId>,
     /// The epoch and the last command from which the contacts follow.
     pub(super) followed: Option<(Epoch, Digest)>,
-    /// Number of the current process. Tasks of former processes are ignored.
+    /// Number of the current process. Tasks of previous processes are ignored.
     pub(super) process: u64,
     /// Messages that wait for a sync.
     pub(super) unsynced: Vec<Unsynced>,

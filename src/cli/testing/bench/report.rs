@@ -41,7 +41,7 @@ pub(super) struct Run {
     replicas: Vec<Process>,
     /// The process that runs all clients.
     client_process: Process,
-    /// Processor time of all processes, in microseconds.
+    /// CPU time of all processes, in microseconds.
     cpu_us_per_operation: Option<f64>,
     /// Bytes sent by all replicas to each other and to clients, before encryption.
     sent_bytes_per_operation: Option<f64>,

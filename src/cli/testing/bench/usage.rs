@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Unit of processor time in `/proc` on current Linux systems.
+/// Unit of CPU time in `/proc` on current Linux systems.
 const TICK: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Usage {
-    /// Processor time in user and kernel mode.
+    /// CPU time in user and kernel mode.
     pub(super) cpu: Duration,
     /// Peak memory, in bytes.
     pub(super) peak_memory: u64,
