@@ -448,3 +448,20 @@ fn now_us() -> u64 {
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Scripts may safely repeat a write after `not_sent`, but not after `unknown_outcome`.
+    #[test]
+    fn write_that_may_have_executed_is_an_unknown_outcome() {
+        let errors = [
+            Error::Unknown { declined: None, missing: Default::default() },
+            Error::Closed,
+            Error::NotSent { missing: Default::default() },
+        ];
+        let names = errors.map(|error| Failure::from(error).name);
+        assert_eq!(names, ["unknown_outcome", "unknown_outcome", "not_sent"]);
+    }
+}
