@@ -14,8 +14,8 @@ use std::sync::Arc;
   quorate node --config demo/config/replica-0.toml
   quorate node --config demo/config/replica-0.toml --recover
 
-Exits with 0 when stopped or removed, with 4 if its data was lost or rolled back (restart it with
---recover), with 7 if the configuration, keys or data are unusable, and with 8 if a restart may help.")]
+Exits with 0 when stopped or removed, with 4 if its data was lost or rolled back (the message has the
+fix), with 7 if the configuration, keys or data are unusable, and with 8 if a restart may help.")]
 pub struct Run {
     #[command(flatten)]
     args: ServeArgs,

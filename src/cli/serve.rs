@@ -3,7 +3,7 @@
 use super::signals::Stops;
 use super::{Exit, Failure};
 use clap::Args;
-use quorate_node::internal::{Log, LogFormat, ReplicaConfig};
+use quorate_node::internal::{Log, LogFormat, ReplicaConfig, StorageError};
 use quorate_node::{NodeBuilder, NodeError};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -23,11 +23,10 @@ pub struct ServeArgs {
     /// Replica configuration file
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: PathBuf,
-    /// Recover a replica whose data was lost or rolled back
+    /// Rejoin the cluster if the data directory is empty although this replica ran before
     ///
-    /// Moves the remaining data aside, and fetches the state from the other replicas. The replica
-    /// votes again in the next epoch, which starts within seconds. Pass this flag only once, and recover
-    /// one replica at a time.
+    /// The replica fetches the state from the others, and votes again in the next epoch. Existing data is
+    /// never moved or deleted, so this flag can stay in a systemd unit or a pod's arguments.
     #[arg(long)]
     recover: bool,
     /// Also stop when standard input closes, e.g. because the parent process exited
@@ -119,8 +118,11 @@ impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Failure {
         let exit = match &error {
             NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
-            NodeError::RolledBack | NodeError::NoVotingKey => Exit::NotVerified,
+            NodeError::RolledBack
+            | NodeError::NoVotingKey
+            | NodeError::Storage(StorageError::RolledBack { .. }) => Exit::NotVerified,
             NodeError::Storage(_)
+            | NodeError::PermanentFirstKey(_)
             | NodeError::Version(_)
             | NodeError::Removed(_)
             | NodeError::Start(_)

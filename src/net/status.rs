@@ -32,6 +32,9 @@ pub struct Status {
     /// A voting key that someone else has announced in this replica's name since its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_key: Option<String>,
+    /// How long a replica without a voting key must still wait, because it also lost its disk recently.
+    #[serde(default)]
+    pub recovery_wait_ms: u64,
     /// The highest protocol version that the program supports.
     #[serde(default)]
     pub protocol_version: u16,
@@ -278,6 +281,7 @@ impl Status {
         later.age_ms += elapsed_ms;
         later.uptime_ms += elapsed_ms;
         later.clock_ms += elapsed_ms;
+        later.recovery_wait_ms = later.recovery_wait_ms.saturating_sub(elapsed_ms);
         later.next_deadline_ms = later.next_deadline_ms.saturating_sub(elapsed_ms);
         if let Some(timer) = &mut later.view_change_timer {
             timer.expires_in_ms = timer.expires_in_ms.saturating_sub(elapsed_ms);

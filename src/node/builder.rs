@@ -49,9 +49,8 @@ impl NodeBuilder {
         self.raw_service(quorate_service::internal::into_raw(service))
     }
 
-    /// Sets whether to move the data aside and start with a new voting key, because the disk lost data.
-    ///
-    /// Use it for one start only, and for one replica at a time.
+    /// Sets whether a replica that ran before may start with an empty data directory. It then fetches the
+    /// state, and gets a new voting key. Existing data is never discarded, so this may always be set.
     pub fn recover(self, recover: bool) -> NodeBuilder {
         NodeBuilder { recover, ..self }
     }

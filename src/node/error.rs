@@ -52,10 +52,18 @@ pub enum NodeError {
     },
     /// The data directory is empty, and the first voting key was used before.
     #[error(
-        "the data directory is empty, but this replica ran before: it lost its data, or `data` in \
-         its file is wrong. Correct the path, or start the node once with 'quorate node --recover'"
+        "the data directory is empty, but this replica ran before: its volume is not mounted, \
+         `data` in its file is wrong, or it lost its data. If the data is lost, start it with \
+         'quorate node --recover'"
     )]
     NoVotingKey,
+    /// The data directory is empty, and the file of the first voting key cannot be deleted.
+    #[error(
+        "the data directory is empty, and {0} cannot be deleted, so a first start cannot be told from \
+         a lost disk. If this replica ran before, remove that file; otherwise start it once without \
+         --recover, and then remove the file"
+    )]
+    PermanentFirstKey(std::path::PathBuf),
     /// The replica is no member any more, and the others do not need it.
     #[error("this replica was removed, and epoch {0} has begun without it: delete its data")]
     Removed(Epoch),
@@ -69,8 +77,8 @@ pub enum NodeError {
     #[error(
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
          its log lacks signatures that peers hold, or is older than its state. It must not vote \
-         with this log. Stop any other process with its keys, then start this one once with \
-         'quorate node --recover': it votes again in the next epoch"
+         with this log. Stop any other process with its keys, move everything out of the data \
+         directory, and start this one with 'quorate node --recover': it votes again in the next epoch"
     )]
     RolledBack,
     /// A bug in the program.

@@ -29,6 +29,7 @@ use quorate_replica::{
 };
 use quorate_storage::{Storage, StorageError};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +95,8 @@ pub(super) struct EventLoop {
     pub(super) budgets: Arc<Budgets>,
     /// The file of the first voting key. The log has the key after the first sync.
     pub(super) first_key: FirstKey,
+    /// The data directory.
+    pub(super) data: PathBuf,
     pub(super) endpoint: Endpoint,
     /// The epoch and the last command whose members this node has followed, and whether it voted.
     pub(super) followed: Option<(Epoch, Digest, bool)>,
@@ -120,6 +123,10 @@ impl EventLoop {
         self.first_key.erase();
         loop {
             if *self.replica.participation() == Participation::Halted {
+                // At the next start, the peers may have forgotten the signatures that prove the loss.
+                if let Err(error) = quorate_storage::mark_rolled_back(&self.data) {
+                    tracing::error!(%error, "cannot mark the data directory: do not use it again");
+                }
                 return Err(NodeError::RolledBack);
             }
             self.publish_if_due();

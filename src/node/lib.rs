@@ -92,6 +92,7 @@ pub mod internal {
     pub use crate::builder::ConnectionRuntime;
     pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
     pub use crate::interceptor::Interceptor;
+    pub use quorate_storage::StorageError;
 }
 
 use running::Published;

@@ -40,6 +40,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         uptime_ms: now.instant.0 / 1_000,
         clock_ms: now.wall.0 / 1_000,
         no_progress_ms: 0,
+        recovery_wait_ms: recovery_wait_ms(replica, now),
         foreign_key: replica.foreign_key().map(|key| key.to_string()),
         protocol_version: PROTOCOL_VERSIONS[PROTOCOL_VERSIONS.len() - 1],
         epoch: replica.epoch().number().0,
@@ -85,6 +86,12 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
             .map(|(name, value)| (name.to_owned(), value))
             .collect(),
     }
+}
+
+fn recovery_wait_ms(replica: &Replica, now: Now) -> u64 {
+    let has_no_key = *replica.participation() == Participation::AwaitingNextEpoch;
+    let earliest = replica.agreed().next_epoch.earliest_recovery(replica.id());
+    earliest.filter(|_| has_no_key).map_or(0, |time| time.0.saturating_sub(now.wall.0) / 1_000)
 }
 
 fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {

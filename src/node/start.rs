@@ -98,17 +98,17 @@ async fn assemble(
     let inbox = Arc::new(Inbox::new());
     let segment_bytes = config.storage.segment_bytes;
     let storage_options = storage::Options { segment_bytes, ..storage::Options::default() };
-    let directory = DataDirectory { id, cluster, data: config.data, options: storage_options };
-    let (storage, found) = open_storage(directory, options.recover, Arc::clone(&inbox))?;
-    let first_key = keys.first.filter(|_| !options.recover);
-    let has_secret = found.records.iter().any(|record| matches!(record, Record::VotingSecret(_)));
-    if first_key.is_none() && !has_secret && !options.recover {
-        return Err(NodeError::NoVotingKey);
+    let data = config.data.clone();
+    let directory = DataDirectory { id, cluster, data, options: storage_options };
+    let (storage, found) = open_storage(directory, Arc::clone(&inbox))?;
+    let first_key = FirstKey(config.key_files.key);
+    if !found.records.iter().any(|record| matches!(record, Record::VotingSecret(_))) {
+        first_key.check_empty_start(keys.first.is_some(), options.recover)?;
     }
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it, the file
     // only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
-    let first_secret = first_key.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
+    let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis))));
     let disk =
         DiskContents::verify(genesis, found.records, found.epoch_proofs, found.states, |epoch| {
@@ -165,7 +165,8 @@ async fn assemble(
         budgets: Arc::clone(&budgets),
         checkpoint_write_error: None,
         verifier: Arc::clone(&verifier),
-        first_key: FirstKey(config.key_files.key),
+        first_key,
+        data: config.data.clone(),
         endpoint: endpoint.clone(),
         followed: None,
         followed_clients: None,
@@ -251,17 +252,12 @@ fn random_bytes() -> [u8; 32] {
 
 fn open_storage(
     directory: DataDirectory,
-    recover: bool,
     inbox: Arc<Inbox<Event>>,
 ) -> Result<(Storage, storage::Found), NodeError> {
     let DataDirectory { id, cluster, data, options } = directory;
     let identity = storage::Identity { cluster, replica: id };
     let on_saved = move |saved| inbox.put_urgent(Event::StateSaved(saved));
-    let opened = if recover {
-        Storage::recover(&data, identity, options, on_saved)
-    } else {
-        Storage::open(&data, identity, options, on_saved)
-    };
+    let opened = Storage::open(&data, identity, options, on_saved);
     let (storage, found) = opened.map_err(|error| {
         if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }
     })?;

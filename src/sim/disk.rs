@@ -137,7 +137,7 @@ impl Disk {
     pub fn open(&mut self, identity: Identity, recover: bool) -> Result<Found, StorageError> {
         self.files = self.files.restart();
         if recover {
-            storage::set_aside(&self.files, Path::new(DIRECTORY))?;
+            storage::files::set_aside(&self.files, Path::new(DIRECTORY))?;
             (self.durable, self.lost_state) = (DurableData::default(), false);
             self.unsynced.clear();
             self.epoch_proofs.clear();

@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Advice for data that can no longer be used.
-const RECOVER: &str = "check the disk, then start this replica once with `quorate node --recover`: \
-     it moves the old data aside and fetches the state from the other replicas. Recover one replica at a \
-     time";
+const RECOVER: &str = "check the disk, move everything out of the data directory, and start this \
+     replica with 'quorate node --recover': it fetches the state from the other replicas. Recover one \
+     replica at a time";
 
 /// Advice for damaged states. The log is enough to go on.
 const FETCH_AGAIN: &str = "check the disk, then move this file away and start the node again: it \
@@ -111,6 +111,16 @@ pub enum StorageError {
         path: PathBuf,
         /// The reason why it is required.
         why: String,
+    },
+    /// An earlier start has found that the log lost data.
+    #[error(
+        "an earlier start found that {} lost data or is an old copy, so this replica must not vote \
+         with it: stop any other process with its keys, {RECOVER}",
+        path.display()
+    )]
+    RolledBack {
+        /// The data directory.
+        path: PathBuf,
     },
     /// The states are damaged from which the log continues.
     #[error(

@@ -9,6 +9,7 @@
 //!
 //! A process can end after any operation: see [`Files::end_after`].
 
+use crate::StorageError;
 use crate::file_system::{FileSystem, Handle};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -264,6 +265,32 @@ impl Files {
         self.sync_directory(path.parent().expect("a file has a directory"))
             .expect("the disk works");
     }
+}
+
+/// Moves all data into a new subdirectory, as an operator does before a recovery.
+pub fn set_aside(files: &Files, directory: &Path) -> Result<(), StorageError> {
+    let move_all = || {
+        let mut data = Vec::new();
+        for name in ["log", "states.redb", crate::chain::EPOCH_PROOFS] {
+            if files.exists(&directory.join(name))? {
+                data.push(name);
+            }
+        }
+        if data.is_empty() {
+            return Ok(());
+        }
+        let mut aside = directory.join("lost");
+        while files.exists(&aside)? {
+            aside.as_mut_os_string().push("+");
+        }
+        files.create_directory(&aside)?;
+        for name in data {
+            files.rename(&directory.join(name), &aside.join(name))?;
+        }
+        files.sync_directory(&aside)?;
+        files.sync_directory(directory)
+    };
+    move_all().map_err(|error| StorageError::from_io("setting aside", directory, error))
 }
 
 impl Machine {

@@ -70,7 +70,10 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
+
+/// The empty file that marks a data directory as an old copy.
+const ROLLED_BACK: &str = "rolled-back";
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -145,39 +148,18 @@ impl Storage {
         options: Options,
         on_saved: impl Fn(Result<(Seq, Digest), StorageError>) + Send + 'static,
     ) -> Result<(Storage, Found), StorageError> {
-        Storage::open_locked(directory, identity, options, Box::new(on_saved), false)
-    }
-
-    /// Moves existing data to a directory `lost-TIME`, and starts with none.
-    ///
-    /// For an operator who knows that the data is lost or out of date.
-    pub fn recover(
-        directory: &Path,
-        identity: Identity,
-        options: Options,
-        on_saved: impl Fn(Result<(Seq, Digest), StorageError>) + Send + 'static,
-    ) -> Result<(Storage, Found), StorageError> {
-        Storage::open_locked(directory, identity, options, Box::new(on_saved), true)
-    }
-
-    fn open_locked(
-        directory: &Path,
-        identity: Identity,
-        options: Options,
-        on_saved: OnSaved,
-        recover: bool,
-    ) -> Result<(Storage, Found), StorageError> {
         if directory.exists() && !directory.is_dir() {
             return Err(StorageError::NotADirectory { path: directory.to_owned() });
         }
         ensure_directory(&OsFileSystem, directory)?;
         lock::require_private(directory)?;
         let lock = Lock::take(directory)?;
-        if recover {
-            set_aside(&OsFileSystem, directory)?;
+        let rolled_back = directory.join(ROLLED_BACK);
+        if rolled_back.exists() {
+            return Err(StorageError::RolledBack { path: directory.to_owned() });
         }
-        let opened =
-            Storage::open_on(Arc::new(OsFileSystem), directory, identity, options, on_saved);
+        let files = Arc::new(OsFileSystem);
+        let opened = Storage::open_on(files, directory, identity, options, Box::new(on_saved));
         let (storage, found) = opened?;
         Ok((Storage { _lock: Some(lock), ..storage }, found))
     }
@@ -323,32 +305,9 @@ fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result
     Ok(())
 }
 
-/// Moves all data into a new directory `lost-TIME`.
-pub fn set_aside(files: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
-    let failed = |error| StorageError::from_io("setting aside", directory, error);
-    let mut data = Vec::new();
-    for name in ["log", "states.redb", chain::EPOCH_PROOFS] {
-        if files.exists(&directory.join(name)).map_err(failed)? {
-            data.push(name);
-        }
-    }
-    if data.is_empty() {
-        return Ok(());
-    }
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let mut time = now.map_or(0, |now| now.as_secs());
-    while files.exists(&directory.join(format!("lost-{time}"))).map_err(failed)? {
-        time += 1;
-    }
-    let aside = directory.join(format!("lost-{time}"));
-    files.create_directory(&aside).map_err(failed)?;
-    for name in data {
-        files.rename(&directory.join(name), &aside.join(name)).map_err(failed)?;
-    }
-    for directory in [&aside, directory] {
-        let synced = files.sync_directory(directory);
-        synced.map_err(|error| StorageError::fatal("syncing", directory, error))?;
-    }
-    tracing::info!(to = %aside.display(), "moved the old data away; it is not read any more");
-    Ok(())
+/// Marks a data directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
+pub fn mark_rolled_back(directory: &Path) -> Result<(), StorageError> {
+    let path = directory.join(ROLLED_BACK);
+    let marked = OsFileSystem.create(&path).and_then(|_| OsFileSystem.sync_directory(directory));
+    marked.map_err(|error| StorageError::from_io("creating", &path, error))
 }

@@ -51,10 +51,16 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     for part in [name.as_str(), "is damaged at byte 512", "quorate node --recover"] {
         assert!(message.contains(part), "{part}: {message}");
     }
+    scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
+    assert_eq!(scenario.wait_until_ended().await.0, LOCAL, "damaged data is not discarded");
     scenario.recover().await;
-    let aside = fs::read_dir(scenario.data()).expect("the file exists").flatten();
-    let is_aside = |name: &str| name.starts_with("lost-");
-    assert_eq!(aside.filter(|entry| is_aside(&entry.file_name().to_string_lossy())).count(), 1);
+
+    // The same command line keeps an intact disk, and its voting key.
+    let epoch = status_of(&scenario.processes, FAULTY).await.epoch;
+    scenario.processes.kill(FAULTY);
+    scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
+    scenario.wait_until_caught_up().await;
+    assert_eq!(status_of(&scenario.processes, FAULTY).await.epoch, epoch);
 
     scenario.write(8).await;
     scenario.wait_until_caught_up().await;
@@ -126,6 +132,10 @@ async fn node_refuses_old_backup_or_empty_disk() {
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("lost data"), "{message}");
     assert!(message.contains("quorate node --recover"), "{message}");
+    scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
+    let (code, message) = scenario.wait_until_ended().await;
+    assert_eq!(code, NOT_VERIFIED, "{message}");
+    assert!(message.contains("an earlier start found"), "{message}");
 
     fs::remove_dir_all(&data).expect("the folder exists");
     let (code, message) = scenario.start_and_fail().await;
@@ -386,6 +396,10 @@ impl Scenario {
     /// Starts the replica, which must end by itself. Returns its exit code and its last messages.
     async fn start_and_fail(&mut self) -> (Option<i32>, String) {
         self.processes.start(FAULTY).expect("the replica starts");
+        self.wait_until_ended().await
+    }
+
+    async fn wait_until_ended(&mut self) -> (Option<i32>, String) {
         let mut ended = None;
         let processes = &mut self.processes;
         until("the replica ends", async || {
@@ -411,8 +425,9 @@ impl Scenario {
         .await;
     }
 
-    /// Follows the advice in the message: starts the replica with `--recover`.
+    /// Follows the advice in the message: starts the replica without data, with `--recover`.
     async fn recover(&mut self) {
+        fs::remove_dir_all(self.data()).expect("the directory exists");
         self.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
         self.wait_until_caught_up().await;
     }

@@ -104,6 +104,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
         for part in ["lost data", "two processes", "quorate node --recover"] {
             assert!(tail.contains(part), "{part}: {tail}");
         }
+        std::fs::remove_dir_all(cluster.config(usize::from(TWIN)).data).expect("it exists");
         processes.start_with(TWIN, &["--recover"]).expect("the replica starts");
     }
     until("the replica has caught up", async || {

@@ -2,6 +2,7 @@
 
 use super::replicas::Replicas;
 use super::row::Row;
+use crate::cli::duration::span;
 use quorate_client::internal::NoResponse;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{DiskProblem, NotReady, Participation, Status};
@@ -82,6 +83,7 @@ impl fmt::Display for Problem {
 pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Option<String> {
     let name = replicas.name(row.id);
     let error = row.answer.as_ref().err().map_or("", |error| error.why.as_str());
+    let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);
     let inspect = "stop it, and check whether its host is compromised";
     Some(match row.problem? {
         Problem::Refused => format!("replica {name} and this client refuse each other: {error}"),
@@ -110,6 +112,15 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
             "several replicas report that they cannot connect to replica {name}: check its address \
              and firewall"
         ),
+        Problem::NotReady(NotReady::NotVoting(Participation::AwaitingNextEpoch))
+            if is_available && recovery_wait_ms > 0 =>
+        {
+            format!(
+                "replica {name} has lost its disk again within recovery_spacing, and gets a new \
+                 voting key in {}: wait, or run 'quorate member replace'",
+                span(recovery_wait_ms)
+            )
+        }
         Problem::NotReady(reason) => {
             format!("replica {name} {}", advise_not_ready(reason, is_available))
         }
@@ -136,15 +147,14 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
             "votes only after a quorum has answered it: start or reconnect the missing replicas"
         }
         NotVoting(Participation::AwaitingNextEpoch) if is_available => {
-            "has no voting key, and votes again in the next epoch: wait; after repeated losses of \
-             its disk, that takes at least recovery_spacing"
+            "has no voting key, and votes again in the next epoch: wait"
         }
         NotVoting(Participation::AwaitingNextEpoch) => {
             "has no voting key, and gets one only while the others execute requests: repair them first"
         }
         NotVoting(Participation::Halted) => {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
-             process uses its keys, then start it once with 'quorate node --recover'"
+             process uses its keys, empty its data directory, and start it with 'quorate node --recover'"
         }
         NotVoting(Participation::Voting | Participation::Unknown) => {
             "reports an unknown state: check its version and its log"

@@ -173,6 +173,12 @@ impl NextEpoch {
         self.planned(replica).is_some_and(|planned| planned.has_announced)
     }
 
+    /// The time before which a new voting key for a lost disk of this member is refused.
+    pub fn earliest_recovery(&self, replica: ReplicaId) -> Option<Timestamp> {
+        let loss = self.planned(replica).filter(|planned| !planned.has_new_disk)?.last_loss?;
+        Some(Timestamp(loss.at.0.saturating_add(loss.pause.0)))
+    }
+
     // Announcements.
 
     /// Whether an announcement has an effect if it is executed now.

@@ -89,19 +89,23 @@ impl DiskContents {
     }
 }
 
+/// Advice for data that can no longer be used.
+const RECOVER: &str =
+    "move everything out of the data directory, and start the node with 'quorate node --recover'";
+
 /// Why a replica cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// An epoch proof is invalid or missing.
     #[error(
         "the epoch proofs in the data directory are invalid ({0:?}): the disk is damaged; \
-         start the node once with 'quorate node --recover'"
+         {RECOVER}"
     )]
     EpochProofs(Reject),
     /// A record of the log is invalid.
     #[error(
         "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
-         version wrote the log; start the node once with 'quorate node --recover'"
+         version wrote the log; {RECOVER}"
     )]
     Record {
         /// Index of the record, from 0.
@@ -110,14 +114,12 @@ pub enum StartError {
         reject: Reject,
     },
     /// The saved state cannot be read.
-    #[error(
-        "the saved state cannot be read ({0}): start the node once with 'quorate node --recover'"
-    )]
+    #[error("the saved state cannot be read ({0}): {RECOVER}")]
     State(#[from] NotAState),
     /// The saved state belongs to another number.
     #[error(
         "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
-         start the node once with 'quorate node --recover'"
+         {RECOVER}"
     )]
     WrongState {
         /// The number under which the state was saved.

@@ -121,39 +121,14 @@ fn log_is_used_without_lost_states() {
     assert!(!found.is_new && found.states.is_empty());
 }
 
+/// ST-5
 #[test]
-fn recovery_keeps_old_data_in_new_directory() {
+fn directory_that_was_rolled_back_stays_refused() {
     let directory = directory();
-    let (mut storage, _, reports) = open(directory.path());
-    storage.append(None, &[vote(1)]).expect("the log accepts records");
-    storage.sync().expect("the disk works");
-    save(&mut storage, &reports, state(10));
-    drop(storage);
-    for expected in 1..=2 {
-        let (_, found) = Storage::recover(directory.path(), identity(), options(1 << 16), |_| {})
-            .unwrap_or_else(|error| panic!("{error}"));
-        assert!(found.is_new && found.records.is_empty() && found.states.is_empty());
-        let names = fs::read_dir(directory.path()).expect("it exists");
-        let aside: Vec<PathBuf> = names
-            .map(|entry| entry.expect("readable").path())
-            .filter(|path| path.to_string_lossy().contains("lost-"))
-            .collect();
-        assert_eq!(aside.len(), expected);
-        assert!(aside.iter().all(|path| path.join("log/manifest").exists()));
-        assert!(aside.iter().all(|path| path.join("states.redb").exists()));
-    }
-}
-
-#[test]
-fn recovery_of_empty_directory_moves_nothing() {
-    let directory = directory();
-    let (_, found) = Storage::recover(directory.path(), identity(), options(1 << 16), |_| {})
-        .unwrap_or_else(|error| panic!("{error}"));
-    assert!(found.is_new);
-    let names = fs::read_dir(directory.path()).expect("it exists");
-    assert!(!names.into_iter().any(|entry| {
-        entry.expect("readable").file_name().to_string_lossy().starts_with("lost-")
-    }));
+    drop(open(directory.path()));
+    crate::mark_rolled_back(directory.path()).expect("the disk works");
+    assert!(matches!(refusal(directory.path()), StorageError::RolledBack { .. }));
+    assert!(directory.path().join("log/manifest").exists());
 }
 
 /// Other users must not read the replicated state.
