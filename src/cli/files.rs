@@ -4,7 +4,6 @@ use super::Failure;
 use quorate_config::regular;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -18,24 +17,9 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| write_failure(path, &error, ""))
 }
 
-/// Writes a file. An existing one is replaced only when the new content is on disk, and keeps its owner and
-/// permissions.
+/// Writes a file, or replaces it atomically.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    // A file of this name may be left over, or be a link that someone planted to overwrite a key.
-    let _ = std::fs::remove_file(&new);
-    let written = create_new(Path::new(&new)).and_then(|mut file| {
-        file.write_all(bytes)?;
-        if let Ok(old) = std::fs::metadata(path) {
-            // Only root may change the owner.
-            let _ = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
-            file.set_permissions(old.permissions())?;
-        }
-        file.sync_all()?;
-        std::fs::rename(&new, path)
-    });
-    written.map_err(|error| write_failure(path, &error, ""))
+    regular::replace(path, bytes).map_err(|error| write_failure(path, &error, ""))
 }
 
 /// Fails unless a new file can be created here. Checked before the request is sent.

@@ -4,8 +4,8 @@ use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
 use super::task::{Connections, Driver};
-use quorate_config::ConfigError;
 use quorate_config::keys::Keys;
+use quorate_config::{ConfigError, FileFollower};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_kv::KeyValue;
@@ -47,6 +47,7 @@ pub struct ClientBuilder {
     settings: Settings,
     service: Arc<dyn RawService>,
     observer: Option<MessageObserver>,
+    cluster_file: Option<FileFollower>,
 }
 
 impl ClientBuilder {
@@ -60,6 +61,7 @@ impl ClientBuilder {
     pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConfigError> {
         Ok(ClientBuilder {
             settings: config.settings,
+            cluster_file: Some(FileFollower::new(&config.cluster_path, config.cluster.clone())),
             ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))
         })
     }
@@ -74,6 +76,7 @@ impl ClientBuilder {
             settings: Settings::default(),
             service: Arc::new(KeyValue),
             observer: None,
+            cluster_file: None,
         }
     }
 
@@ -134,7 +137,8 @@ impl ClientBuilder {
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
-        let driver = Driver::new(session, connections, &genesis, began, self.observer);
+        let mut driver = Driver::new(session, connections, &genesis, began, self.observer);
+        driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
         tokio::spawn(driver.run(receiver, frames));
         Ok(Client { id: self.client, commands, began, timeout, wrong_answers })

@@ -18,6 +18,8 @@ pub struct ClientConfig {
     pub path: PathBuf,
     /// Configuration of the cluster.
     pub cluster: ClusterFile,
+    /// Path of the cluster's file.
+    pub cluster_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
     /// Number of the client.
@@ -67,6 +69,7 @@ impl ClientConfig {
         Ok(ClientConfig {
             path: path.to_path_buf(),
             cluster,
+            cluster_path,
             directory,
             id,
             key_files: KeyFiles {

@@ -40,7 +40,8 @@
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
 //! a future ends the wait, not the request: the operation may still be executed.
 //!
-//! Any number of processes may use one configuration at the same time. A client writes no files.
+//! Any number of processes may use one configuration at the same time. A client writes only `cluster.toml`, when
+//! the replicas change, and also works if that file is read-only.
 //!
 //! # Unknown outcomes
 //!

@@ -6,9 +6,10 @@ use super::bundling::Bundler;
 use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
 use bytes::Bytes;
+use quorate_config::FileFollower;
 use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Epoch, Instant, Span};
+use quorate_core::types::{ClientId, Epoch, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, ClientMessage, Member, ToClient, VerifiedGenesis};
 use quorate_net::{
@@ -16,7 +17,7 @@ use quorate_net::{
 };
 use quorate_session::outcome::{Done, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
 use quorate_session::{Query, Session, WrongAnswers};
-use quorate_state::Refusal;
+use quorate_state::{Refusal, clients};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,6 +25,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Interval at which a client with open requests looks at the state of its connections.
 const CONNECTION_CHECK: Span = Span::milliseconds(50);
+
+/// Interval at which an idle client asks for the current members while one of them is disconnected.
+const MEMBER_CHECK: Duration = Duration::from_secs(5);
 
 /// Maximum difference between the clocks that does not count as sleep, in milliseconds.
 const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
@@ -87,6 +91,9 @@ pub(super) struct Driver {
     bundles: BTreeSet<Ticket>,
     connection_check_due: Instant,
     was_primary_down: bool,
+    pub(super) cluster_file: Option<FileFollower>,
+    /// The last read by which an idle client has asked for the current members.
+    member_check: Option<Ticket>,
     /// The totals since the start, shared with the client.
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }
@@ -112,6 +119,8 @@ impl Driver {
             bundles: BTreeSet::new(),
             connection_check_due: Instant(0),
             was_primary_down: false,
+            cluster_file: None,
+            member_check: None,
             wrong_answers: Arc::new(Mutex::new(WrongAnswers::new())),
         }
     }
@@ -125,6 +134,9 @@ impl Driver {
         let mut closed = None;
         let mut taken = Vec::new();
         let mut alarm = Alarm::default();
+        let first_check = tokio::time::Instant::now() + MEMBER_CHECK;
+        let mut member_checks = tokio::time::interval_at(first_check, MEMBER_CHECK);
+        member_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         'until_closed: loop {
             self.advance();
             let due = self.deadline().and_then(|due| self.moment(due));
@@ -156,6 +168,7 @@ impl Driver {
                         self.on_frame(frame);
                     }
                 }
+                _ = member_checks.tick(), if self.in_progress.is_empty() => self.check_members(),
                 () = alarm.until(due) => {
                     let now = self.now();
                     self.session.on_tick(now);
@@ -299,6 +312,22 @@ impl Driver {
             self.followed = (epoch.number(), is_confirmed);
             self.bundler.begin_epoch(&epoch.parameters);
             self.connections.follow(epoch, is_confirmed);
+            if let Some(Err(error)) = self.cluster_file.as_mut().map(|file| file.follow(epoch)) {
+                tracing::warn!("{error}");
+            }
+        }
+    }
+
+    /// Sends a read whose answers name the current epoch, if a member may have left or moved. Otherwise an idle
+    /// client would lose the cluster when all replicas are replaced.
+    fn check_members(&mut self) {
+        let now = self.now();
+        if let Some(previous) = self.member_check.take() {
+            self.session.abandon(now, previous);
+        }
+        if self.connections.peers.all().iter().any(|peer| peer.is_down()) {
+            let empty_page = clients::question(ClientId(u32::MAX));
+            self.member_check = self.session.ask(now, Query::Each, empty_page).ok();
         }
     }
 
@@ -563,9 +592,7 @@ mod tests {
     use super::*;
     use crate::callers::Receipts;
     use quorate_core::crypto::{PublicKey, SecretKey};
-    use quorate_core::types::{
-        ClientId, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View,
-    };
+    use quorate_core::types::{Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View};
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};

@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
 pub mod cluster;
+mod follower;
 pub mod founding;
 mod grant;
 pub mod init;
@@ -27,6 +28,7 @@ pub mod template;
 pub mod text;
 
 pub use cluster::ClusterFile;
+pub use follower::{FileFollower, FollowError};
 pub use grant::Grant;
 pub use init::{InitError, InitOptions, Layout, NewClient, Ports, init, init_replica};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};

@@ -36,7 +36,8 @@ pub fn cluster(file: &ClusterFile) -> String {
         "# The replicas, clients and parameters of a cluster. Every replica and client needs the
 # same copy of this file; it contains no secrets. Its digest, without the addresses, is the id of
 # the cluster, which 'quorate config check' shows. So only change addresses in this file. The
-# commands 'quorate member' change the replicas and parameters of a running cluster.
+# commands 'quorate member' change the replicas and parameters of a running cluster; replicas and
+# clients then rewrite this file with the new addresses.
 
 # Name of the cluster, for people.
 name = {name}

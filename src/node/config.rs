@@ -20,6 +20,8 @@ pub struct ReplicaConfig {
     pub path: PathBuf,
     /// Configuration of the cluster.
     pub cluster: ClusterFile,
+    /// Path of the cluster's file.
+    pub cluster_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
     /// Number of the replica.
@@ -190,6 +192,7 @@ impl ReplicaConfig {
         let config = ReplicaConfig {
             path: path.to_path_buf(),
             cluster,
+            cluster_path,
             directory,
             id,
             key_files: KeyFiles {

@@ -19,6 +19,8 @@ use super::monitor::{Monitor, milliseconds};
 use super::outboxes::Outboxes;
 use super::report;
 use super::{NodeError, Published};
+use quorate_config::FileFollower;
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Digest, Epoch, Instant, Seq, Span};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
@@ -97,6 +99,9 @@ pub(super) struct EventLoop {
     pub(super) first_key: FirstKey,
     /// The data directory.
     pub(super) data: PathBuf,
+    pub(super) cluster_file: FileFollower,
+    /// This replica's permanent key.
+    pub(super) identity: PublicKey,
     pub(super) endpoint: Endpoint,
     /// The epoch and the last command whose members this node has followed, and whether it voted.
     pub(super) followed: Option<(Epoch, Digest, bool)>,
@@ -311,6 +316,7 @@ impl EventLoop {
         if self.verifier.follow(self.replica.epoch()) {
             self.budgets.follow(self.replica.epoch());
             self.interceptor.on_epoch(self.replica.epoch(), self.replica.vote_signer());
+            self.update_cluster_file();
         }
         self.follow_members();
         self.follow_clients();
@@ -318,6 +324,18 @@ impl EventLoop {
             let barrier = self.replica.read_barrier().unwrap_or(self.first_barrier);
             self.first_barrier = self.first_barrier.min(barrier);
             self.endpoint.directory().set_outdated(self.replica.executed() < self.first_barrier);
+        }
+    }
+
+    /// Writes the current members to the cluster file, for the next start.
+    pub(super) fn update_cluster_file(&mut self) {
+        let epoch = self.replica.epoch();
+        // With an earlier replica of the same number in its file, this one could not start.
+        let own = epoch.member(self.replica.id());
+        if own.is_none_or(|own| own.identity == self.identity)
+            && let Err(error) = self.cluster_file.follow(epoch)
+        {
+            tracing::warn!("{error}");
         }
     }
 

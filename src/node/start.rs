@@ -16,6 +16,7 @@ use super::monitor::Monitor;
 use super::outboxes::Outboxes;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
+use quorate_config::FileFollower;
 use quorate_core::crypto::{ClusterId, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Verifier};
@@ -120,10 +121,11 @@ async fn assemble(
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
+    let identity = keys.permanent.public();
     let origin = StartOptions {
         id,
         settings: config.settings,
-        identity: (keys.permanent.public(), Arc::new(keys.permanent)),
+        identity: (identity, Arc::new(keys.permanent)),
         create_signer: ed25519_signer,
         first_secret,
         random: Box::new(random_bytes),
@@ -166,12 +168,15 @@ async fn assemble(
         checkpoint_write_error: None,
         verifier: Arc::clone(&verifier),
         first_key,
+        cluster_file: FileFollower::new(&config.cluster_path, config.cluster),
         data: config.data.clone(),
+        identity,
         endpoint: endpoint.clone(),
         followed: None,
         followed_clients: None,
         first_barrier: Seq(u64::MAX),
     };
+    event_loop.update_cluster_file();
     event_loop.follow_members();
     event_loop.follow_clients();
 

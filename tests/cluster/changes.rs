@@ -46,7 +46,6 @@ fn history_is_linearizable_through_all_changes() {
         processes.kill(5);
         let data = cluster.layout.directory.join("new-5/data/replica-5");
         std::fs::remove_dir_all(data).expect("the folder exists");
-        processes.expect(0, "member export new-5/config/cluster.toml");
         processes.start_with(5, &["--recover"]).expect("the replica starts");
     });
     for id in (8..11).rev() {
@@ -132,7 +131,6 @@ impl Run {
         let listed = self.processes.json("member list");
         let ids = listed["members"].as_array().expect("a list").iter().map(|member| &member["id"]);
         assert!(ids.eq(members), "{listed}");
-        self.processes.expect(0, "member export config/cluster.toml");
         self.steps.push((name.to_owned(), began..self.load.now()));
     }
 

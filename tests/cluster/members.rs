@@ -1,7 +1,10 @@
 //! Replicas join and leave while the cluster serves (EP-10 to EP-14).
 
-use crate::support::{Cluster, POLL_INTERVAL, connect, frequent_checkpoints, until, within};
-use quorate_client::{Action, Client, KeyValueClient, Receipt};
+use crate::support::{
+    Cluster, POLL_INTERVAL, TEST_TIMEOUT, connect, frequent_checkpoints, until, within,
+};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{Action, Client, ClientBuilder, KeyValueClient, Receipt};
 use quorate_config as config;
 use quorate_config::keys;
 use quorate_core::name::Name;
@@ -10,9 +13,9 @@ use quorate_core::wire::{Blob, List};
 use quorate_message::{
     Change, Command, CommandRefusal, CommandResult, Learner, Overview, Parameters, SignedCommand,
 };
-use quorate_net::Listed;
 use quorate_node::{NodeBuilder, NodeError};
 use quorate_state::{ClientChange, KeyRange};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -86,6 +89,35 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     cluster.nodes.push(Some(node));
 }
 
+fn node_file(cluster: &Cluster, id: usize) -> PathBuf {
+    cluster.layout.directory.join(format!("new-{id}/config/cluster.toml"))
+}
+
+fn lists_members(path: &Path, joined: &[u16]) -> bool {
+    let file = config::ClusterFile::load(path).expect("a valid file");
+    file.joined.iter().map(|(id, _)| &id.0).eq(joined)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_client_updates_its_own_file_and_works_without_one() {
+    let mut cluster = Cluster::start(frequent_checkpoints()).await;
+    let copy = cluster.layout.directory.join("idle.toml");
+    std::fs::copy(&cluster.layout.cluster, &copy).expect("a writable disk");
+    let with_file = |cluster_path| {
+        let config = ClientConfig { cluster_path, ..cluster.client_config(0) };
+        connect(ClientBuilder::from_config(&config).expect("valid keys").timeout(TEST_TIMEOUT))
+    };
+    let (_idle, unwritable) =
+        (with_file(copy.clone()).await, with_file("/proc/version".into()).await);
+    let admin = Admin::connect(&cluster).await;
+    join(&mut cluster, &admin, 4, Some(0)).await;
+    let mut left = cluster.nodes[0].take().expect("it runs");
+    within("the old replica stops", left.ended()).await;
+    drop(left);
+    until("the file lists the new replica", async || lists_members(&copy, &[4])).await;
+    unwritable.put(b"key", b"value").await.expect("written");
+}
+
 async fn put_with_receipt(client: &KeyValueClient, key: &[u8]) -> Receipt {
     let put = client.txn().then(Action::put(key, b"day")).commit_with_receipt();
     let put = put.await.expect("ordered");
@@ -122,13 +154,20 @@ async fn all_replicas_are_replaced_while_clients_write() {
     is_over.store(true, Ordering::Relaxed);
     within("the last write", load).await.expect("all writes succeed");
 
-    // A client with the file of the first day needs only the present addresses.
-    let mut file = config::ClusterFile::load(&cluster.layout.cluster).expect("a valid file");
-    for member in &*admin.overview().await.configuration.members {
-        let address = String::from_utf8_lossy(&member.address).into_owned();
-        file.joined.push((member.id, Listed { address, tls_key: member.identity }));
+    // Each process has kept its own file current, so all replicas can restart, and a new client finds them.
+    for id in 4..8 {
+        until("a current file", async || lists_members(&node_file(&cluster, id), &[4, 5, 6, 7]))
+            .await;
     }
-    std::fs::write(&cluster.layout.cluster, file.to_text()).expect("our own file");
+    for id in 4..8 {
+        cluster.stop_replica(id).await;
+    }
+    for id in 4..8 {
+        let path = cluster.layout.directory.join(format!("new-{id}/config/replica-{id}.toml"));
+        let node = NodeBuilder::load(path).expect("a valid file and keys");
+        cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+    }
+    let file = config::ClusterFile::load(&cluster.layout.cluster).expect("a valid file");
     writer.close().await;
     let late = cluster.client(0).await;
     let count = written.load(Ordering::Relaxed);

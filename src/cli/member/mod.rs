@@ -2,8 +2,8 @@
 
 mod signing;
 
+use super::Failure;
 use super::access::{CommonArgs, print};
-use super::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_client::{Client, Error};
@@ -16,7 +16,6 @@ use quorate_core::wire::{Blob, List};
 use quorate_message::{
     Admins, Change, Command as Signable, Contact, Learner, Overview, Parameters, SignedCommand,
 };
-use quorate_net::Listed;
 use serde_json::json;
 pub(super) use signing::Signatures;
 use signing::Signing;
@@ -33,8 +32,6 @@ use std::path::PathBuf;
 pub enum Command {
     /// List the members and any pending change
     List(ShowMembers),
-    /// Export the cluster file with the current addresses
-    Export(Export),
     /// Create the files of a replica that joins a running cluster
     New(New),
     /// Add a new replica to the cluster
@@ -60,18 +57,6 @@ pub enum Command {
 /// List the members and any pending change
 #[derive(Args)]
 pub struct ShowMembers {
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-/// Export the cluster file with the current addresses
-///
-/// Give it to new replicas and clients, and to those that have been offline for a long time. The file
-/// keeps the genesis keys: they identify the cluster, and are needed to verify the current members.
-#[derive(Args)]
-pub struct Export {
-    /// Output file, replaced if it exists [default: standard output]
-    file: Option<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -199,7 +184,6 @@ impl Command {
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::List(command) => command.run(),
-            Command::Export(command) => command.run(),
             Command::New(command) => command.run(),
             Command::Add(Add { id, replica, signing }) => {
                 signing.submit(|_, _| Ok(replica.admission(*id, None)))
@@ -321,28 +305,6 @@ impl New {
 
 fn ask(common: &CommonArgs) -> Result<Overview, Failure> {
     common.with_client(async |client| overview(client).await)
-}
-
-impl Export {
-    fn run(&self) -> Result<(), Failure> {
-        let mut file = self.common.config()?.cluster;
-        let present = ask(&self.common)?.configuration;
-        file.joined.clear();
-        file.epoch = present.epoch;
-        for member in &*present.members {
-            let (id, address) = (member.id, String::from_utf8_lossy(&member.address).into_owned());
-            let first = file.replicas.get_mut(usize::from(id.0));
-            match first.filter(|first| first.tls_key == member.identity) {
-                Some(_) if address.is_empty() => {}
-                Some(first) => first.address = address,
-                None => file.joined.push((id, Listed { address, tls_key: member.identity })),
-            }
-        }
-        match &self.file {
-            None => print(file.to_text().as_bytes()),
-            Some(path) => files::replace(path, file.to_text().as_bytes()),
-        }
-    }
 }
 
 impl ShowMembers {

@@ -69,7 +69,7 @@ const STALLED_ADVICE: &str = "check the load, the disks and the logs of the repl
 
 /// Advice if no replica answers at all.
 const OLD_FILE_ADVICE: &str = "if replicas were replaced or moved, this cluster.toml may be too old: \
-                               'quorate member export' writes another one where the cluster answers";
+                               replace it with that of a running replica";
 
 /// Health of the cluster.
 pub(super) struct Health {
