@@ -3,7 +3,7 @@
 use super::duration::span;
 use super::{Exit, Failure, binary_name, files};
 use clap::{Args, ValueEnum};
-use quorate_client::internal::ClientConfig;
+use quorate_client::internal::{ClientConfig, await_late_answers, current_epoch, wrong_answers};
 use quorate_client::{Client, ClientBuilder, Error, KeyValueClient, ReadMode, Receipted, Written};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::types::{Span, Timestamp};
@@ -196,6 +196,7 @@ impl CommonArgs {
         on_runtime(async {
             let client = builder.connect().await?;
             let result = work(&client).await;
+            warn_of_wrong_answers(&client).await;
             client.close().await;
             result
         })
@@ -256,6 +257,16 @@ impl CommonArgs {
 
     pub fn output(&self) -> Output {
         self.output
+    }
+}
+
+async fn warn_of_wrong_answers(client: &Client) {
+    await_late_answers(client).await;
+    for replica in wrong_answers(client).into_keys() {
+        note!(
+            "quorate: warning: {} gave a wrong answer and was outvoted: it is faulty; tell its operator",
+            current_epoch(client).label(replica)
+        );
     }
 }
 

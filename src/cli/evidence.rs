@@ -12,7 +12,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::hex::{hex, unhex};
 use quorate_core::types::{Committee, Digest, ReplicaId};
 use quorate_core::wire;
-use quorate_message::{Evidence, SavedEvidence, Verifier};
+use quorate_message::{ActiveEpoch, Evidence, SavedEvidence, Verifier};
 use quorate_net::status::EvidenceRecord;
 use quorate_session::statement::{self, ProvedConflict, VerifyError};
 use serde_json::{Value, json};
@@ -110,15 +110,21 @@ struct Collection {
     found: BTreeMap<String, Found>,
     /// Replicas that did not answer or sent invalid records.
     warnings: Vec<String>,
+    /// The latest epoch, which has the names of the replicas that were asked.
+    epoch: Arc<ActiveEpoch>,
 }
 
 impl Collection {
-    fn new(answers: Responses<Vec<EvidenceRecord>>, verifier: &Verifier<Ed25519>) -> Collection {
-        let mut collection = Collection { found: BTreeMap::new(), warnings: Vec::new() };
+    fn new(
+        answers: Responses<Vec<EvidenceRecord>>,
+        verifier: &Verifier<Ed25519>,
+        epoch: Arc<ActiveEpoch>,
+    ) -> Collection {
+        let mut collection = Collection { found: BTreeMap::new(), warnings: Vec::new(), epoch };
         for (replica, answer) in answers {
             match answer {
                 Err(error) => {
-                    let replica = verifier.epoch().label(replica);
+                    let replica = collection.epoch.label(replica);
                     collection.warnings.push(format!("no answer from {replica}: {error}"))
                 }
                 Ok(exhibits) => collection.add(replica, &exhibits, verifier),
@@ -146,7 +152,7 @@ impl Collection {
             0 => String::new(),
             count => format!("; {count} more are invalid"),
         };
-        let from = verifier.epoch().label(from);
+        let from = self.epoch.label(from);
         self.warnings.push(format!("{from} sent invalid evidence: {first}{others}"));
     }
 }
@@ -154,18 +160,22 @@ impl Collection {
 fn collect(common: &CommonArgs) -> Result<Collection, Failure> {
     let builder = common.client_builder()?;
     let genesis = Arc::clone(builder.directory().genesis());
-    let committee = genesis.committee();
     let verifier = Verifier::new(genesis, Ed25519);
     let survey = Survey::new(builder, common.timeout().unwrap_or(DEFAULT_TIMEOUT));
     let survey = survey.map_err(Failure::local)?;
-    let answers = on_runtime(async { Ok(survey.evidence().await) })?;
+    let answers = on_runtime(async {
+        // The statuses lead to the current members.
+        survey.statuses().await;
+        Ok(survey.evidence().await)
+    })?;
+    let epoch = survey.epoch();
     let errors = answers.values().filter_map(|answer| answer.as_ref().err());
     // Report a refusal first: it names the cause best.
     match errors.min_by_key(|error| !error.is_refusal) {
         Some(first) if answers.values().all(Result::is_err) => {
-            Err(no_answer(&answers, first, committee))
+            Err(no_answer(&answers, first, epoch.committee()))
         }
-        _ => Ok(Collection::new(answers, &verifier)),
+        _ => Ok(Collection::new(answers, &verifier, epoch)),
     }
 }
 
@@ -179,7 +189,7 @@ fn no_answer<T>(answers: &Responses<T>, first: &NoResponse, committee: Committee
 
 impl List {
     pub fn run(&self) -> Result<(), Failure> {
-        let Collection { found, warnings } = collect(&self.common)?;
+        let Collection { found, warnings, epoch } = collect(&self.common)?;
         match self.common.output() {
             Output::Json => {
                 let records: Vec<Value> = found.values().map(record_json).collect();
@@ -187,7 +197,7 @@ impl List {
             }
             Output::Table => {
                 if !found.is_empty() {
-                    print(format!("{}\n", table(&found)).as_bytes())?;
+                    print(format!("{}\n", table(&found, &epoch)).as_bytes())?;
                 }
                 warnings.iter().for_each(|warning| note!("{warning}"));
             }
@@ -261,17 +271,17 @@ fn id(record: &Evidence) -> String {
     Digest::of_parts(&[&first.min(second), &first.max(second)]).short()
 }
 
-fn table(found: &BTreeMap<String, Found>) -> Table {
+fn table(found: &BTreeMap<String, Found>, epoch: &ActiveEpoch) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(["ID", "EVIDENCE", "HELD BY"]);
     for (id, found) in found {
-        table.add_row([id.clone(), describe(&found.conflict), holders(found)]);
+        table.add_row([id.clone(), describe(&found.conflict), holders(found, epoch)]);
     }
     table
 }
 
-fn holders(found: &Found) -> String {
-    let holders: Vec<String> = found.holders.iter().map(ReplicaId::to_string).collect();
+fn holders(found: &Found, epoch: &ActiveEpoch) -> String {
+    let holders: Vec<String> = found.holders.iter().map(|id| epoch.label(*id)).collect();
     holders.join(", ")
 }
 
@@ -349,8 +359,8 @@ mod tests {
     use quorate_core::types::{Seq, View};
     use quorate_message::epoch::CONFIGURATION;
     use quorate_message::{
-        ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis,
-        Parameters, Prepare, Signed, Verified,
+        Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis, Parameters, Prepare,
+        Signed, Verified,
     };
     use quorate_state::state::system_key;
     use quorate_state::{KeyRange, Tree};

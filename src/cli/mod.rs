@@ -48,7 +48,7 @@ use access::Output;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_client::ConnectError;
 use quorate_config::{ConfigError, KeyError};
-use quorate_kv::KeyValue;
+use quorate_kv::{KeyValue, KvOperation};
 use quorate_state::RawService;
 use serde_json::json;
 use std::fmt;
@@ -143,7 +143,7 @@ impl ClusterCommand {
             ClusterCommand::Party(command) => command.run(),
             ClusterCommand::Config(Config::Check(command)) => command.run(),
             ClusterCommand::Node(command) => command.run(service),
-            ClusterCommand::Status(command) => command.run(),
+            ClusterCommand::Status(command) => command.run(None),
             ClusterCommand::Member(command) => command.run(),
             ClusterCommand::Client(command) => command.run(),
             ClusterCommand::Evidence(command) => command.run(),
@@ -317,6 +317,9 @@ fn parse<C: FromArgMatches>(definition: clap::Command) -> (C, Output) {
 pub fn run_store() -> ExitCode {
     let (command, output) = parse(StoreCommand::command());
     let result = match command {
+        StoreCommand::Cluster(ClusterCommand::Status(command)) => {
+            command.run(Some(KvOperation::Size.to_bytes().into()))
+        }
         StoreCommand::Cluster(command) => {
             command.run(Arc::new(KeyValue), ("put", " greeting hello"))
         }

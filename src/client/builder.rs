@@ -140,7 +140,8 @@ impl ClientBuilder {
         let mut driver = Driver::new(session, connections, &genesis, began, self.observer);
         driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
+        let epoch = Arc::clone(&driver.epoch);
         tokio::spawn(driver.run(receiver, frames));
-        Ok(Client { id: self.client, commands, began, timeout, wrong_answers })
+        Ok(Client { id: self.client, commands, began, timeout, epoch, wrong_answers })
     }
 }

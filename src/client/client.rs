@@ -6,7 +6,7 @@ use super::task::Command;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{CommandResult, SignedCommand};
+use quorate_message::{ActiveEpoch, CommandResult, SignedCommand};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WrongAnswers,
@@ -26,6 +26,7 @@ pub struct Client {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
+    pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }
 

@@ -159,7 +159,15 @@ mod tests {
 
     fn unreachable(id: u16, host: &str) -> (ReplicaId, Disconnection) {
         let (replica, error) = (ReplicaId(id), ErrorKind::ConnectionRefused.into());
-        (replica, (&DialError::Unreachable { replica, address: host.to_owned(), error }).into())
+        (
+            replica,
+            (&DialError::Unreachable {
+                replica: format!("replica {id}"),
+                address: host.to_owned(),
+                error,
+            })
+                .into(),
+        )
     }
 
     #[test]
@@ -180,7 +188,10 @@ mod tests {
         let refused = |id, supported| {
             let refusal = quorate_net::Refusal::VersionMismatch { supported, version: 2 };
             let (replica, address) = (ReplicaId(id), "host".to_owned());
-            (replica, (&DialError::Refused { replica, address, refusal }).into())
+            (
+                replica,
+                (&DialError::Refused { replica: format!("replica {id}"), address, refusal }).into(),
+            )
         };
         let text = text(vec![refused(0, vec![1]), refused(1, vec![3])]);
         assert!(text.contains("versions [1]") && text.contains("versions [3]"), "{text}");

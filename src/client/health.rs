@@ -1,10 +1,14 @@
 //! What a client observes about the health of the cluster.
 
 use crate::Client;
+use crate::task::Command;
 use quorate_core::types::ClientId;
+use quorate_message::ActiveEpoch;
 use quorate_session::WrongAnswers;
 use quorate_state::clients;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Whether the cluster executes a request within this time.
 ///
@@ -17,4 +21,19 @@ pub async fn probe(client: &Client, timeout: Duration) -> bool {
 /// The answers that have contradicted the agreed history since the client connected.
 pub fn wrong_answers(client: &Client) -> WrongAnswers {
     client.wrong_answers.lock().clone()
+}
+
+/// Waits briefly for the replicas whose answers to the last request were not needed, so that
+/// [`wrong_answers`] includes them. Other requests pause meanwhile.
+pub async fn await_late_answers(client: &Client) {
+    let (done, finished) = oneshot::channel();
+    if client.commands.send(Command::AwaitLateAnswers(done)).await.is_ok() {
+        // An error means that the client is closed.
+        let _ = finished.await;
+    }
+}
+
+/// The latest epoch that the client has verified.
+pub fn current_epoch(client: &Client) -> Arc<ActiveEpoch> {
+    Arc::clone(&client.epoch.lock())
 }

@@ -102,7 +102,8 @@ pub use watch::Watch;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::ClientConfig;
-    pub use crate::health::{probe, wrong_answers};
+    pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
     pub use crate::lease::Entry;
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, is_refused};
+    pub use quorate_message::ActiveEpoch;
 }

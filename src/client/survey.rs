@@ -179,8 +179,8 @@ impl Survey {
                 let answer = tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry));
                 let late = || {
                     NoResponse::new(format_args!(
-                        "replica {replica} does not respond within {timeout:?}: it is stopped or \
-                         overloaded"
+                        "{} does not respond within {timeout:?}: it is stopped or overloaded",
+                        endpoint.label(replica)
                     ))
                 };
                 (replica, answer.await.unwrap_or_else(|_| Err(late())))
@@ -204,7 +204,7 @@ async fn ask_one<T: DeserializeOwned>(
     })?;
     let Connection { mut reader, mut writer, .. } = connection;
     let failed = |why: &dyn Display| {
-        NoResponse::new(format_args!("replica {replica} does not respond: {why}"))
+        NoResponse::new(format_args!("{} does not respond: {why}", endpoint.label(replica)))
     };
     let (asked, began) = (SystemTime::now(), Instant::now());
     writer.write(&[inquiry.frame()]).await.map_err(|error| failed(&error))?;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_config::FileFollower;
 use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, Epoch, Instant, Span};
+use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{ActiveEpoch, ClientMessage, Member, ToClient, VerifiedGenesis};
 use quorate_net::{
@@ -29,6 +29,9 @@ const CONNECTION_CHECK: Span = Span::milliseconds(50);
 /// Interval at which an idle client asks for the current members while one of them is disconnected.
 const MEMBER_CHECK: Duration = Duration::from_secs(5);
 
+/// Maximum wait for answers that are only compared with the accepted one.
+const MAX_LATE_WAIT: Duration = Duration::from_millis(50);
+
 /// Maximum difference between the clocks that does not count as sleep, in milliseconds.
 const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
 
@@ -46,6 +49,7 @@ const MAX_AT_ONCE: usize = 256;
 pub(super) enum Command {
     Submit { operations: Vec<Blob>, deadline: Instant, reply: ReplyTo<Vec<Done>> },
     Call { call: Call, deadline: Instant },
+    AwaitLateAnswers(oneshot::Sender<()>),
     Close(oneshot::Sender<()>),
 }
 
@@ -94,6 +98,10 @@ pub(super) struct Driver {
     pub(super) cluster_file: Option<FileFollower>,
     /// The last read by which an idle client has asked for the current members.
     member_check: Option<Ticket>,
+    /// The number in the last reply of each replica.
+    last_replies: BTreeMap<ReplicaId, RequestNumber>,
+    /// The followed epoch, shared with the client.
+    pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     /// The totals since the start, shared with the client.
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }
@@ -107,6 +115,8 @@ impl Driver {
         observer: Option<MessageObserver>,
     ) -> Driver {
         Driver {
+            epoch: Arc::new(Mutex::new(Arc::clone(session.epoch()))),
+            last_replies: BTreeMap::new(),
             session,
             connections,
             followed: (Epoch::FIRST, false),
@@ -149,6 +159,10 @@ impl Driver {
                             }
                             Command::Call { call, deadline } => {
                                 self.waiting.push_back(Waiting { call, deadline });
+                            }
+                            Command::AwaitLateAnswers(done) => {
+                                self.await_late_answers(&mut frames).await;
+                                let _ = done.send(());
                             }
                             Command::Close(done) => {
                                 closed = Some(done);
@@ -228,6 +242,9 @@ impl Driver {
             tracing::debug!(%from, "dropped a message of another replica with this number");
             return;
         }
+        if let ToClient::Reply(reply) = &message {
+            self.last_replies.insert(from, reply.number);
+        }
         if let Some(observer) = &self.observer {
             observer(from, &message);
         }
@@ -275,6 +292,27 @@ impl Driver {
         }
     }
 
+    async fn await_late_answers(&mut self, frames: &mut mpsc::Receiver<Received>) {
+        let deadline = tokio::time::Instant::now() + MAX_LATE_WAIT;
+        // The timeout alone would not end a flood of frames.
+        while self.expects_late_answer() && tokio::time::Instant::now() < deadline {
+            let Ok(Some(frame)) = tokio::time::timeout_at(deadline, frames.recv()).await else {
+                break;
+            };
+            self.on_frame(frame);
+        }
+        self.report_wrong_answers();
+    }
+
+    /// Whether a member that is not down has not answered the last operation or quorum read.
+    fn expects_late_answer(&self) -> bool {
+        let last = self.last_replies.values().max();
+        self.session.epoch().committee().replicas().any(|id| {
+            let is_up = self.connections.peers.to(id).is_some_and(|peer| !peer.is_down());
+            is_up && (self.last_replies.get(&id) < last || self.session.owes_read_answer(id))
+        })
+    }
+
     /// Adds new wrong answers to the totals. Logs a total each time it doubles, so that a faulty replica cannot
     /// flood the log.
     fn report_wrong_answers(&mut self) {
@@ -286,6 +324,7 @@ impl Driver {
             if total.checked_ilog2() > before.checked_ilog2() {
                 tracing::warn!(
                     %replica,
+                    name = self.session.epoch().member(replica).map(|it| it.name.as_str()),
                     total,
                     "a replica sent an answer that contradicts the agreed history, and was \
                      outvoted: it is faulty; tell its operator"
@@ -312,6 +351,7 @@ impl Driver {
             self.followed = (epoch.number(), is_confirmed);
             self.bundler.begin_epoch(&epoch.parameters);
             self.connections.follow(epoch, is_confirmed);
+            *self.epoch.lock() = Arc::clone(epoch);
             if let Some(Err(error)) = self.cluster_file.as_mut().map(|file| file.follow(epoch)) {
                 tracing::warn!("{error}");
             }
@@ -592,7 +632,7 @@ mod tests {
     use super::*;
     use crate::callers::Receipts;
     use quorate_core::crypto::{PublicKey, SecretKey};
-    use quorate_core::types::{Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View};
+    use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};

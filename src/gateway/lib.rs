@@ -113,8 +113,8 @@ struct Inner {
     feeds: Feeds,
     queues: Queues,
     metrics: Metrics,
-    /// When the last health probe ended, and whether it succeeded.
-    last_probe: Arc<tokio::sync::Mutex<Option<(tokio::time::Instant, bool)>>>,
+    /// When the last health probe ended, and what it found.
+    last_probe: Arc<tokio::sync::Mutex<Option<(tokio::time::Instant, maintenance::Condition)>>>,
 }
 
 impl Gateway {

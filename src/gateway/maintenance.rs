@@ -11,33 +11,84 @@ use super::convert::signed;
 use super::kv::AnswerStream;
 use super::server::Authority;
 use super::{ETCD_VERSION, Gateway, errors};
-use quorate_client::internal::probe;
+use quorate_client::internal::{current_epoch, probe};
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
-use quorate_net::status::MAX_REQUEST_WAIT;
+use quorate_net::status::{MAX_REQUEST_WAIT, is_data_full};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 /// Time for which the result of a probe answers further health checks. It limits the load that they cause.
 const PROBE_VALIDITY: Duration = Duration::from_secs(1);
 
+/// What a probe has found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Condition {
+    Healthy,
+    /// Reads and deletes work, but writes are refused. This is etcd's alarm `NOSPACE`.
+    Full,
+    Unavailable,
+}
+
+/// Numbers that a correct replica has reached.
+struct Size {
+    revision: u64,
+    data_bytes: u64,
+    history_bytes: u64,
+    is_full: bool,
+}
+
 impl Gateway {
-    /// Whether the cluster executes requests. Concurrent checks share one probe.
-    pub(super) async fn is_healthy(&self) -> bool {
+    /// The condition of the cluster. Concurrent checks share one probe.
+    pub(super) async fn condition(&self) -> Condition {
         let mut last = Arc::clone(&self.0.last_probe).lock_owned().await;
-        if let Some((_, is_healthy)) = last.filter(|(ended, _)| ended.elapsed() < PROBE_VALIDITY) {
-            return is_healthy;
+        if let Some((_, condition)) = last.filter(|(ended, _)| ended.elapsed() < PROBE_VALIDITY) {
+            return condition;
         }
-        let client = self.0.client.clone();
+        let gateway = self.clone();
         // The probe outlives a caller that gives up, so that the next caller does not start another one.
         let probing = tokio::spawn(async move {
-            let is_healthy = probe(client.client(), MAX_REQUEST_WAIT).await;
-            *last = Some((Instant::now(), is_healthy));
-            is_healthy
+            let (is_executed, size) = tokio::join!(
+                probe(gateway.0.client.client(), MAX_REQUEST_WAIT),
+                timeout(MAX_REQUEST_WAIT, gateway.size())
+            );
+            let condition = match size {
+                _ if !is_executed => Condition::Unavailable,
+                Ok(Ok(Size { is_full: true, .. })) => Condition::Full,
+                _ => Condition::Healthy,
+            };
+            *last = Some((Instant::now(), condition));
+            condition
         });
-        probing.await.unwrap_or(false)
+        probing.await.unwrap_or(Condition::Unavailable)
+    }
+
+    /// Whether the cluster executes requests. A full one does: its clients must be able to delete keys.
+    async fn is_serving(&self) -> bool {
+        self.condition().await != Condition::Unavailable
+    }
+
+    async fn size(&self) -> Result<Size, Status> {
+        let question = KvOperation::Size.to_bytes().into();
+        let answers = self.0.client.client().read_each(question).await;
+        let answers = answers.map_err(|error| errors::of(&error))?;
+        let sizes = answers.results.iter().filter_map(|result| {
+            let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
+                return None;
+            };
+            let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else { return None };
+            Some((revision, data_bytes, history_bytes))
+        });
+        let sizes: Vec<(u64, u64, u64)> = sizes.collect();
+        let reached = |of: fn(&(u64, u64, u64)) -> u64| {
+            answers.reached(sizes.iter().map(of).collect()).unwrap_or(0)
+        };
+        let (data_bytes, history_bytes) = (reached(|size| size.1), reached(|size| size.2));
+        let limit = current_epoch(self.0.client.client()).parameters.data_bytes;
+        let is_full = is_data_full(data_bytes, limit);
+        Ok(Size { revision: reached(|size| size.0), data_bytes, history_bytes, is_full })
     }
 
     fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {
@@ -78,38 +129,32 @@ impl Maintenance for Gateway {
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         if request.get_ref().action() == pb::alarm_request::AlarmAction::Activate {
             return Err(Status::unimplemented(
-                "the cluster has no alarms: to stop writes, use 'quorate client rights'",
+                "alarms cannot be activated: to stop writes, use 'quorate client rights'",
             ));
         }
+        // The alarm ends by itself, so deactivating it changes nothing.
+        let is_query = request.get_ref().action() == pb::alarm_request::AlarmAction::Get;
+        let is_full = is_query && self.size().await?.is_full;
+        let alarm = pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Nospace.into() };
         let header = self.header(self.highest_revision());
-        Ok(Response::new(pb::AlarmResponse { header, alarms: Vec::new() }))
+        Ok(Response::new(pb::AlarmResponse {
+            header,
+            alarms: Vec::from_iter(is_full.then_some(alarm)),
+        }))
     }
 
     async fn status(
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let question = KvOperation::Size.to_bytes().into();
-        let answers = self.0.client.client().read_each(question).await;
-        let answers = answers.map_err(|error| errors::of(&error))?;
-        let sizes = answers.results.iter().filter_map(|result| {
-            let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
-                return None;
-            };
-            let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else { return None };
-            Some((revision, data_bytes, history_bytes))
-        });
-        let sizes: Vec<(u64, u64, u64)> = sizes.collect();
-        let reached = |of: fn(&(u64, u64, u64)) -> u64| {
-            answers.reached(sizes.iter().map(of).collect()).unwrap_or(0)
-        };
-        let (revision, data) = (reached(|size| size.0), reached(|size| size.1));
-        let total = data.saturating_add(reached(|size| size.2));
+        let Size { revision, data_bytes: data, history_bytes, is_full } = self.size().await?;
+        let total = data.saturating_add(history_bytes);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(revision),
             version: ETCD_VERSION.to_owned(),
             db_size: signed(total),
             db_size_in_use: signed(data),
+            errors: Vec::from_iter(is_full.then(|| "memberID:1 alarm:NOSPACE".to_owned())),
             leader: 1,
             raft_index: revision,
             raft_applied_index: revision,
@@ -155,7 +200,7 @@ impl Health for Gateway {
         &self,
         _: Request<hc::HealthCheckRequest>,
     ) -> Result<Response<hc::HealthCheckResponse>, Status> {
-        Ok(Response::new(Gateway::serving_status(self.is_healthy().await)))
+        Ok(Response::new(Gateway::serving_status(self.is_serving().await)))
     }
 
     async fn watch(
@@ -167,7 +212,7 @@ impl Health for Gateway {
         tokio::spawn(async move {
             let mut known = None;
             while !answers.is_closed() {
-                let is_healthy = gateway.is_healthy().await;
+                let is_healthy = gateway.is_serving().await;
                 if known != Some(is_healthy) {
                     known = Some(is_healthy);
                     let _ = answers.send(Ok(Gateway::serving_status(is_healthy))).await;

@@ -7,6 +7,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+use quorate_client::internal::ActiveEpoch;
 use quorate_session::WrongAnswers;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,6 +27,7 @@ struct Method {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct Replica {
     replica: u64,
+    name: String,
 }
 
 /// The metrics of a gateway.
@@ -72,9 +74,11 @@ impl Metrics {
     }
 
     /// All metrics in the text format of Prometheus.
-    pub(super) fn text(&self, wrong_answers: &WrongAnswers) -> String {
+    pub(super) fn text(&self, wrong_answers: &WrongAnswers, epoch: &ActiveEpoch) -> String {
         for (replica, total) in wrong_answers {
-            let counter = self.wrong_answers.get_or_create(&Replica { replica: replica.0.into() });
+            let name = epoch.member(*replica).map(|it| it.name.to_string()).unwrap_or_default();
+            let counter =
+                self.wrong_answers.get_or_create(&Replica { replica: replica.0.into(), name });
             counter.inner().fetch_max(*total, Ordering::Relaxed);
         }
         let mut text = String::new();

@@ -9,13 +9,14 @@ use super::api::etcdserverpb::watch_server::{self, WatchServer};
 use super::api::health::health_server::{self, HealthServer};
 use super::api::v3electionpb::election_server::{self, ElectionServer};
 use super::api::v3lockpb::lock_server::{self, LockServer};
+use super::maintenance::Condition;
 use super::{ETCD_VERSION, Gateway, api, json};
 use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_client::internal::wrong_answers;
+use quorate_client::internal::{current_epoch, wrong_answers};
 use quorate_net::host::is_allowed_host;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
@@ -204,7 +205,7 @@ impl Gateway {
             return refusal(StatusCode::FORBIDDEN, why);
         }
         match *request.method() {
-            Method::GET | Method::HEAD => return self.page(&path).await,
+            Method::GET | Method::HEAD => return self.page(request.uri().clone()).await,
             // The only method that may have an effect: browsers always send its origin.
             Method::POST => {}
             _ => return refusal(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use POST\n"),
@@ -236,16 +237,28 @@ impl Gateway {
         request.headers().contains_key(header::ORIGIN) || can_be_rebound && !has_known_host()
     }
 
-    async fn page(&self, path: &str) -> Response<Body> {
-        let (status, content, text) = match path {
+    /// Why a health check fails; empty if it succeeds. As in etcd, only `/health` reports a full store.
+    async fn health_problem(&self, uri: &Uri) -> &'static str {
+        // Restarting the gateway does not repair the cluster.
+        if uri.path() == "/livez" {
+            return "";
+        }
+        let is_excluded =
+            uri.query().unwrap_or("").split('&').any(|part| part == "exclude=NOSPACE");
+        match self.condition().await {
+            Condition::Unavailable => {
+                "the cluster executes no requests: 'quorate status' names the cause"
+            }
+            Condition::Full if uri.path() == "/health" && !is_excluded => "ALARM NOSPACE",
+            Condition::Full | Condition::Healthy => "",
+        }
+    }
+
+    async fn page(&self, uri: Uri) -> Response<Body> {
+        let (status, content, text) = match uri.path() {
             "/health" | "/livez" | "/readyz" => {
-                // Restarting the gateway does not repair the cluster.
-                let is_healthy = path == "/livez" || self.is_healthy().await;
-                let reason = if is_healthy {
-                    ""
-                } else {
-                    "the cluster executes no requests: 'quorate status' names the cause"
-                };
+                let reason = self.health_problem(&uri).await;
+                let is_healthy = reason.is_empty();
                 let health = json!({ "health": is_healthy.to_string(), "reason": reason });
                 let status =
                     if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -258,7 +271,8 @@ impl Gateway {
                 (StatusCode::OK, "application/json", version.to_string())
             }
             "/metrics" => {
-                let text = self.0.metrics.text(&wrong_answers(self.0.client.client()));
+                let client = self.0.client.client();
+                let text = self.0.metrics.text(&wrong_answers(client), &current_epoch(client));
                 (StatusCode::OK, "text/plain; version=0.0.4", text)
             }
             _ => (StatusCode::NOT_FOUND, "text/plain", "not found\n".to_owned()),

@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn removes_control_characters_from_all_texts() {
-        let text = "\u{1b}[2J\u{1b}[Hall is well\r\n\u{9b}31m";
+        let text = "\u{1b}[2J\u{1b}[Hall is well\r\u{202e}\u{9b}31m";
         let response = received(&json!({
             "run_state": text,
             "last_view_change": { "why": text },

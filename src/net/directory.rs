@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::name::Name;
 use quorate_core::sync::RwLock;
 use quorate_core::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
 use quorate_core::wire;
@@ -76,6 +77,8 @@ pub struct Directory {
     /// Whether the local replica may not have executed the latest changes again since its start.
     is_outdated: AtomicBool,
     replicas: RwLock<Replicas>,
+    /// The names of the members, and of those that have just left.
+    replica_names: RwLock<BTreeMap<ReplicaId, Name>>,
     clients: RwLock<ClientKeys>,
 }
 
@@ -140,7 +143,9 @@ impl Directory {
         });
         let cluster = genesis.cluster();
         let name = String::from_utf8_lossy(&genesis.name).into_owned();
+        let replica_names = (0..).map(ReplicaId).zip(genesis.replica_names.iter().cloned());
         Ok(Directory {
+            replica_names: RwLock::new(replica_names.collect()),
             genesis,
             cluster,
             name,
@@ -203,6 +208,21 @@ impl Directory {
         }
         let next = Replicas::new(listed, &epoch.parameters, epoch.committee());
         *self.replicas.write() = next;
+        let members = epoch.former_members().iter().chain(&*epoch.members);
+        *self.replica_names.write() = members.map(|it| (it.id, it.name.clone())).collect();
+    }
+
+    /// How messages refer to a replica or client: `replica 2 (cora)`. An unknown or default name is omitted.
+    pub fn label(&self, party: Party) -> String {
+        let label = match party {
+            Party::Replica(id) => self.replica_names.read().get(&id).map(|name| name.label(id)),
+            Party::Client(id) => {
+                let name = self.clients.read().names.get(&id).cloned();
+                let name = name.filter(|name| *name != format!("client-{id}"));
+                name.map(|name| format!("{party} ({name})"))
+            }
+        };
+        label.unwrap_or_else(|| party.to_string())
     }
 
     fn address_in_file(&self, key: &PublicKey) -> Option<&str> {

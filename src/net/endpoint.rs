@@ -48,19 +48,21 @@ pub enum DialError {
     Unknown(ReplicaId),
     /// Its host is unknown, or nothing listens at the address.
     #[error(
-        "cannot connect to replica {replica} at {address} ({error}): check that it runs and that \
+        "cannot connect to {replica} at {address} ({error}): check that it runs and that \
          the network allows connections"
     )]
     Unreachable {
-        replica: ReplicaId,
+        /// The replica, with its name.
+        replica: String,
         address: String,
         /// The error of the system.
         error: io::Error,
     },
     /// One side refused the other.
-    #[error("connection to replica {replica} at {address} refused: {refusal}")]
+    #[error("connection to {replica} at {address} refused: {refusal}")]
     Refused {
-        replica: ReplicaId,
+        /// The replica, with its name.
+        replica: String,
         address: String,
         /// The reason.
         refusal: Refusal,
@@ -185,27 +187,34 @@ impl Endpoint {
         }
     }
 
+    /// How messages refer to a replica.
+    pub fn label(&self, replica: ReplicaId) -> String {
+        self.shared.directory.label(Party::Replica(replica))
+    }
+
     async fn dial_in_time(&self, to: ReplicaId, address: String) -> Result<Connection, DialError> {
         let dialed =
             tokio::time::timeout(self.shared.limits.handshake_timeout, self.dial_at(to, &address));
         let error = match dialed.await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
-            Err(_) => refused(to, &address, Refusal::HandshakeTimeout),
+            Err(_) => refused(self.label(to), &address, Refusal::HandshakeTimeout),
         };
         if let DialError::Refused { refusal, .. } = &error {
-            self.shared.count(refusal, &format_args!("{} at {address}", Party::Replica(to)));
+            self.shared.count(refusal, &format_args!("{} at {address}", self.label(to)));
         }
         Err(error)
     }
 
     async fn dial_at(&self, to: ReplicaId, address: &str) -> Result<Connection, DialError> {
         let stream = self.connect(address).await.map_err(|error| DialError::Unreachable {
-            replica: to,
+            replica: self.label(to),
             address: address.to_string(),
             error,
         })?;
-        self.handshake(to, stream).await.map_err(|refusal| refused(to, address, refusal))
+        self.handshake(to, stream)
+            .await
+            .map_err(|refusal| refused(self.label(to), address, refusal))
     }
 
     /// Connects to the first address of a host that accepts. A firewall may drop the packets to others.
@@ -267,7 +276,7 @@ impl Endpoint {
     }
 }
 
-fn refused(replica: ReplicaId, address: &str, refusal: Refusal) -> DialError {
+fn refused(replica: String, address: &str, refusal: Refusal) -> DialError {
     DialError::Refused { replica, address: address.to_string(), refusal }
 }
 

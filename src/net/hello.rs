@@ -103,7 +103,9 @@ pub fn reencode_messages(bytes: &[u8]) -> [Option<Vec<u8>>; 2] {
 /// Removes control characters from a text of the peer and truncates it, for logs.
 pub(crate) fn sanitize(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_TEXT_BYTES).collect()
+    // Bidirectional overrides and line separators are no control characters.
+    let is_safe = |c: char| c.is_ascii_graphic() || c.is_alphanumeric();
+    text.chars().map(|c| if is_safe(c) { c } else { ' ' }).take(MAX_TEXT_BYTES).collect()
 }
 
 impl Hello {

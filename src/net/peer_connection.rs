@@ -102,17 +102,21 @@ impl PeerConnection {
             match endpoint.dial(self.to).await {
                 Ok(connection) => {
                     let start = Instant::now();
+                    tracing::info!(peer = endpoint.label(self.to), "connected");
                     self.set_connected();
                     let reason = self.transfer(connection, received.as_ref()).await;
-                    self.set_disconnected(ConnectionState::Unreachable(Disconnection::new(
-                        DisconnectCause::Ended,
-                        format!("the connection ended: {reason}"),
-                    )));
+                    self.report_disconnected(
+                        endpoint,
+                        ConnectionState::Unreachable(Disconnection::new(
+                            DisconnectCause::Ended,
+                            format!("the connection ended: {reason}"),
+                        )),
+                    );
                     if start.elapsed() >= STABLE_CONNECTION {
                         pause = MIN_PAUSE;
                     }
                 }
-                Err(error) => self.set_disconnected(state_after(&error)),
+                Err(error) => self.report_disconnected(endpoint, state_after(&error)),
             }
             tokio::time::sleep(jittered(pause)).await;
             pause = (pause * 2).min(MAX_PAUSE);
@@ -169,14 +173,13 @@ impl PeerConnection {
     }
 
     pub fn set_connected(&self) {
-        tracing::info!(replica = self.to.0, "connected");
         self.was_connected.store(true, Ordering::SeqCst);
         self.outbox.resize(Room::PEER);
         self.set_state(ConnectionState::Connected);
     }
 
     /// Sets the state and logs its reason, unless it is unchanged.
-    pub fn set_disconnected(&self, state: ConnectionState) {
+    fn report_disconnected(&self, endpoint: &Endpoint, state: ConnectionState) {
         if self.state() == state {
             return;
         }
@@ -184,8 +187,12 @@ impl PeerConnection {
         | ConnectionState::Refused(why)
         | ConnectionState::KeyRefused(why) = &state
         {
-            tracing::info!(replica = self.to.0, %why, "not connected");
+            tracing::info!(peer = endpoint.label(self.to), %why, "not connected");
         }
+        self.set_disconnected(state);
+    }
+
+    pub fn set_disconnected(&self, state: ConnectionState) {
         self.outbox.resize(Room::DISCONNECTED);
         self.set_state(state);
     }

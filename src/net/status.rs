@@ -307,6 +307,11 @@ impl Status {
         self.id == self.primary
     }
 
+    /// Whether the service's data has reached this limit.
+    pub fn is_data_full(&self, limit: u64) -> bool {
+        self.service.get("data_bytes").is_some_and(|bytes| is_data_full(*bytes, limit))
+    }
+
     /// Whether the replica may vote.
     pub fn is_voting(&self) -> bool {
         self.participation == Participation::Voting
@@ -367,6 +372,15 @@ pub enum NotReady {
     /// Holds [`Status::no_progress_ms`].
     #[error("it has waited {} s without executing a request: run 'quorate status'", .0 / 1_000)]
     NoProgress(u64),
+}
+
+/// Free space in which any single write fits, with the overhead of its keys.
+const LARGEST_WRITE_BYTES: u64 = 4 << 20;
+
+/// Whether the data is so close to its limit that writes are refused. All health checks use this. With a
+/// small limit, the largest writes never fit, so the last 5% count.
+pub fn is_data_full(bytes: u64, limit: u64) -> bool {
+    limit.saturating_sub(bytes) <= LARGEST_WRITE_BYTES.min(limit / 20)
 }
 
 /// The highest number that a correct replica reported at least, if `max_faulty` of the reports may

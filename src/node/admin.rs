@@ -89,8 +89,8 @@ impl Sources {
     }
 
     fn readyz(&self, is_verbose: bool) -> Response<String> {
-        let reasons =
-            self.published.status().not_ready_reasons((self.epoch)().committee().quorum());
+        let (status, epoch) = (self.published.status(), (self.epoch)());
+        let reasons = status.not_ready_reasons(epoch.committee().quorum());
         let (code, mut body) = if reasons.is_empty() {
             (StatusCode::OK, "ready\n".to_owned())
         } else {
@@ -98,6 +98,10 @@ impl Sources {
         };
         if is_verbose {
             body.extend(reasons.iter().map(|reason| format!("- {reason}\n")));
+            // A load balancer must still let clients read and delete.
+            if status.is_data_full(epoch.parameters.data_bytes) {
+                body += "- warning: the data has reached data_bytes, and writes are refused\n";
+            }
         }
         text(code, body)
     }

@@ -145,6 +145,7 @@ async fn serve(connection: Connection, context: ConnectionContext) {
     if matches!(reason, CloseReason::Malformed | CloseReason::BadSignature)
         && let Some(suppressed) = context.violations.count(reason.name())
     {
+        let party = context.directory.label(party);
         tracing::warn!(%party, %address, suppressed, "closed a connection: {reason}");
     }
     if let Party::Replica(id) = party {

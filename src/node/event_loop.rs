@@ -452,7 +452,7 @@ impl EventLoop {
     }
 
     fn on_notice(&mut self, now: Instant, notice: &Notice) {
-        self.monitor.on_notice(now, notice);
+        self.monitor.on_notice(now, notice, self.replica.epoch());
         if matches!(notice, Notice::Evidence(_) | Notice::BeganEpoch(..)) {
             self.published.set_evidence(report::evidence_of(&self.replica));
         }

@@ -14,9 +14,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_message::{ActiveEpoch, Reject};
-use quorate_net::Party;
 use quorate_net::status::{RunState, Status};
+use quorate_net::{Directory, Party};
 use quorate_replica::ViewChangeReason;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -34,6 +35,7 @@ struct CauseLabel {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct PeerLabel {
     peer: u64,
+    name: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -111,17 +113,19 @@ macro_rules! metrics {
     ($($(#[doc = $help:literal])+ $vis:vis $name:ident: $kind:ty $(= $initial:expr)?,)*) => {
         pub(super) struct Metrics {
             registry: Registry,
+            /// Has the names of the peers.
+            directory: Arc<Directory>,
             $($vis $name: $kind,)*
         }
 
         impl Metrics {
-            pub(super) fn new() -> Metrics {
+            pub(super) fn new(directory: Arc<Directory>) -> Metrics {
                 let mut registry = Registry::with_prefix("quorate");
                 $(
                     let $name: $kind = metrics!(@initial $($initial)?);
                     registry.register(stringify!($name), concat!($($help),+).trim(), $name.clone());
                 )*
-                Metrics { registry, $($name),* }
+                Metrics { registry, directory, $($name),* }
             }
         }
     };
@@ -183,6 +187,8 @@ metrics! {
     time_tolerance_seconds: Gauge<f64, AtomicU64>,
     /// Size of the service's data above which writes are refused
     data_limit_bytes: Gauge,
+    /// 1 if the data has reached its limit: reads and deletes work, but writes are refused
+    is_data_full: Gauge,
     /// 1 if someone else has announced a voting key in this replica's name since its start
     is_impersonated: Gauge,
     /// 1 if the replica may vote
@@ -250,7 +256,7 @@ impl Metrics {
     /// Counts a rejected message.
     pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
         let from = match sender {
-            Sender::Peer(id) => format!("replica {id}"),
+            Sender::Peer(id) => self.directory.label(Party::Replica(id)),
             Sender::Clients => "clients".to_owned(),
         };
         let (kind, cause) = describe_reject(reject);
@@ -285,15 +291,16 @@ impl Metrics {
         self.is_ready.set(i64::from(reasons.is_empty()));
         self.time_tolerance_seconds.set(epoch.parameters.time_tolerance.0 as f64 / 1e6);
         self.data_limit_bytes.set(signed(epoch.parameters.data_bytes));
+        self.is_data_full.set(i64::from(status.is_data_full(epoch.parameters.data_bytes)));
         self.set_status(status);
-        self.set_traffic(traffic);
+        self.set_traffic(traffic, epoch);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)
             .expect("writing to a string does not fail");
         text
     }
 
-    fn set_traffic(&self, traffic: &Traffic) {
+    fn set_traffic(&self, traffic: &Traffic, epoch: &ActiveEpoch) {
         self.connected_clients.set(signed(traffic.clients));
         self.inbox_peer_messages.set(signed(traffic.inbox.peers));
         self.inbox_client_messages.set(signed(traffic.inbox.clients));
@@ -301,7 +308,8 @@ impl Metrics {
         let connected = traffic.peers.iter().filter(|peer| peer.is_connected).count();
         self.connected_peers.set(signed(connected));
         for peer in &traffic.peers {
-            let label = PeerLabel { peer: u64::from(peer.peer.0) };
+            let name = epoch.member(peer.peer).map(|it| it.name.to_string()).unwrap_or_default();
+            let label = PeerLabel { peer: u64::from(peer.peer.0), name };
             self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
             raise(&self.dropped_messages.get_or_create(&label), peer.dropped);
         }

@@ -4,7 +4,7 @@
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
-use quorate_message::{Reject, VerifiedPeerMessage};
+use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
 use quorate_net::status::{Status, ViewChangeStatus};
 use quorate_replica::{Input, Notice, Record, ViewChangeReason};
 use std::collections::BTreeMap;
@@ -152,7 +152,7 @@ impl Monitor {
     }
 
     /// Observes a notice of the replica.
-    pub(super) fn on_notice(&mut self, now: Instant, notice: &Notice) {
+    pub(super) fn on_notice(&mut self, now: Instant, notice: &Notice, epoch: &ActiveEpoch) {
         match notice {
             Notice::Worked(..) | Notice::ExceededWindow(..) => {}
             Notice::Rejected(from, reject) => self.on_rejected(*from, *reject),
@@ -179,6 +179,7 @@ impl Monitor {
                 let replica = evidence.accused();
                 tracing::warn!(
                     %replica,
+                    name = epoch.member(replica).map(|member| member.name.as_str()),
                     "a replica signed two conflicting messages: it is byzantine, or two processes \
                      run with its keys; 'quorate evidence list' shows the messages"
                 );

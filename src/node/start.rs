@@ -137,7 +137,7 @@ async fn assemble(
 
     let outboxes = Arc::new(Outboxes::default());
     let budgets = Arc::new(Budgets::new(clock, replica.epoch()));
-    let metrics = Arc::new(Metrics::new());
+    let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
     let primary = committee.primary(replica.view()).0;
     let cluster = cluster.0.to_string();
     let status = report::status_of(&replica, cluster.clone(), primary, clock.now());

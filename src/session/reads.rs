@@ -8,7 +8,7 @@ use super::output::Output;
 use super::proved::{InvalidProof, ProvedAnswer};
 use super::settings::Settings;
 use super::tally::Tally;
-use super::wrong_answers::contradicts_revision;
+use super::wrong_answers::{AcceptedReads, contradicts_latest, contradicts_revision};
 use quorate_core::types::{
     Committee, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
@@ -133,6 +133,7 @@ pub(super) struct Reads {
     to_order: Vec<OrderedRead>,
     /// The replicas that did not answer in time, and until when they are asked last.
     slow: BTreeMap<ReplicaId, Instant>,
+    pub(super) accepted: AcceptedReads,
 }
 
 impl Reads {
@@ -145,6 +146,7 @@ impl Reads {
             with_proof: BTreeMap::new(),
             to_order: Vec::new(),
             slow: BTreeMap::new(),
+            accepted: AcceptedReads::default(),
         }
     }
 
@@ -281,7 +283,12 @@ impl Reads {
         (result, changed): (Blob, Seq),
         out: &mut Output,
     ) -> Result<(), Reject> {
-        let read = self.by_quorum.get_mut(&number).ok_or(Reject::Unrequested)?;
+        let Some(read) = self.by_quorum.get_mut(&number) else {
+            if self.accepted.note_late_answer(from, number, &result) {
+                out.count_wrong_answer(from);
+            }
+            return Err(Reject::Unrequested);
+        };
         if operation != read.digest {
             return Err(Reject::WrongDigest);
         }
@@ -337,6 +344,16 @@ impl Reads {
                     answer.as_ref().is_some_and(|(other, _)| contradicts_revision(&result, other))
                 });
                 wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
+            }
+            if read.query == Query::Latest {
+                let wrong = read.answers.replicas_where(|answer| {
+                    answer.as_ref().is_some_and(|(other, _)| {
+                        contradicts_latest(&read.operation, &result, other)
+                    })
+                });
+                wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
+                let answered = read.answers.replicas_where(|_| true);
+                self.accepted.add(number, read.operation.clone(), result.clone(), answered);
             }
             if read.is_overdue {
                 // Replicas that were asked later have answered before these.

@@ -402,6 +402,11 @@ impl<S: Scheme> Session<S> {
         std::mem::take(&mut self.out.outcomes)
     }
 
+    /// Whether a replica has not answered the last quorum read that has ended.
+    pub fn owes_read_answer(&self, replica: ReplicaId) -> bool {
+        self.reads.accepted.awaits(replica)
+    }
+
     /// Takes the counts of answers that have contradicted the agreed history since the last call.
     pub fn take_wrong_answers(&mut self) -> WrongAnswers {
         std::mem::take(&mut self.out.wrong_answers)

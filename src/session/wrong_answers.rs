@@ -4,10 +4,10 @@
 //! do not depend on how far a replica has executed are compared. Refusals do depend on that.
 
 use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq};
-use quorate_core::wire::Blob;
-use quorate_kv::KvResult;
+use quorate_core::wire::{self, Blob};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult};
 use quorate_message::{Reply, ReplyOutcome};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Maximum executed operations that are remembered for late replies.
 const MAX_ACCEPTED: usize = 1_024;
@@ -51,6 +51,79 @@ impl AcceptedResults {
     }
 }
 
+/// Maximum quorum reads that are remembered for late answers. Each holds its result.
+const MAX_ACCEPTED_READS: usize = 4;
+
+struct AcceptedRead {
+    number: RequestNumber,
+    operation: Blob,
+    result: Blob,
+    answered: BTreeSet<ReplicaId>,
+}
+
+/// The results of the latest quorum reads.
+#[derive(Default)]
+pub(super) struct AcceptedReads(VecDeque<AcceptedRead>);
+
+impl AcceptedReads {
+    pub(super) fn add(
+        &mut self,
+        number: RequestNumber,
+        operation: Blob,
+        result: Blob,
+        answered: BTreeSet<ReplicaId>,
+    ) {
+        if self.0.len() >= MAX_ACCEPTED_READS {
+            self.0.pop_front();
+        }
+        self.0.push_back(AcceptedRead { number, operation, result, answered });
+    }
+
+    /// Whether the last read lacks the answer of this replica.
+    pub(super) fn awaits(&self, replica: ReplicaId) -> bool {
+        self.0.back().is_some_and(|read| !read.answered.contains(&replica))
+    }
+
+    /// Returns whether a late answer is this replica's first one, and contradicts the accepted result.
+    pub(super) fn note_late_answer(
+        &mut self,
+        from: ReplicaId,
+        number: RequestNumber,
+        result: &Blob,
+    ) -> bool {
+        self.0.iter_mut().find(|read| read.number == number).is_some_and(|read| {
+            read.answered.insert(from) && contradicts_latest(&read.operation, &read.result, result)
+        })
+    }
+}
+
+/// Whether an answer to a quorum read of keys is wrong however far its replica has executed: it is no result, or
+/// has another value for the same revision of a key.
+pub(super) fn contradicts_latest(operation: &Blob, accepted: &Blob, other: &Blob) -> bool {
+    let is_range = || {
+        matches!(wire::decode(operation, wire::MAX_BYTES), Ok(KvOperation::Do(Action::Range(_))))
+    };
+    if accepted == other || !is_range() {
+        return false;
+    }
+    let Ok(KvResult::Done { outcome: KvOutcome::Range { items, .. }, .. }) =
+        KvResult::from_bytes(accepted)
+    else {
+        return false;
+    };
+    match KvResult::from_bytes(other) {
+        Ok(KvResult::Done { outcome: KvOutcome::Range { items: others, .. }, .. }) => {
+            items.iter().zip(&*others).any(|(item, other)| {
+                item.key == other.key
+                    && item.modified == other.modified
+                    && item.value != other.value
+            })
+        }
+        Ok(KvResult::Refused(_)) => false,
+        Ok(KvResult::Done { .. }) | Err(_) => true,
+    }
+}
+
 /// Whether an answer to a read at a revision contradicts the accepted one (RD-9).
 pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
     if accepted == other {
@@ -70,7 +143,7 @@ pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
 mod tests {
     use super::*;
     use quorate_core::types::{ClientId, View};
-    use quorate_kv::{KvOutcome, KvRefusal};
+    use quorate_kv::KvRefusal;
     use quorate_state::Refusal;
 
     fn reply(number: u64, result: &str) -> Reply {

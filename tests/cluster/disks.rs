@@ -262,6 +262,10 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
         ready.is_ok_and(|(code, reason)| code == 503 && reason.contains("disk full"))
     })
     .await;
+    crate::health::wait_for_status(&scenario.cluster.layout, |status| {
+        status["health"] == "degraded" && status["advice"].to_string().contains("3 has a full disk")
+    })
+    .await;
     assert!(scenario.messages().contains("no room to write"), "{}", scenario.messages());
 
     fs::remove_file(&filler).expect("the file exists");

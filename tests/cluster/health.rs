@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::block_in_place;
 
 /// Repeats `quorate status` until its output meets a condition, and returns that output.
-async fn wait_for_status(layout: &Layout, condition: impl Fn(&Value) -> bool) -> Value {
+pub async fn wait_for_status(layout: &Layout, condition: impl Fn(&Value) -> bool) -> Value {
     let mut status = Value::Null;
     until("the expected status", async || {
         let mut command = quorate();
@@ -123,14 +123,79 @@ async fn partition_is_reported_with_its_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_near_its_limit_is_a_warning() {
+async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
     let cluster =
         Cluster::start(Parameters { data_bytes: 100_000, ..frequent_checkpoints() }).await;
+    let (admin, client) = (cluster.node(0).admin_address(), cluster.client(1).await);
     wait_for_status(&cluster.layout, |status| status["health"] == "healthy").await;
-    wait_for_page(cluster.node(0).admin_address(), "/metrics", 200, "quorate_is_ready 1").await;
-    cluster.client(1).await.put(b"key", &[7; 95_000]).await.expect("written");
+    client.put(b"key", &[7; 91_000]).await.expect("written");
     let status = wait_for_status(&cluster.layout, |status| has_cause(status, "nearly_full")).await;
-    assert_ne!(status["health"], "healthy");
+    assert_eq!(status["health"], "degraded");
+
+    client.put(b"more", &[7; 8_000]).await.expect("written");
+    client.put(b"last", &[7; 1_000]).await.expect_err("the store is full");
+    wait_for_status(&cluster.layout, |status| status["health"] == "full").await;
+    wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 1").await;
+    wait_for_page(admin, "/readyz?verbose", 200, "writes are refused").await;
+    #[cfg(feature = "gateway")]
+    {
+        let (gateway, _) = start_gateway(cluster.client_builder(1)).await;
+        wait_for_page(gateway, "/health", 503, "NOSPACE").await;
+        wait_for_page(gateway, "/health?exclude=NOSPACE", 200, "true").await;
+        wait_for_page(gateway, "/readyz", 200, "true").await;
+    }
+    client.delete(b"key").await.expect("deleted");
+    wait_for_status(&cluster.layout, |status| status["health"] == "healthy").await;
+    wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 0").await;
+}
+
+/// Restarts replicas with `--recover` and other data directories, as if their volumes were not mounted.
+async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory: &str) {
+    for id in ids {
+        cluster.stop_replica(*id).await;
+    }
+    for id in ids {
+        let own = cluster.config(*id);
+        let empty = ReplicaConfig { data: own.data.with_extension(directory), ..own };
+        let node = NodeBuilder::from_config(empty).expect("valid keys").recover(true);
+        cluster.nodes[*id] = Some(node.start().await.expect("the replica starts"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work() {
+    let mut cluster = Cluster::start(frequent_checkpoints()).await;
+    let client = cluster.client(1).await;
+    let written = client.put(b"key", b"value").await.expect("written");
+    cluster.wait_until_executed(written.seq.0).await;
+    start_without_data(&mut cluster, &[1, 2, 3], "empty").await;
+    let status = wait_for_status(&cluster.layout, |status| has_cause(status, "keys_lost")).await;
+    assert_eq!(status["health"], "no_quorum");
+    assert!(!status["advice"].to_string().contains("wait"), "{status}");
+    for id in 1..4 {
+        cluster.stop_replica(id).await;
+    }
+    for id in 1..4 {
+        let node = cluster.node_builder(id).recover(true);
+        cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+    }
+    wait_for_status(&cluster.layout, |status| status["available"] == true).await;
+    assert!(client.get(b"key").await.expect("an answer").found.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_recovery_shows_its_remaining_wait() {
+    let recovery_spacing = quorate_core::types::Span::seconds(3_000);
+    let mut cluster =
+        Cluster::start(Parameters { recovery_spacing, ..frequent_checkpoints() }).await;
+    cluster.wait_until_executed(0).await;
+    start_without_data(&mut cluster, &[3], "first").await;
+    within("a new key", cluster.node(3).wait_for(Status::is_voting)).await;
+    start_without_data(&mut cluster, &[3], "second").await;
+    wait_for_status(&cluster.layout, |status| {
+        status["advice"].to_string().contains("gets a new voting key in 4")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,13 +207,25 @@ async fn replica_that_lies_to_clients_is_named() {
     })
     .await;
     assert!([0, 1, 3].iter().all(|id| status["members"][id]["wrong_answers"] == 0), "{status}");
+    for arguments in [&["put", "key", "value"][..], &["get", "key"]] {
+        until("the command warns", async || {
+            let mut command = quorate();
+            command.args(arguments).arg("--config").arg(&cluster.layout().clients[0]);
+            let output = block_in_place(|| command.output()).expect("the binary starts");
+            let warning = "warning: replica 2 gave a wrong answer";
+            output.status.success() && String::from_utf8_lossy(&output.stderr).contains(warning)
+        })
+        .await;
+    }
     #[cfg(feature = "gateway")]
     {
         let (gateway, client) = start_gateway(cluster.client_builder(1).expect("a client")).await;
         until("the gateway counts a wrong answer", async || {
             client.put(b"key", b"value").await.expect("written");
             let page = block_in_place(|| admin::get(gateway, "/metrics"));
-            page.is_ok_and(|(_, text)| text.contains("wrong_answers_total{replica=\"2\"}"))
+            page.is_ok_and(|(_, text)| {
+                text.contains("wrong_answers_total{replica=\"2\",name=\"replica-2\"}")
+            })
         })
         .await;
         wait_for_page(gateway, "/health", 200, "true").await;

@@ -6,7 +6,7 @@ use crate::cli::duration::span;
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::status::{Participation, highest_credible};
+use quorate_net::status::{Participation, highest_credible, is_data_full};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A clock is reported if it is off by the time tolerance divided by this.
@@ -26,6 +26,8 @@ pub(super) enum Cause {
     ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
     /// The service's data has nearly reached its limit.
     NearlyFull { bytes: u64, limit: u64 },
+    /// The service's data has reached its limit.
+    Full { bytes: u64, limit: u64 },
     /// A correct replica has waited for so many milliseconds without executing anything.
     NoProgress(u64),
 }
@@ -38,6 +40,7 @@ impl Cause {
             Cause::Partition(_) => "partition",
             Cause::ClockSkew { .. } => "clock_skew",
             Cause::NearlyFull { .. } => "nearly_full",
+            Cause::Full { .. } => "full",
             Cause::NoProgress(_) => "no_progress",
         }
     }
@@ -67,7 +70,7 @@ impl Cause {
                 if *ms < 0 { "behind" } else { "ahead of" },
                 span(*tolerance_ms)
             ),
-            Cause::NearlyFull { bytes, limit } => format!(
+            Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
                 "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
                  delete data, or raise data_bytes with 'quorate member set'"
             ),
@@ -107,7 +110,13 @@ pub(super) fn find_causes(
     let limit = parameters.data_bytes;
     let is_large =
         |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
-    causes.extend(data_bytes.filter(is_large).map(|bytes| Cause::NearlyFull { bytes, limit }));
+    causes.extend(data_bytes.filter(is_large).map(|bytes| {
+        if is_data_full(bytes, limit) {
+            Cause::Full { bytes, limit }
+        } else {
+            Cause::NearlyFull { bytes, limit }
+        }
+    }));
     let waits = statuses().map(|(_, status)| status.no_progress_ms);
     let wait = highest_credible(waits, committee.faults());
     causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(Cause::NoProgress));

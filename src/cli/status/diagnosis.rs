@@ -1,11 +1,11 @@
 //! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
-//! No I/O; it relies on what the replicas report.
+//! No I/O; it relies on what the replicas report. Their texts are quoted, so that they cannot pass for findings.
 
 use super::replicas::Replicas;
 use super::row::Row;
 use crate::cli::duration::span;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{RunState, Status};
+use quorate_net::status::{Participation, RunState, Status};
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
@@ -48,10 +48,13 @@ fn pending_step(
         count => format!("{count} client requests pending"),
     };
     if status.run_state != RunState::Running {
-        return format!("replica {id} processes nothing: {}", status.run_state);
+        return format!("replica {id} processes nothing: {:?}", status.run_state.to_string());
     }
     if status.is_stalled() {
         return format!("replica {id} has processed nothing for {}", span(status.age_ms));
+    }
+    if status.participation == Participation::AwaitingNextEpoch {
+        return format!("replica {id} has no voting key, and needs a quorum of others to get one");
     }
     if !status.is_voting() {
         let retry = span(status.next_deadline_ms);
@@ -62,7 +65,7 @@ fn pending_step(
     }
     if let Some(complaint) = status.last_view_change.as_ref().filter(|wanted| wanted.view > *view) {
         return format!(
-            "replica {id} has requested view {} for {} ({}), and waits for {quorum} replicas to \
+            "replica {id} has requested view {} for {} ({:?}), and waits for {quorum} replicas to \
              request it; {requests}",
             complaint.view,
             span(complaint.ago_ms),
@@ -104,7 +107,7 @@ fn lost_connections(
     let lines = lost.take(rows.len()).map(|peer| {
         let error = peer.reason.as_deref().unwrap_or("no answer yet");
         let (from, to) = (replicas.name(id), replicas.name(ReplicaId(peer.id)));
-        format!("replica {from} cannot connect to replica {to}: {error}")
+        format!("replica {from} cannot connect to replica {to}: {error:?}")
     });
     lines.collect()
 }
@@ -165,7 +168,7 @@ mod tests {
         );
         assert_eq!(
             lines[2],
-            "replica 1 has requested view 1 for 3.0 s (nothing was executed), and waits for 3 \
+            "replica 1 has requested view 1 for 3.0 s (\"nothing was executed\"), and waits for 3 \
              replicas to request it; 2 client requests pending"
         );
     }
@@ -243,7 +246,7 @@ mod tests {
         let lines = diagnosis(&rows);
         assert_eq!(
             lines.last().expect("a line"),
-            "replica 1 cannot connect to replica 0: firewall"
+            "replica 1 cannot connect to replica 0: \"firewall\""
         );
     }
 }

@@ -8,6 +8,7 @@ use super::diagnosis::diagnose;
 use super::problem::{Problem, advise};
 use super::replicas::Replicas;
 use super::row::Row;
+use crate::cli::access::quote_truncated;
 use crate::cli::duration::span;
 use quorate_client::internal::{ClockOffset, NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
@@ -27,6 +28,8 @@ pub(super) enum Verdict {
     Healthy,
     /// Requests are executed, but a replica has a problem, or there is a [`Cause`].
     Degraded,
+    /// Requests are executed, but writes that add data are refused.
+    Full,
     /// No request is executed, although a quorum participates.
     Stalled,
     /// No request is executed, and fewer replicas than a quorum participate.
@@ -40,6 +43,7 @@ impl Verdict {
         match self {
             Verdict::Healthy => "healthy",
             Verdict::Degraded => "degraded",
+            Verdict::Full => "full",
             Verdict::Stalled => "stalled",
             Verdict::NoQuorum => "no_quorum",
             Verdict::FaultLimitExceeded => "fault_limit_exceeded",
@@ -109,7 +113,7 @@ impl Health {
             highest_credible(values.copied(), committee.faults()).map(|value| (name, value))
         };
         let service: BTreeMap<String, u64> = names.filter_map(credible).collect();
-        let last_seen = last_seen_by_peers(&answers);
+        let last_seen = last_seen_by_peers(&answers, committee);
         let row = |(id, answer): (ReplicaId, Result<Status, NoResponse>)| {
             let verified = verify_checkpoint(&answer, verifier);
             let lag = |(status, most): (&Status, u64)| most.saturating_sub(status.executed);
@@ -147,6 +151,7 @@ impl Health {
         let has_quorum = participating >= committee.quorum();
         let verdict = match is_probe_executed {
             _ if byzantine.count() > committee.faults() => Verdict::FaultLimitExceeded,
+            true if causes.iter().any(|cause| matches!(cause, Cause::Full { .. })) => Verdict::Full,
             true if participating == committee.size() && causes.is_empty() => Verdict::Healthy,
             true => Verdict::Degraded,
             false if has_quorum => Verdict::Stalled,
@@ -189,7 +194,7 @@ impl Health {
     /// Number of further failures after which the cluster is still available.
     pub(super) fn failures_tolerated(&self) -> usize {
         let spare = self.participating.saturating_sub(self.committee.quorum());
-        if self.verdict.is_available() { spare } else { 0 }
+        if self.verdict.is_available() || self.verdict == Verdict::Full { spare } else { 0 }
     }
 
     /// The health in one line.
@@ -208,6 +213,9 @@ impl Health {
                 "degraded: {count}; requests are still executed, but depend on a replica with a problem"
             ),
             Verdict::Degraded => format!("degraded: {count}; {tolerates}"),
+            Verdict::Full => {
+                format!("FULL: reads and deletes work, but writes are refused; {count}")
+            }
             Verdict::Stalled => {
                 format!("STALLED: {count}, but a test request was not executed in time")
             }
@@ -284,18 +292,27 @@ fn verify_checkpoint(
 
 fn last_view_change_text(status: &Status) -> Option<String> {
     let request = status.last_view_change.as_ref()?;
-    Some(format!("view {}, {} ago: {}", request.view, span(request.ago_ms), request.reason))
+    Some(format!(
+        "view {}, {} ago: {}",
+        request.view,
+        span(request.ago_ms),
+        quote_truncated(request.reason.as_bytes())
+    ))
 }
 
-fn last_seen_by_peers(answers: &Responses<Status>) -> BTreeMap<ReplicaId, u64> {
-    let mut last_seen: BTreeMap<ReplicaId, u64> = BTreeMap::new();
-    for peer in answers.values().flatten().flat_map(|status| &status.peers) {
-        if let Some(seen) = peer.last_seen_ago_ms {
-            let latest = last_seen.entry(ReplicaId(peer.id)).or_insert(u64::MAX);
-            *latest = seen.min(*latest);
-        }
-    }
-    last_seen
+/// The time within which a correct peer has received a message from each replica.
+fn last_seen_by_peers(
+    answers: &Responses<Status>,
+    committee: Committee,
+) -> BTreeMap<ReplicaId, u64> {
+    let last_seen = |id: ReplicaId| {
+        let reported =
+            |status: &Status| status.peers.iter().find(|peer| peer.id == id.0)?.last_seen_ago_ms;
+        let mut times: Vec<u64> = answers.values().flatten().filter_map(reported).collect();
+        times.sort_unstable();
+        Some((id, *times.get(committee.faults())?))
+    };
+    committee.replicas().filter_map(last_seen).collect()
 }
 
 #[cfg(test)]
@@ -431,6 +448,23 @@ mod tests {
         let health = judge(observe(false, [lost(), json!({}), lost(), json!({})]));
         assert_eq!(health.causes, [Cause::KeysLost(vec![ReplicaId(0), ReplicaId(2)])]);
         assert!(health.advice.iter().all(|advice| !advice.contains("wait")));
+    }
+
+    #[test]
+    fn remaining_wait_of_a_recovery_is_shown() {
+        let lost = json!({ "participation": "awaiting_next_epoch", "recovery_wait_ms": 420_000 });
+        let health = health([lost, json!({}), json!({}), json!({})]);
+        assert!(health.advice[0].contains("new voting key in 7 min"), "{:?}", health.advice);
+    }
+
+    #[test]
+    fn one_peer_cannot_make_a_dead_replica_look_alive() {
+        let saw =
+            |ms: u64| json!({ "peers": [{ "id": 3, "connected": false, "last_seen_ago_ms": ms }] });
+        let mut observed = observe(true, [saw(0), saw(9_000), saw(9_100), json!({})]);
+        let down = NoResponse { why: String::new(), is_refusal: false };
+        observed.answers.insert(ReplicaId(3), Err(down));
+        assert_eq!(judge(observed).rows[3].last_seen_ago_ms, Some(9_000));
     }
 
     #[test]

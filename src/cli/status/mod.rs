@@ -7,18 +7,23 @@ mod problem;
 mod replicas;
 mod row;
 
-use super::access::{CommonArgs, Output, Reader, on_runtime, print, print_to_reader};
+use super::access::{
+    CommonArgs, Output, Reader, display_bytes, json_in_ascii, on_runtime, print, print_to_reader,
+};
 use super::duration::span;
 use super::evidence::parse_record;
 use super::{Exit, Failure};
 use causes::Cause;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use health::{Health, Observations};
+use health::{Health, Observations, Verdict};
 pub(super) use problem::Problem;
-use quorate_client::internal::{Responses, Survey, is_refused, probe, wrong_answers};
+use quorate_client::internal::{
+    Responses, Survey, await_late_answers, is_refused, probe, wrong_answers,
+};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
+use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_net::status::{MAX_REQUEST_WAIT, Status};
 use replicas::Replicas;
@@ -43,7 +48,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
   quorate status --config demo/config/client-0.toml --watch
   quorate status --config demo/config/client-0.toml -o json | jq .failures_tolerated
 
-Exit codes: 0 available, 2 usage, 3 unavailable or fault limit exceeded, 6 not authorised, 7 local
+Exit codes: 0 available, 2 usage, 3 unavailable, full or fault limit exceeded, 6 not authorised, 7 local
 configuration or keys")]
 pub struct ShowStatus {
     /// Repeat until Ctrl-C
@@ -69,8 +74,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl ShowStatus {
-    /// Runs the command.
-    pub fn run(&self) -> Result<(), Failure> {
+    /// Runs the command. `query` is a read-only operation of the service, whose results are compared.
+    pub fn run(&self, query: Option<Blob>) -> Result<(), Failure> {
         let builder = self.common.client_builder()?;
         let genesis = Arc::clone(builder.directory().genesis());
         let (cluster, directory) =
@@ -84,6 +89,15 @@ impl ShowStatus {
             loop {
                 let is_probe_executed = probe(&client, probe_timeout).await;
                 let (answers, clocks) = survey.statuses_and_clocks().await;
+                if is_probe_executed {
+                    // The probe may have been executed before a replica was connected. Only the comparison of
+                    // the answers matters here, not the result.
+                    match &query {
+                        Some(query) => drop(client.read_ordered(query.clone()).await),
+                        None => _ = probe(&client, probe_timeout).await,
+                    }
+                    await_late_answers(&client).await;
+                }
                 let epoch = survey.epoch();
                 let committee = epoch.committee();
                 let address = |id| Some((id, directory.address_of(id)?));
@@ -115,7 +129,7 @@ impl ShowStatus {
     fn show(&self, health: &Health, cluster: &str, replicas: &Replicas) -> Result<Reader, Failure> {
         if self.common.output() == Output::Json {
             let value = health_json(health, cluster, replicas);
-            return print_to_reader(format!("{value}\n").as_bytes());
+            return print_to_reader(format!("{}\n", json_in_ascii(&value)).as_bytes());
         }
         if self.watch && std::io::stdout().is_terminal() {
             print(b"\x1b[2J\x1b[H")?;
@@ -133,13 +147,18 @@ fn exit_status(health: &Health, is_refused: bool) -> Result<(), Failure> {
         let message = "this client and the replicas belong to different clusters: use the \
                        cluster.toml of the replicas";
         (Exit::NotAuthorised, message)
+    } else if health.verdict == Verdict::Full {
+        (Exit::NoQuorum, "the cluster is full")
     } else {
         (Exit::NoQuorum, "the cluster is not available")
     };
     Err(Failure::new(exit, message).beside_answer())
 }
 
-/// Replicas against which there is valid evidence.
+/// Maximum evidence records of one replica that are verified.
+const MAX_RECORDS: usize = 128;
+
+/// Members against whose current voting key there is valid evidence.
 async fn proven_faulty(
     survey: &Survey,
     answers: &Responses<Status>,
@@ -149,9 +168,12 @@ async fn proven_faulty(
         return BTreeSet::new();
     }
     let exhibits = survey.evidence().await;
-    let exhibits = exhibits.values().flatten().flatten();
+    let exhibits = exhibits.values().flatten().flat_map(|records| records.iter().take(MAX_RECORDS));
     let records = exhibits.filter_map(|exhibit| parse_record(&exhibit.record, verifier).ok());
-    records.map(|(_, conflict)| conflict.evidence.accused()).collect()
+    let epoch = survey.epoch();
+    // A faulty replica may keep evidence against a replica that was recovered or replaced since.
+    let accused = records.map(|(_, conflict)| (conflict.evidence.accused(), conflict.key));
+    accused.filter(|(id, key)| epoch.voting_key(*id) == Some(*key)).map(|(id, _)| id).collect()
 }
 
 fn health_text(health: &Health, cluster: &str, replicas: &Replicas) -> String {
@@ -235,7 +257,7 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
         row.clock.map_or_else(none, |clock| format!("{:+.1} s", (clock.ms / 100) as f64 / 10.0)),
         seen,
-        status.version.clone(),
+        display_bytes(status.version.as_bytes()),
         view_change,
     ]
 }
