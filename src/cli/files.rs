@@ -3,7 +3,7 @@
 use super::Failure;
 use quorate_config::regular;
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -51,4 +51,18 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         Failure::local(format!("cannot read {path} ({error}): check the path and the permissions"))
     };
     regular::read(path, MAX_FILE_BYTES).map_err(failed)
+}
+
+/// Reads a file; `-` is standard input.
+pub(super) fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
+    if path != Path::new("-") {
+        return read(path);
+    }
+    let mut bytes = Vec::new();
+    let read = io::stdin().take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes);
+    read.map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(Failure::usage(format!("standard input exceeds {MAX_FILE_BYTES} bytes")));
+    }
+    Ok(bytes)
 }

@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_gateway::{Gateway, Options, Security, ServeError};
 use quorate_node::internal::Log;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use tokio::net::TcpListener;
 
@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
   etcdctl --endpoints 127.0.0.1:2379 put greeting hello")]
 pub struct Serve {
     /// Address to listen on
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379")]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = resolve)]
     listen: SocketAddr,
     /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected to]
     #[arg(long, value_name = "URL")]
@@ -42,6 +42,12 @@ pub struct Serve {
     /// Configuration file of the gateway's client
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: PathBuf,
+}
+
+/// Resolves `host:port`. Prefers IPv4, which is what clients of `localhost` usually try.
+fn resolve(text: &str) -> Result<SocketAddr, String> {
+    let found = text.to_socket_addrs().map_err(|error| format!("{error}: write HOST:PORT"))?;
+    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| "the host has no IP address".to_owned())
 }
 
 impl Serve {

@@ -43,6 +43,9 @@ pub struct List {
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
+    /// Print only the keys, one per line
+    #[arg(long)]
+    keys_only: bool,
     /// Read consistency
     #[arg(long, value_enum, default_value_t = ReadFrom::Quorum)]
     read: ReadFrom,
@@ -65,7 +68,18 @@ impl List {
         common: CommonArgs,
     ) -> List {
         let (prefix, prefix_hex, limit) = (OsString::new(), Some(Hex(prefix)), u32::MAX);
-        List { prefix, prefix_hex, from: None, from_hex: None, limit, read, age, revision, common }
+        List {
+            prefix,
+            prefix_hex,
+            from: None,
+            from_hex: None,
+            limit,
+            keys_only: false,
+            read,
+            age,
+            revision,
+            common,
+        }
     }
 
     pub fn run(&self) -> Result<(), Failure> {
@@ -76,7 +90,7 @@ impl List {
             Output::Json => {
                 let next = next.as_deref().map(json_bytes);
                 let (next, next_hex) = next.unzip();
-                let items: Vec<Value> = items.iter().map(json_item).collect();
+                let items: Vec<Value> = items.iter().map(|item| self.item_json(item)).collect();
                 print_json(&json!({
                     "items": items,
                     "next": next,
@@ -87,7 +101,15 @@ impl List {
             }
             Output::Table => {
                 read.how.iter().for_each(print_age);
-                print(format!("{}\n", table(&items)).as_bytes())?;
+                let line = |item: &Item| {
+                    format!("{}\n", String::from_utf8_lossy(&item.key).escape_debug())
+                };
+                let text = if self.keys_only {
+                    items.iter().map(line).collect()
+                } else {
+                    format!("{}\n", table(&items))
+                };
+                print(text.as_bytes())?;
                 if let Some(next) = next {
                     let next = hex(&next);
                     note!("more keys follow: continue with --from-hex {next}, or raise --limit");
@@ -95,6 +117,14 @@ impl List {
                 Ok(())
             }
         }
+    }
+
+    fn item_json(&self, item: &Item) -> Value {
+        if !self.keys_only {
+            return json_item(item);
+        }
+        let (key, key_hex) = json_bytes(&item.key);
+        json!({ "key": key, "key_hex": key_hex })
     }
 
     fn prefix(&self) -> Vec<u8> {

@@ -45,12 +45,14 @@ mod txn;
 mod watch;
 
 use access::Output;
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_client::ConnectError;
 use quorate_config::{ConfigError, KeyError};
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_state::RawService;
 use serde_json::json;
+use std::ffi::OsString;
 use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
@@ -306,9 +308,38 @@ fn service_command(name: &'static str) -> clap::Command {
     command.mut_subcommand("completions", |command| command.after_help(completions::examples(name)))
 }
 
+/// Moves a leading `--config FILE` behind the subcommand, which defines that option.
+fn with_config_after_subcommand(
+    mut command: &clap::Command,
+    mut arguments: Vec<OsString>,
+) -> Vec<OsString> {
+    let length = match arguments.get(1).map(|first| first.as_encoded_bytes()) {
+        Some(b"--config") => 2,
+        Some(first) if first.starts_with(b"--config=") => 1,
+        _ => return arguments,
+    };
+    let mut end = 1 + length;
+    while let Some(subcommand) = arguments.get(end).and_then(|name| command.find_subcommand(name)) {
+        (command, end) = (subcommand, end + 1);
+    }
+    if let Some(moved) = arguments.get_mut(1..end) {
+        moved.rotate_left(length);
+    }
+    arguments
+}
+
 /// Parses the command line. Exits after a usage error, and after printing the help.
 fn parse<C: FromArgMatches>(definition: clap::Command) -> (C, Output) {
-    let matches = definition.get_matches();
+    let arguments = with_config_after_subcommand(&definition, std::env::args_os().collect());
+    let matches = definition.try_get_matches_from(arguments).unwrap_or_else(|mut error| {
+        if let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg)
+            && missing.iter().any(|argument| argument.starts_with("--config "))
+        {
+            let tip = "set QUORATE_CONFIG to omit --config".into();
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+        }
+        error.exit()
+    });
     let command = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     (command, requested_output(&matches))
 }

@@ -33,7 +33,7 @@ pub struct Txn {
     /// Conditions and actions
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     lines: Vec<String>,
-    /// File with one condition or action per line; lines starting with # are ignored
+    /// File with one condition or action per line, or - for standard input; lines starting with # are ignored
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Write a receipt to this new file, so that third parties can verify the operation
@@ -72,7 +72,7 @@ impl Txn {
         let lines = match &self.file {
             None => self.lines.clone(),
             Some(file) => {
-                let text = files::read(file)?;
+                let text = files::read_file_or_stdin(file)?;
                 String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
             }
         };

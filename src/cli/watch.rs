@@ -41,6 +41,9 @@ pub struct Watch {
     /// Prefix of the keys [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
+    /// Accepted for compatibility with etcdctl: the argument is always a prefix
+    #[arg(long = "prefix")]
+    _is_prefix: bool,
     /// Revision to start watching from [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
@@ -71,8 +74,7 @@ pub enum Lease {
     },
     /// Keep a lease alive until this command is stopped
     ///
-    /// Prints a line for each renewal, and retries during a cluster outage or when rate limited. While it
-    /// runs, other commands must use a different client configuration.
+    /// Prints a line for each renewal, and retries during a cluster outage or when rate limited.
     #[command(after_help = "Examples:
   quorate lease keep-alive 5f0c22a1
   quorate lease keep-alive 5f0c22a1 --once -o json
@@ -124,8 +126,6 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
 /// Waits for the lock, then runs the command. If the lock is lost, the command and all its child
 /// processes are killed. The environment variable QUORATE_TOKEN holds the fencing token, which is higher
 /// for each later holder.
-///
-/// If the command calls 'quorate', it must use a different client configuration.
 ///
 /// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with SIGTERM, and the
 /// lock is held until it exits. If this process crashes or is killed with SIGKILL, the command continues without

@@ -1,7 +1,7 @@
 //! `cluster.toml`: the replicas, clients and parameters of a cluster.
 
 use super::parse::{Kind, parse};
-use super::text::{Time, table};
+use super::text::{Size, Time, table};
 use super::{ConfigError, Grant, read, template, wrong};
 use quorate_core::crypto::{ClusterId, PublicKey};
 use quorate_core::name::Name;
@@ -117,15 +117,15 @@ table!(RawParameters of Parameters {
     checkpoint_interval: u64,
     window: u64,
     batch_items: u64,
-    batch_bytes: u64,
+    batch_bytes: Size,
     bundle_operations: u64,
-    bundle_bytes: u64,
+    bundle_bytes: Size,
     client_window: u64,
-    client_kept_bytes: u64,
+    client_kept_bytes: Size,
     client_sessions: u64,
-    result_bytes: u64,
-    data_bytes: u64,
-    history_bytes: u64,
+    result_bytes: Size,
+    data_bytes: Size,
+    history_bytes: Size,
     time_tolerance: Time,
     recovery_spacing: Time,
 });

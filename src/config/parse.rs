@@ -32,6 +32,15 @@ impl Kind {
         }
     }
 
+    /// A file of this kind with all its settings.
+    fn example(self) -> &'static str {
+        match self {
+            Kind::Cluster => include_str!("../../config/cluster.toml"),
+            Kind::Replica => include_str!("../../config/replica-0.toml"),
+            Kind::Client => include_str!("../../config/client-0.toml"),
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Kind::Cluster => "cluster",
@@ -55,18 +64,42 @@ pub fn parse<T: serde::de::DeserializeOwned>(
                 found: found.name(),
                 wanted: kind.name(),
             },
-            _ => syntax_error(path, text, &error),
+            _ => match misplaced(kind, text, &error) {
+                Some(what) => ConfigError::Syntax {
+                    path: path.to_path_buf(),
+                    line: line_of(text, &error),
+                    what,
+                },
+                None => syntax_error(path, text, &error),
+            },
         }
     })
 }
 
-fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
-    let before = error.span().and_then(|span| text.get(..span.start));
-    ConfigError::Syntax {
-        path: path.to_path_buf(),
-        line: before.map(|before| 1 + before.matches('\n').count()),
-        what: printable_message(error),
+/// Names the right table, if the error is about a setting in another one.
+fn misplaced(kind: Kind, text: &str, error: &toml::de::Error) -> Option<String> {
+    fn table_at_end(text: &str) -> Option<&str> {
+        text.lines().rev().map(str::trim).find(|line| line.starts_with('['))
     }
+    let span = error.span()?;
+    let (name, found) = (text.get(span.clone())?, table_at_end(text.get(..span.start)?));
+    let example = kind.example().replace("\n# ", "\n");
+    let setting = format!("\n{name} = ");
+    let tables: Vec<_> =
+        example.match_indices(&setting).map(|(at, _)| table_at_end(&example[..at])).collect();
+    Some(match tables.first().filter(|_| !tables.contains(&found))? {
+        Some(table) => format!("`{name}` belongs in {table}"),
+        None => format!("`{name}` belongs before the first table"),
+    })
+}
+
+fn line_of(text: &str, error: &toml::de::Error) -> Option<usize> {
+    Some(1 + text.get(..error.span()?.start)?.matches('\n').count())
+}
+
+fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
+    let (line, what) = (line_of(text, error), printable_message(error));
+    ConfigError::Syntax { path: path.to_path_buf(), line, what }
 }
 
 /// The parser's message on one line. It may quote a file from another party.

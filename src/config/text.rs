@@ -1,4 +1,4 @@
-//! Durations and tables in configuration files.
+//! Durations, sizes and tables in configuration files.
 
 use quorate_core::types::Span;
 use serde::de::{Deserialize, Deserializer, Error};
@@ -34,7 +34,9 @@ impl From<Time> for Span {
 
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Time, D::Error> {
-        let text = String::deserialize(deserializer)?;
+        let text = String::deserialize(deserializer).map_err(|_| {
+            D::Error::custom("a duration needs a unit and quotes: write e.g. \"200ms\" or \"5s\"")
+        })?;
         let parsed = humantime::parse_duration(&text).map_err(|error| {
             D::Error::custom(format!(
                 "{text:?} is not a duration ({error}): write e.g. \"200ms\", \"5s\" or \"2m\""
@@ -44,6 +46,37 @@ impl<'de> Deserialize<'de> for Time {
             return Err(D::Error::custom(format!("{text:?} is longer than a year")));
         }
         Ok(parsed.into())
+    }
+}
+
+/// A size in a file: a number of bytes, or a text such as `"4GiB"`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Size(u64);
+
+impl From<u64> for Size {
+    fn from(bytes: u64) -> Size {
+        Size(bytes)
+    }
+}
+
+impl From<Size> for u64 {
+    fn from(size: Size) -> u64 {
+        size.0
+    }
+}
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Size, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let bytes = match &value {
+            toml::Value::Integer(bytes) => u64::try_from(*bytes).ok(),
+            toml::Value::String(text) => parse_size::parse_size(text).ok(),
+            _ => None,
+        };
+        // The file must be able to hold it as a number.
+        bytes.filter(|bytes| i64::try_from(*bytes).is_ok()).map(Size).ok_or_else(|| {
+            D::Error::custom(format!("{value} is not a size: write e.g. 65536 or \"4GiB\""))
+        })
     }
 }
 

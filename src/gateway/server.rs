@@ -34,9 +34,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
+use tonic::{Code, Status};
 
 /// Pause after a failed attempt to accept a connection.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -306,9 +306,16 @@ impl Gateway {
                 Ok(mut reflection) => reflection.call(request).await,
                 Err(error) => Ok(Status::internal(error.to_string()).into_http()),
             },
-            _ => Ok(Status::unimplemented("unknown service").into_http()),
+            _ => Ok(unimplemented(&path)),
         };
-        let Ok(answer) = answer;
+        let Ok(mut answer) = answer;
+        // The generated servers give no reason for a method that they lack.
+        let status = Status::from_header_map(answer.headers());
+        if status.is_some_and(|status| {
+            status.code() == Code::Unimplemented && status.message().is_empty()
+        }) {
+            answer = unimplemented(&path);
+        }
         self.0.metrics.count(&path, answer.headers(), began.elapsed());
         answer
     }
@@ -328,6 +335,21 @@ impl Service<Request<Body>> for Gateway {
         let gateway = self.clone();
         Box::pin(async move { Ok(gateway.dispatch(request).await) })
     }
+}
+
+/// Refuses a method that the gateway lacks, and names the alternative.
+fn unimplemented(path: &str) -> Response<Body> {
+    let advice = match path.trim_start_matches("/etcdserverpb.").split_once('/') {
+        Some(("Auth", _)) => "clients have keys instead of passwords: use 'quorate client'",
+        Some(("Cluster", _)) => "to change the replicas, use 'quorate member'",
+        Some((_, "Snapshot")) => "to export the data, see \"Backup\" in docs/operations.md",
+        Some((_, "Hash" | "HashKV")) => {
+            "replicas compare their states at each checkpoint: 'quorate status' verifies the result"
+        }
+        Some((_, "MoveLeader")) => "the primary hands over by itself, also when it is stopped",
+        _ => "docs/etcd.md lists the supported methods",
+    };
+    Status::unimplemented(format!("not supported by this Quorate gateway; {advice}")).into_http()
 }
 
 fn refusal(status: StatusCode, why: &str) -> Response<Body> {

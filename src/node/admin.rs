@@ -28,10 +28,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
+const INDEX: &str = "\
+/livez     200 while the process runs
+/readyz    200 while the replica serves clients; ?verbose adds the reasons
+/metrics   metrics for Prometheus
+/status    the replica's status, as JSON
+/evidence  evidence against replicas, as JSON
+";
+
 /// The data that the responses are made from.
 pub(super) struct Sources {
     pub(super) published: Arc<Published>,
     pub(super) metrics: Arc<Metrics>,
+    /// The data directory.
+    pub(super) data: std::path::PathBuf,
     pub(super) outboxes: Arc<Outboxes>,
     pub(super) inbox_depth: Box<dyn Fn() -> super::inbox::Depth + Send + Sync>,
     pub(super) refused: Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync>,
@@ -74,17 +84,19 @@ fn json(value: &impl Serialize) -> Response<String> {
 impl Sources {
     fn page(&self, uri: &Uri) -> Response<String> {
         match uri.path() {
+            "/" => text(StatusCode::OK, INDEX),
             "/livez" => text(StatusCode::OK, "alive\n"),
             "/readyz" => self.readyz(uri.query().is_some_and(|query| query.starts_with("verbose"))),
             "/metrics" => {
                 let (status, epoch) = (self.published.status(), (self.epoch)());
+                self.metrics.measure_host(&self.data);
                 let metrics = self.metrics.scrape(&status, &epoch, &self.traffic());
                 let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 response(StatusCode::OK, format, metrics)
             }
             "/status" => json(&*self.published.status()),
             "/evidence" => json(&*self.published.evidence()),
-            _ => text(StatusCode::NOT_FOUND, "no such page\n"),
+            _ => text(StatusCode::NOT_FOUND, format!("no such page; there are:\n{INDEX}")),
         }
     }
 

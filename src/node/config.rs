@@ -2,7 +2,7 @@
 
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{Kind, parse};
-use quorate_config::text::{Time, table};
+use quorate_config::text::{Size, Time, table};
 use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
 use quorate_core::types::ReplicaId;
 use quorate_net::{Directory, Limits};
@@ -166,7 +166,7 @@ table!(RawLimits of Limits {
     message_timeout: Time > 0,
 });
 
-table!(RawStorage of StorageSettings { segment_bytes: u64 });
+table!(RawStorage of StorageSettings { segment_bytes: Size });
 
 impl ReplicaConfig {
     /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads

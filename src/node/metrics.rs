@@ -48,6 +48,11 @@ struct NameLabel {
     name: String,
 }
 
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct VersionLabel {
+    version: &'static str,
+}
+
 /// The phases of a batch at one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
@@ -169,6 +174,12 @@ metrics! {
     closed_connections: Family<CauseLabel, Counter>,
     /// Connections refused before they were established, by cause
     refused_connections: Family<CauseLabel, Counter>,
+    /// Always 1; the label has the version of the binary
+    build_info: Family<VersionLabel, Gauge>,
+    /// Space that the replica can still use on the file system of its data directory
+    disk_free_bytes: Gauge,
+    /// Resident memory of the process; 0 on other systems than Linux
+    resident_memory_bytes: Gauge,
     /// Current epoch. It ends when members or parameters change, or a disk was lost
     epoch: Gauge,
     /// 1 if a change waits for the next epoch, or for a replica that may join
@@ -283,6 +294,18 @@ impl Metrics {
     /// Counts a closed connection.
     pub(super) fn count_closed_connection(&self, cause: &'static str) {
         self.closed_connections.get_or_create(&CauseLabel { cause }).inc();
+    }
+
+    /// Sets the metrics of the process, and of the disk with this data directory.
+    pub(super) fn measure_host(&self, data: &std::path::Path) {
+        self.build_info.get_or_create(&VersionLabel { version: env!("CARGO_PKG_VERSION") }).set(1);
+        if let Ok(disk) = rustix::fs::statvfs(data) {
+            self.disk_free_bytes.set(signed(disk.f_bavail.saturating_mul(disk.f_frsize)));
+        }
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let kib = resident.and_then(|text| text.trim_end_matches("kB").trim().parse::<u64>().ok());
+        self.resident_memory_bytes.set(signed(kib.unwrap_or(0).saturating_mul(1_024)));
     }
 
     /// Writes all metrics in the OpenMetrics text format.

@@ -199,6 +199,7 @@ async fn assemble(
     let sources = admin::Sources {
         published: Arc::clone(&published),
         metrics,
+        data: config.data,
         outboxes,
         inbox_depth: Box::new(move || measured.depth()),
         refused: Box::new(move || endpoint.refusals()),

@@ -27,3 +27,4 @@ mod support;
 mod timers;
 mod torture;
 mod twins;
+mod usability;

@@ -245,6 +245,10 @@ fn parse_admin(text: &str) -> Result<(Name, PublicKey), Box<dyn std::error::Erro
 
 impl NewKey {
     fn run(&self) -> Result<(), Failure> {
+        if let Some(directory) = self.file.parent() {
+            keys::make_folder(directory)
+                .map_err(|error| keys::KeyError::Write { path: self.file.clone(), error })?;
+        }
         keys::require_private_parent(&self.file)?;
         let key = keys::generate().map_err(Failure::local)?;
         keys::store(&self.file, &key)?;

@@ -1,0 +1,59 @@
+//! Habits from etcdctl, and advice for common mistakes.
+
+use crate::support::{Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file};
+use quorate_testkit::internal::admin;
+use std::fs::{self, File};
+use tokio::task::block_in_place;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcdctl_habits_work() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let run = |line: &str| {
+        let line = format!("--config config/client-0.toml {line} --timeout 300s");
+        block_in_place(|| expect_exit(&cluster.layout, 0, &line))
+    };
+    let lines = cluster.layout.directory.join("lines");
+    fs::write(&lines, "put a/1 x\nput a/2 y\nput b z\n").expect("a writable disk");
+    let mut txn = quorate();
+    txn.args(["txn", "--file", "-", "--timeout", "300s", "--config"])
+        .arg(&cluster.layout.clients[0]);
+    txn.stdin(File::open(lines).expect("the file exists"));
+    assert!(block_in_place(|| txn.output()).expect("the binary starts").status.success());
+    assert_eq!(run("list --keys-only"), "a/1\na/2\nb\n");
+    assert!(run("del a/ --prefix").starts_with("deleted 2 "));
+    assert_eq!(run("list --keys-only"), "b\n");
+    let page = |path| block_in_place(|| admin::get(cluster.node(0).admin_address(), path));
+    assert!(page("/").expect("a page").1.contains("/metrics"));
+    let (_, metrics) = page("/metrics").expect("a page");
+    assert!(metrics.contains("quorate_build_info{version="), "{metrics}");
+    assert!(!metrics.contains("quorate_disk_free_bytes 0\n"), "{metrics}");
+}
+
+#[test]
+fn common_mistakes_get_advice() {
+    let Cluster { layout, .. } = &Cluster::create_files(frequent_checkpoints());
+    let has = |code, line: &str, text: &str| {
+        let output = quorate().current_dir(&layout.directory).args(line.split(' ')).output();
+        let output = output.expect("the binary starts");
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{printed}");
+        assert!(printed.contains(text), "{text}: {printed}");
+    };
+    has(2, "get key", "QUORATE_CONFIG");
+    expect_exit(layout, 0, "member key new/keys/admin.key");
+
+    let (check, file) = ("config check config/replica-0.toml", &layout.replicas[0]);
+    replace_in_file(file, "\n[storage]\n", "\n[storage]\nview_change_timeout = 2\n");
+    has(7, check, "`view_change_timeout` belongs in [settings]");
+    replace_in_file(file, "view_change_timeout = 2\n", "segment_bytes = \"1MiB\"\n");
+    replace_in_file(file, "\n[settings]\n", "\n[settings]\nview_change_timeout = 2\n");
+    has(7, check, "needs a unit");
+    replace_in_file(file, "view_change_timeout = 2\n", "view_change_timeout = \"1ms\"\n");
+    has(0, check, "warning: view_change_timeout");
+    replace_in_file(file, "../data/replica-0", "/dev/null/data");
+    has(0, check, "warning: this user cannot create");
+    let text = fs::read_to_string(&layout.cluster).expect("the file exists");
+    fs::write(&layout.cluster, text.replacen("127.0.0.1", "10.0.0.1", 3)).expect("a writable disk");
+    has(0, "config check config/cluster.toml", "warning: replica-3 has the loopback address");
+}
