@@ -54,3 +54,15 @@ impl FirstKey {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_cannot_be_deleted_is_refused_only_with_recover() {
+        let key = FirstKey("/dev/null/keys/replica.key".into());
+        assert!(key.check_empty_start(true, false).is_ok());
+        assert!(matches!(key.check_empty_start(true, true), Err(NodeError::PermanentFirstKey(_))));
+    }
+}

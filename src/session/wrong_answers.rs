@@ -181,6 +181,31 @@ mod tests {
     }
 
     #[test]
+    fn quorum_read_is_contradicted_only_at_the_same_revision_of_a_key() {
+        let found = |modified, value: &str| {
+            let (key, value) = ("key".into(), value.into());
+            let item = quorate_kv::Item { key, value, created: 1, modified, version: 1, lease: 0 };
+            let outcome = KvOutcome::Range { items: vec![item].into(), count: 1, next: None };
+            Blob::from(KvResult::Done { revision: modified, outcome }.to_bytes())
+        };
+        let get = Blob::from(KvOperation::Do(Action::get(b"key")).to_bytes());
+        let mut reads = AcceptedReads::default();
+        reads.add(RequestNumber(1), get, found(5, "true"), BTreeSet::new());
+        let mut counts =
+            |from, result| reads.note_late_answer(ReplicaId(from), RequestNumber(1), &result);
+        assert!(!counts(0, found(4, "behind")));
+        assert!(!counts(1, found(6, "ahead")));
+        assert!(counts(2, found(5, "false")));
+        assert!(!counts(2, found(5, "false")));
+        assert!(counts(3, Blob::from("no result")));
+        assert!(!contradicts_latest(
+            &"another service".into(),
+            &found(5, "true"),
+            &"no result".into()
+        ));
+    }
+
+    #[test]
     fn refusal_of_a_revision_contradicts_nothing() {
         let bytes = |result: KvResult| Blob::from(result.to_bytes());
         let data = bytes(KvResult::Done { revision: 3, outcome: KvOutcome::Revision });
