@@ -7,7 +7,8 @@ use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{self, PublicKey, Signature, Signer, SigningDomain, Tag};
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
+    ClientId, ClientProcess, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
+    View,
 };
 use quorate_core::wire::{Blob, List, Wire};
 use std::ops::RangeInclusive;
@@ -217,6 +218,8 @@ pub struct Receipt {
     pub number: RequestNumber,
     /// The sequence number of the batch that contained it.
     pub seq: Seq,
+    /// The agreed time of that batch.
+    pub time: Timestamp,
     /// The digest of the operation, its session and the key of its request (CL-2).
     pub operation: Digest,
     /// The digest of the result.

@@ -10,7 +10,9 @@ use super::bodies::{Author, Body, Checkpoint, Commit, PrePrepare, Prepare, Recei
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Signature;
-use quorate_core::types::{ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::types::{
+    ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View,
+};
 use quorate_core::wire::List;
 use std::collections::BTreeMap;
 
@@ -84,7 +86,8 @@ claims! {
     CommitClaim for Commit { view: View, seq: Seq, digest: Digest }
     CheckpointClaim for Checkpoint { seq: Seq, digest: Digest }
     ReceiptClaim for Receipt {
-        client: ClientId, number: RequestNumber, seq: Seq, operation: Digest, result: Digest
+        client: ClientId, number: RequestNumber, seq: Seq, time: Timestamp, operation: Digest,
+        result: Digest
     }
 }
 
@@ -225,8 +228,8 @@ impl ReceiptCertificate {
         expected: &Receipt,
         receipts: impl IntoIterator<Item = &'a Verified<Signed<Receipt>>>,
     ) -> Option<Verified<Self>> {
-        let Receipt { client, number, seq, operation, result, by: _ } = *expected;
-        let claim = ReceiptClaim { client, number, seq, operation, result };
+        let Receipt { client, number, seq, time, operation, result, by: _ } = *expected;
+        let claim = ReceiptClaim { client, number, seq, time, operation, result };
         Self::from_matching(committee, claim, receipts)
     }
 }

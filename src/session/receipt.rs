@@ -5,14 +5,16 @@
 //! The replicas signed in one epoch. The epoch proofs from epoch 0 prove their keys (EP-9).
 //!
 //! It proves that the operation was executed as this client, under its session and number, at this place in the
-//! order, with this result. It does not prove the time, nor that nothing changed later. The result
+//! order and this agreed time, with this result. It does not prove that nothing changed later. The result
 //! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
 
 use super::epoch_proofs::verifier_after;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId};
+use quorate_core::types::{
+    ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
+};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
 
@@ -133,6 +135,8 @@ pub struct ProvedOperation {
     pub number: RequestNumber,
     /// The sequence number of the batch that executed it.
     pub seq: Seq,
+    /// The agreed time of that batch. It is near the replicas' clocks (NC-6).
+    pub time: Timestamp,
     /// The operation, in the service's encoding.
     pub operation: Blob,
     /// The result, in the service's encoding.
@@ -230,6 +234,7 @@ pub fn verify<S: Scheme>(
         session: request.body.session,
         number,
         seq: certificate.seq(),
+        time: certificate.time(),
         operation: operation.clone(),
         result: result.clone(),
         voters: certificate.voters().collect(),

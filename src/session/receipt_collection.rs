@@ -38,6 +38,15 @@ struct Expected {
     signed: BTreeMap<ReplicaId, Verified<Signed<Receipt>>>,
 }
 
+impl Expected {
+    /// The most receipts with the same time. Replies have no time, so any receipt may state a wrong one.
+    fn matching(&self) -> Vec<&Verified<Signed<Receipt>>> {
+        let with = |time| self.signed.values().filter(|other| other.body.time == time).collect();
+        let groups = self.signed.values().map(|receipt| with(receipt.body.time));
+        groups.max_by_key(Vec::len).unwrap_or_default()
+    }
+}
+
 /// A bundle with incomplete receipts.
 struct Pending {
     bundle: ExecutedBundle,
@@ -134,7 +143,7 @@ impl ReceiptCollector {
     /// Whether this number has fewer than `Q` receipts.
     pub(super) fn is_needed(&self, number: RequestNumber) -> bool {
         let quorum = self.committee.quorum();
-        self.expected(number).is_some_and(|expected| expected.signed.len() < quorum)
+        self.expected(number).is_some_and(|expected| expected.matching().len() < quorum)
     }
 
     fn expected(&self, number: RequestNumber) -> Option<&Expected> {
@@ -194,7 +203,7 @@ impl ReceiptCollector {
         };
         expected.signed.insert(by, receipt);
         let quorum = self.committee.quorum();
-        if pending.expected.iter().all(|expected| expected.signed.len() >= quorum) {
+        if pending.expected.iter().all(|expected| expected.matching().len() >= quorum) {
             let pending = self.close(first).expect("the bundle was found above");
             let receipts = Ok(pending.receipts(self.committee, epochs.epoch_proofs_to(self.epoch)));
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
@@ -239,7 +248,7 @@ impl ReceiptCollector {
         let needed = self.committee.quorum();
         for first in late {
             let pending = self.close(first).expect("the bundle was found above");
-            let signed = pending.expected.iter().map(|expected| expected.signed.len());
+            let signed = pending.expected.iter().map(|expected| expected.matching().len());
             let signed = signed.min().unwrap_or(0);
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             let receipts = Err(ReceiptFailure::TimedOut { signed, needed });
@@ -253,7 +262,7 @@ impl ReceiptCollector {
             }
             pending.early_retry = EarlyRetry::Done;
             for (number, expected) in numbered(*first, &pending.expected) {
-                if expected.signed.len() >= needed {
+                if expected.matching().len() >= needed {
                     continue;
                 }
                 let is_missing =
@@ -288,8 +297,9 @@ impl Pending {
     ) -> Vec<receipt::Receipt> {
         let ExecutedBundle { request, done, .. } = &self.bundle;
         let receipt = |(expected, done): (&Expected, &Done)| {
-            let first = &expected.signed.first_key_value().expect("a quorum is not empty").1.body;
-            let certificate = ReceiptCertificate::new(committee, first, expected.signed.values());
+            let matching = expected.matching();
+            let first = matching.first().expect("a quorum is not empty").body;
+            let certificate = ReceiptCertificate::new(committee, &first, matching);
             receipt::Receipt {
                 request: request.clone(),
                 result: done.result.clone(),

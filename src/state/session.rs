@@ -17,7 +17,7 @@
 use super::namespace::{SESSIONS, key_in};
 use super::tree::{Entry, KeyRange, Tree};
 use bincode::{Decode, Encode};
-use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId};
+use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob, MAX_BYTES, Wire};
 use std::collections::BTreeMap;
 
@@ -39,6 +39,8 @@ pub struct Kept {
     pub operation: Digest,
     /// The sequence number at which the operation was executed.
     pub seq: Seq,
+    /// The agreed time of that batch.
+    pub time: Timestamp,
     /// The result, in the service's encoding.
     pub result: Blob,
 }

@@ -330,7 +330,8 @@ impl State {
                     None => {
                         let result = self.apply(&context, operation, &mut protocol);
                         let Some(result) = result else { break };
-                        let kept = Kept { operation: requested, seq: at.seq, result };
+                        let kept =
+                            Kept { operation: requested, seq: at.seq, time: at.time, result };
                         session.keep(number, kept.clone());
                         ExecutionOutcome::Executed(kept)
                     }

@@ -107,6 +107,7 @@ fn receipt() -> impl Strategy<Value = Receipt> {
             client: ClientId(u32::try_from(client % 1000).expect("small")),
             number: RequestNumber(number),
             seq: Seq(seq),
+            time: Timestamp(number ^ seq),
             operation,
             result,
             by,

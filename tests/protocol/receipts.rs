@@ -27,6 +27,7 @@ fn receipt_names_operation_result_and_number() {
         client: ClientId(2),
         number: RequestNumber(2),
         seq: Seq(1),
+        time: batch.time(),
         operation: request.body.digest_of(&put("a", "2")),
         result: Digest::of(&result),
         by: ReplicaId(1),

@@ -80,7 +80,15 @@ impl Store {
         });
         let ExecutionOutcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
         let (operation, result) = (kept.operation, Digest::of(&kept.result));
-        let body = |by| message::Receipt { client, number: first, seq, operation, result, by };
+        let body = |by| message::Receipt {
+            client,
+            number: first,
+            seq,
+            time: at.time,
+            operation,
+            result,
+            by,
+        };
         let votes = SIGNERS.map(|by| self.cluster.sign(by, body(by)));
         let epoch = &self.cluster.epoch;
         let certificate = ReceiptCertificate::new(epoch.committee(), &votes[0].body, &votes);
@@ -109,12 +117,14 @@ impl Store {
         let file = self.execute(operation, client_key()).to_bytes();
         let expected = one_line(&format!(
             r#"cluster: {} executed as client: 0 client name: "client-0" signing key: {}
-            session: "{SESSION}" request number: {} sequence number: {} operation: {operation_text} result: {result_text}
+            session: "{SESSION}" request number: {} sequence number: {}
+            agreed time: 1970-01-01T00:00:{:02}.000000Z operation: {operation_text} result: {result_text}
             signed by replicas: 0, 1, 3 signed by: - "replica-0" - "replica-1" - "replica-3" signed in epoch: {}"#,
             self.cluster.id(),
             client_key(),
             self.executed,
             200 + self.executed,
+            self.executed,
             self.cluster.epoch_proofs.len(),
         ));
         let judge = |report: &Report| assert_eq!(proven_text(report), expected);

@@ -103,6 +103,7 @@ pub fn receipt_body(seq: u64, result: Digest) -> Receipt {
         client: ClientId(1),
         number: RequestNumber(7),
         seq: Seq(seq),
+        time: Timestamp(9),
         operation: digest("put"),
         result,
         by: ReplicaId(0),

@@ -220,6 +220,7 @@ impl Replica {
                 client: from.client,
                 number,
                 seq: stored.seq,
+                time: stored.time,
                 operation: stored.operation,
                 result: Digest::of(&stored.result),
                 by,

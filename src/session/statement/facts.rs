@@ -26,6 +26,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         session,
         number,
         seq,
+        time,
         operation,
         result,
         voters,
@@ -54,13 +55,13 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         session: Blob::from(session.to_string().as_str()),
         request_number: number,
         sequence_number: seq,
+        agreed_time: time,
         operation,
         result,
         signed_by_replicas: voters, signed_by: voter_names,
         signed_in_epoch: epoch,
     });
     let not_proven = doubt.and(fields! {
-        agreed_time: "A receipt contains no time.",
         current_state: "Later operations may have changed it.",
     });
     Report { kind: "receipt", proven, not_proven }

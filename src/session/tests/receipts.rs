@@ -5,7 +5,7 @@ use super::super::receipt::{
 };
 use super::*;
 use proptest::prelude::*;
-use quorate_core::types::{Committee, Epoch};
+use quorate_core::types::{Committee, Epoch, Timestamp};
 use quorate_core::wire;
 use quorate_message as message;
 use quorate_message::{ReceiptCertificate, Signed, Verifier};
@@ -22,6 +22,7 @@ pub(super) fn body(
         client: ME,
         number: RequestNumber(number),
         seq: Seq(seq),
+        time: Timestamp(seq),
         operation: SESSION.digest_of(&client_key().public(), operation.as_bytes()),
         result: Digest::of(result.as_bytes()),
         by: ReplicaId(by),
@@ -98,6 +99,21 @@ fn receipt() -> Receipt {
 }
 
 #[test]
+fn receipt_with_another_time_does_not_count() {
+    let mut client = TestClient::new();
+    client.submit_with_receipts(&["a"]);
+    client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+    let lie = message::Receipt { time: Timestamp(0), ..body(0, 1, 9, "a", "fine") };
+    assert_eq!(client.deliver_receipt(lie), Ok(()));
+    for by in 1..4 {
+        assert_eq!(client.outcomes(), []);
+        assert_eq!(client.deliver_receipt(body(by, 1, 9, "a", "fine")), Ok(()));
+    }
+    let receipts = client.only_receipts().2.expect("three replicas signed the same time");
+    assert_eq!(receipts[0].certificate.time(), Timestamp(9));
+}
+
+#[test]
 fn receipts_prove_executed_operations() {
     let mut client = TestClient::new();
     let ticket = client.submit_with_receipts(&["a", "b"]);
@@ -133,6 +149,7 @@ fn receipts_prove_executed_operations() {
             key: SigningKey::Listed(client_key().public()),
             client_name: "client-0".parse().ok(),
             session: SESSION,
+            time: Timestamp(9),
             number: RequestNumber(number),
             seq: Seq(9),
             operation: operation.into(),
@@ -423,8 +440,8 @@ fn receipt_with_any_flipped_bit_is_rejected() {
 
 /// A certificate with the given parts. The library itself builds only valid ones.
 fn certificate(body: message::Receipt, members: Vec<message::Endorsement>) -> ReceiptCertificate {
-    let message::Receipt { client, number, seq, operation, result, .. } = body;
-    let parts = (client, number, seq, operation, result, List(members));
+    let message::Receipt { client, number, seq, time, operation, result, .. } = body;
+    let parts = (client, number, seq, time, operation, result, List(members));
     wire::decode(&wire::encode(&parts), wire::MAX_BYTES).expect("the parts of a certificate")
 }
 

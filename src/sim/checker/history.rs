@@ -170,13 +170,15 @@ impl Checker {
             | ToClient::EpochProofs(_)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
-                let Receipt { client: whose, number, seq, operation, result, by } = receipt.body;
+                let Receipt { client: whose, number, seq, time, operation, result, by } =
+                    receipt.body;
                 self.receipts.insert((by, whose, number.0, seq.0, operation, result));
                 let answer = self.replay.answer(whose, operation, number.0);
                 by == id
                     && whose == client
                     && answer.is_some_and(|answer| {
-                        answer.seq == seq.0 && Digest::of(&answer.result) == result
+                        (answer.seq, answer.time) == (seq.0, time)
+                            && Digest::of(&answer.result) == result
                     })
             }
         };

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Answer {
     /// Sequence number at which it was executed.
     pub seq: u64,
+    pub time: Timestamp,
     pub result: Blob,
 }
 
@@ -239,7 +240,7 @@ impl Replay {
             },
         };
         session.keep(number, result.len());
-        let answer = Answer { seq: self.executed, result };
+        let answer = Answer { seq: self.executed, time, result };
         self.answers.insert((client, name(request, operation), number), answer);
         let executions = self.executions.entry(request.process()).or_default();
         executions.push((number, request.acknowledged.0));

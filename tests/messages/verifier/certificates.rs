@@ -263,6 +263,7 @@ fn rejects_receipts_with_different_contents() {
             Receipt { client: ClientId(2), ..body },
             Receipt { number: RequestNumber(8), ..body },
             Receipt { seq: Seq(5), ..body },
+            Receipt { time: Timestamp(5), ..body },
             Receipt { operation: digest("another"), ..body },
             Receipt { result: digest("another"), ..body },
         ];
