@@ -219,7 +219,7 @@ impl List {
 
 impl Show {
     pub fn run(&self) -> Result<(), Failure> {
-        let Collection { found, .. } = collect(&self.common)?;
+        let Collection { found, epoch, .. } = collect(&self.common)?;
         let mut matching = found.iter().filter(|(id, _)| id.starts_with(&self.id));
         let (Some((_, found)), None) = (matching.next(), matching.next()) else {
             let message = format!(
@@ -230,7 +230,8 @@ impl Show {
             return Err(Failure::refused(message));
         };
         let holders: Vec<ReplicaId> = found.holders.iter().copied().collect();
-        let report = found.conflict.report().with_holders(&holders);
+        let names = epoch.names_of(holders.iter().copied());
+        let report = found.conflict.report().with_holders(&holders, &names);
         self.common.output().print(&report.to_text(), &report.to_json())?;
         match &self.save {
             None => Ok(()),

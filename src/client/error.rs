@@ -8,15 +8,15 @@ use quorate_session::{ReadFailure, SubmitError};
 use quorate_state::Refusal;
 use std::fmt;
 
-/// The replicas without a connection, and why.
+/// The replicas without a connection, how messages refer to them, and why.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct DisconnectedReplicas(pub(super) Vec<(ReplicaId, Disconnection)>);
+pub struct DisconnectedReplicas(pub(super) Vec<(ReplicaId, String, Disconnection)>);
 
 impl DisconnectedReplicas {
     /// The numbers of the replicas.
     #[doc(hidden)]
     pub fn ids(&self) -> Vec<u16> {
-        self.0.iter().map(|(replica, _)| replica.0).collect()
+        self.0.iter().map(|(replica, ..)| replica.0).collect()
     }
 }
 
@@ -26,27 +26,26 @@ impl fmt::Display for DisconnectedReplicas {
             return write!(out, "all replicas are connected, but too few answer");
         }
         write!(out, "not connected: ")?;
-        for (index, (replica, why)) in self.0.iter().enumerate() {
-            let is_same = |(_, other): &&(ReplicaId, Disconnection)| other.cause == why.cause;
+        for (index, (_, label, why)) in self.0.iter().enumerate() {
+            let is_same =
+                |(.., other): &&(ReplicaId, String, Disconnection)| other.cause == why.cause;
             if self.0[..index].iter().any(|earlier| is_same(&earlier)) {
                 continue;
             }
             let separator = if index == 0 { "" } else { "; " };
             match why.cause {
                 DisconnectCause::Dialing | DisconnectCause::Ended => {
-                    write!(out, "{separator}replica {replica}: {why}")?;
+                    write!(out, "{separator}{label}: {why}")?;
                 }
                 // The messages of failed attempts name the replica.
                 _ => write!(out, "{separator}{why}")?,
             }
             let others = self.0[index + 1..].iter().filter(is_same);
-            let others: Vec<String> = others.map(|(other, _)| other.to_string()).collect();
+            let others: Vec<&str> = others.map(|(_, label, _)| label.as_str()).collect();
             match others.as_slice() {
                 [] => {}
-                [other] => write!(out, " (same for replica {other})")?,
-                [first @ .., last] => {
-                    write!(out, " (same for replicas {} and {last})", first.join(", "))?
-                }
+                [other] => write!(out, " (same for {other})")?,
+                [first @ .., last] => write!(out, " (same for {} and {last})", first.join(", "))?,
             }
         }
         Ok(())
@@ -154,7 +153,8 @@ mod tests {
     use std::io::ErrorKind;
 
     fn text(replicas: Vec<(ReplicaId, Disconnection)>) -> String {
-        DisconnectedReplicas(replicas).to_string()
+        let labelled = replicas.into_iter().map(|(id, why)| (id, format!("replica {id}"), why));
+        DisconnectedReplicas(labelled.collect()).to_string()
     }
 
     fn unreachable(id: u16, host: &str) -> (ReplicaId, Disconnection) {
@@ -179,7 +179,8 @@ mod tests {
         assert_eq!(text(replicas.clone()), format!("{first} (same for replica 1)"));
         replicas.push((ReplicaId(3), Disconnection::new(DisconnectCause::Dialing, "no answer")));
         replicas.extend([unreachable(5, "lima"), unreachable(6, "kyiv")]);
-        let expected = format!("{first} (same for replicas 1, 5 and 6); replica 3: no answer");
+        let expected =
+            format!("{first} (same for replica 1, replica 5 and replica 6); replica 3: no answer");
         assert_eq!(text(replicas), expected);
     }
 

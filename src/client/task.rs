@@ -606,7 +606,7 @@ impl Driver {
                 | ConnectionState::Refused(why)
                 | ConnectionState::KeyRefused(why) => why,
             };
-            Some((peer.to(), why))
+            Some((peer.to(), self.connections.endpoint.label(peer.to()), why))
         });
         DisconnectedReplicas(missing.collect())
     }

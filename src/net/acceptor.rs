@@ -282,8 +282,8 @@ enum Notification {
     None,
     /// A TLS alert with the reason is being sent.
     Alert(TcpStream),
-    /// The reason is sent as text.
-    Text(Box<(FrameReader, FrameWriter)>),
+    /// The peer has authenticated, and gets the reason as text.
+    Text(Party, Box<(FrameReader, FrameWriter)>),
 }
 
 impl From<Refusal> for RefusedConnection {
@@ -311,7 +311,13 @@ async fn handshake(
             outcome
         }
         Err(RefusedConnection { refusal, notification }) => {
-            shared.count(&refusal, &from);
+            let peer = match &notification {
+                Notification::Text(party, _) => {
+                    format!("{} at {from}", shared.directory.label(*party))
+                }
+                Notification::None | Notification::Alert(_) => from.to_string(),
+            };
+            shared.count(&refusal, &peer);
             let sending = notification.send(&shared, &refusal);
             let deadline = shared.limits.handshake_timeout / LINGER_FRACTION;
             let _ = tokio::time::timeout(deadline, sending).await;
@@ -344,7 +350,7 @@ async fn admit(
         Err(refusal) => {
             return Err(RefusedConnection {
                 refusal,
-                notification: Notification::Text(Box::new((reader, writer))),
+                notification: Notification::Text(party, Box::new((reader, writer))),
             });
         }
     };
@@ -380,7 +386,7 @@ impl Notification {
                     let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
                 }
             }
-            Notification::Text(halves) => {
+            Notification::Text(_, halves) => {
                 let (mut reader, mut writer) = *halves;
                 let answer = wire::encode(&HelloResponse::refused(&shared.hello, refusal));
                 let written = writer.write(&[Bytes::from(answer)]).await;

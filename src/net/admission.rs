@@ -80,11 +80,11 @@ impl Admission {
         let is_client = matches!(party, Party::Client(_));
         let member = state.members.entry(party).or_default();
         if is_client && member.open.len() >= self.limits.max_connections_per_client {
-            return Err(Refusal::TooManyConnectionsOfClient(party, member.open.len()));
+            return Err(Refusal::TooManyConnectionsOfClient(member.open.len()));
         }
         let cost = Span::seconds(1).0 / u64::from(self.rate_of(party).max(1));
         if !member.rate.try_charge(rate_limit_time(self.start, now), Span(cost), BURST) {
-            return Err(Refusal::TooManyReconnects(party));
+            return Err(Refusal::TooManyReconnects);
         }
         let own = member.open.len();
         if is_client

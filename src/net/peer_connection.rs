@@ -218,7 +218,7 @@ pub fn state_after(error: &DialError) -> ConnectionState {
             | Refusal::TooManyFailures
             | Refusal::TooManyConnectionsOfClient(..)
             | Refusal::TooManyConnections(_)
-            | Refusal::TooManyReconnects(_) => ConnectionState::Unreachable(reason),
+            | Refusal::TooManyReconnects => ConnectionState::Unreachable(reason),
             Refusal::KeyRefused(_) => ConnectionState::KeyRefused(reason),
             _ => ConnectionState::Refused(reason),
         },

@@ -99,9 +99,9 @@ pub enum Refusal {
     BadHello(String),
     /// The client has too many connections (K6).
     #[error(
-        "{0} already has {1} connections: close some, or raise limits.max_connections_per_client"
+        "this client already has {0} connections: close some, or raise limits.max_connections_per_client"
     )]
-    TooManyConnectionsOfClient(Party, usize),
+    TooManyConnectionsOfClient(usize),
     /// All clients together have too many connections (K6).
     #[error(
         "clients already have {0} connections: use another replica, or raise \
@@ -109,8 +109,8 @@ pub enum Refusal {
     )]
     TooManyConnections(usize),
     /// The member connects too often (X5).
-    #[error("{0} connects too often: it restarts in a loop, or two processes use its keys")]
-    TooManyReconnects(Party),
+    #[error("this key connects too often: its process restarts in a loop, or runs twice")]
+    TooManyReconnects,
 }
 
 impl Refusal {
@@ -136,7 +136,7 @@ impl Refusal {
             Refusal::BadHello(_) => "bad_hello",
             Refusal::TooManyConnectionsOfClient(..) => "too_many_connections_of_client",
             Refusal::TooManyConnections(_) => "too_many_connections",
-            Refusal::TooManyReconnects(_) => "too_many_reconnects",
+            Refusal::TooManyReconnects => "too_many_reconnects",
         }
     }
 }

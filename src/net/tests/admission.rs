@@ -38,7 +38,7 @@ async fn connections_are_limited_per_client_and_in_total() {
     let first = connect(&first_client, &mut acceptor).await;
     let _second = connect(&first_client, &mut acceptor).await;
     let error = first_client.dial(ReplicaId(0)).await.expect_err("a third").to_string();
-    assert!(error.contains("client 0 already has 2 connections"), "{error}");
+    assert!(error.contains("this client already has 2 connections"), "{error}");
     let _third = connect(&second_client, &mut acceptor).await;
     let error = second_client.dial(ReplicaId(0)).await.expect_err("a fourth").to_string();
     assert!(error.contains("clients already have 3 connections"), "{error}");
@@ -84,7 +84,7 @@ fn new_connections_are_limited_in_rate() {
         for _ in 0..burst {
             admit(party, start).expect("a burst of four seconds' worth is allowed");
         }
-        assert_eq!(admit(party, start), Err(Refusal::TooManyReconnects(party)));
+        assert_eq!(admit(party, start), Err(Refusal::TooManyReconnects));
     }
     admit(replica(2), start).expect("each member has its own rate");
     admit(replica(1), after(500)).expect("first_client is allowed after half a second");

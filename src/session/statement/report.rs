@@ -132,8 +132,9 @@ impl Report {
     }
 
     /// Adds, as not proven, the replicas that presented an evidence record.
-    pub fn with_holders(mut self, holders: &[ReplicaId]) -> Report {
-        self.not_proven = self.not_proven.and(fields! { held_by_replicas: holders });
+    pub fn with_holders(mut self, holders: &[ReplicaId], names: &[Name]) -> Report {
+        self.not_proven =
+            self.not_proven.and(fields! { held_by_replicas: holders, held_by: names });
         self
     }
 
