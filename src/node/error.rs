@@ -57,11 +57,11 @@ pub enum NodeError {
          'quorate node --recover'"
     )]
     NoVotingKey,
-    /// The data directory is empty, and the file of the first voting key cannot be deleted.
+    /// The file of the first voting key cannot be deleted, or has come back.
     #[error(
-        "the data directory is empty, and {0} cannot be deleted, so a first start cannot be told from \
-         a lost disk. If this replica ran before, remove that file; otherwise start it once without \
-         --recover, and then remove the file"
+        "{0} cannot be deleted or has come back, so a lost disk would look like a first start, and \
+         the replica could vote twice. If this replica ran before, remove that file and whatever \
+         restores it; otherwise start it once without --recover, and then remove the file"
     )]
     PermanentFirstKey(std::path::PathBuf),
     /// The replica is no member any more, and the others do not need it.

@@ -4,7 +4,7 @@
 //! cannot vote with that key again (EP-2).
 
 use crate::NodeError;
-use rustix::fs::Access;
+use quorate_replica::Record;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,24 @@ use std::path::{Path, PathBuf};
 pub(super) struct FirstKey(pub(super) PathBuf);
 
 impl FirstKey {
-    /// Checks that the replica may start with an empty data directory. The file tells its first start
-    /// from a lost disk.
-    pub(super) fn check_empty_start(&self, exists: bool, recover: bool) -> Result<(), NodeError> {
+    /// Checks that the replica may start with this log. If it is empty, the file tells the first start from a
+    /// lost disk. So `--recover` requires that the file can be deleted, and does not come back.
+    pub(super) fn check(
+        &self,
+        log: &[Record],
+        exists: bool,
+        recover: bool,
+    ) -> Result<(), NodeError> {
+        if log.iter().any(|record| matches!(record, Record::VotingSecret(_))) {
+            // A crash may have come before the deletion, but not after a vote.
+            let has_voted = log
+                .iter()
+                .any(|record| !matches!(record, Record::VotingSecret(_) | Record::Epoch(_)));
+            if exists && recover && has_voted {
+                return Err(NodeError::PermanentFirstKey(self.0.clone()));
+            }
+            return Ok(());
+        }
         match (exists, recover) {
             (false, false) => Err(NodeError::NoVotingKey),
             (false, true) => {
@@ -25,11 +40,17 @@ impl FirstKey {
                 );
                 Ok(())
             }
-            (true, true) if rustix::fs::access(self.directory(), Access::WRITE_OK).is_err() => {
+            (true, true) if !self.can_be_deleted() => {
                 Err(NodeError::PermanentFirstKey(self.0.clone()))
             }
             (true, _) => Ok(()),
         }
+    }
+
+    /// Renames the file and back, which fails like its deletion, e.g. for a mounted file.
+    fn can_be_deleted(&self) -> bool {
+        let other = self.0.with_extension("probe");
+        fs::rename(&self.0, &other).and_then(|()| fs::rename(&other, &self.0)).is_ok()
     }
 
     fn directory(&self) -> &Path {
@@ -58,11 +79,23 @@ impl FirstKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::crypto::VotingSecret;
+    use quorate_core::types::{Seq, View};
 
     #[test]
     fn key_that_cannot_be_deleted_is_refused_only_with_recover() {
         let key = FirstKey("/dev/null/keys/replica.key".into());
-        assert!(key.check_empty_start(true, false).is_ok());
-        assert!(matches!(key.check_empty_start(true, true), Err(NodeError::PermanentFirstKey(_))));
+        assert!(key.check(&[], true, false).is_ok());
+        assert!(matches!(key.check(&[], true, true), Err(NodeError::PermanentFirstKey(_))));
+    }
+
+    #[test]
+    fn key_that_comes_back_after_a_vote_is_refused_with_recover() {
+        let key = FirstKey("replica.key".into());
+        let mut log = vec![Record::VotingSecret(VotingSecret::new([1; 32]))];
+        assert!(key.check(&log, true, true).is_ok());
+        log.push(Record::Reserved(View(0), Seq(64)));
+        assert!(matches!(key.check(&log, true, true), Err(NodeError::PermanentFirstKey(_))));
+        assert!(key.check(&log, false, true).is_ok());
     }
 }

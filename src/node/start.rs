@@ -22,7 +22,7 @@ use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
-use quorate_replica::{DiskContents, Effects, Record, Replica, StartOptions};
+use quorate_replica::{DiskContents, Effects, Replica, StartOptions};
 use quorate_storage as storage;
 use quorate_storage::Storage;
 use std::io;
@@ -103,9 +103,7 @@ async fn assemble(
     let directory = DataDirectory { id, cluster, data, options: storage_options };
     let (storage, found) = open_storage(directory, Arc::clone(&inbox))?;
     let first_key = FirstKey(config.key_files.key);
-    if !found.records.iter().any(|record| matches!(record, Record::VotingSecret(_))) {
-        first_key.check_empty_start(keys.first.is_some(), options.recover)?;
-    }
+    first_key.check(&found.records, keys.first.is_some(), options.recover)?;
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it, the file
     // only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
