@@ -352,7 +352,8 @@ impl Driver {
             self.bundler.begin_epoch(&epoch.parameters);
             self.connections.follow(epoch, is_confirmed);
             *self.epoch.lock() = Arc::clone(epoch);
-            if let Some(Err(error)) = self.cluster_file.as_mut().map(|file| file.follow(epoch)) {
+            let file = self.cluster_file.as_mut().filter(|_| is_confirmed);
+            if let Some(Err(error)) = file.map(|file| file.follow(epoch)) {
                 tracing::warn!("{error}");
             }
         }

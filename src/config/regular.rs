@@ -33,14 +33,16 @@ pub fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 /// permissions.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
-    new.push(".new");
+    new.push(format!(".{}.new", std::process::id()));
     // A file of this name may be left over, or be a link that someone planted to overwrite a key.
     let _ = std::fs::remove_file(&new);
     let mut file = OpenOptions::new().write(true).create_new(true).open(&new)?;
     file.write_all(bytes)?;
     if let Ok(old) = std::fs::metadata(path) {
-        // Only root may change the owner.
-        let _ = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
+        // With another owner, the file could become unreadable for the service that uses it.
+        std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid())).inspect_err(|_| {
+            let _ = std::fs::remove_file(&new);
+        })?;
         file.set_permissions(old.permissions())?;
     }
     file.sync_all()?;
