@@ -170,7 +170,7 @@ impl Age {
 }
 
 /// Parses a timeout greater than 0.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if time.is_zero() {
         Err("timeout must be greater than 0, e.g. 500ms or 5s".to_owned())
@@ -185,6 +185,11 @@ pub type Saved = Result<(), Failure>;
 impl CommonArgs {
     pub fn of(config: &Path) -> CommonArgs {
         CommonArgs { config: config.to_owned(), timeout: None, output: Output::Table }
+    }
+
+    /// The same with another timeout and output format.
+    pub fn with(self, timeout: Option<Duration>, output: Output) -> CommonArgs {
+        CommonArgs { timeout, output, ..self }
     }
 
     /// Connects to the cluster, calls `work` and closes the connections.
@@ -391,11 +396,6 @@ pub fn quote_truncated(bytes: &[u8]) -> String {
     format!("\"{text}\"{mark}")
 }
 
-/// Quotes all of the bytes.
-pub fn quote_full(bytes: &[u8]) -> String {
-    format!("\"{}\"", String::from_utf8_lossy(bytes).escape_debug())
-}
-
 /// The escaped beginning of a text, and a mark if it was truncated.
 fn truncate(bytes: &[u8]) -> (String, String) {
     let text = String::from_utf8_lossy(bytes);
@@ -452,7 +452,7 @@ pub fn age_ms(time: Timestamp) -> u64 {
 }
 
 /// The local time in microseconds since 1970.
-fn now_us() -> u64 {
+pub fn now_us() -> u64 {
     micros(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 

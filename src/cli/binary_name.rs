@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 const DEFAULT: &str = "quorate";
 
 /// What follows the name in a message: a command of every binary, or an error.
-const SUFFIXES: [&str; 10] = [
+const SUFFIXES: [&str; 11] = [
     " init",
     " party",
     " config",
@@ -19,6 +19,7 @@ const SUFFIXES: [&str; 10] = [
     " status",
     " member",
     " client",
+    " proposal",
     " evidence",
     " completions",
     ": ",
@@ -100,7 +101,7 @@ mod tests {
     fn help_of_a_service_names_only_its_own_binary_and_commands() {
         let mut command = service_command("bank");
         let names = command.get_subcommands().map(|command| format!(" {}", command.get_name()));
-        assert_eq!(names.collect::<Vec<_>>(), SUFFIXES[..9]);
+        assert_eq!(names.collect::<Vec<_>>(), SUFFIXES[..10]);
         let help = all_help(&mut command);
         assert!(help.contains("bank node --config"));
         assert!(help.contains("bank completions zsh > ~/.zfunc/_bank"));

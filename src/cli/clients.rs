@@ -1,37 +1,47 @@
 //! `quorate client`: the clients of a running cluster.
 
-use super::Failure;
-use super::access::CommonArgs;
-use super::member::{Signatures, overview};
+use super::access::{CommonArgs, OUTPUT_HELP, Output};
+use super::proposal::exchange::{self, PublicFile};
+use super::proposal::{Proposing, carry, view};
+use super::{Exit, Failure, files};
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_config::NewClient;
+use quorate_client::Error;
+use quorate_config::{ClusterFile, new_client};
+use quorate_core::crypto::{Ed25519, Scheme};
+use quorate_core::name::{ClientName, Name};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::Blob;
-use quorate_message::{Change, Command as Changes, CommandRefusal, SignedCommand};
-use quorate_state::{
-    ClientChange, ClientKeys, ClientRecord, Denial, KeyRange, Right, Rights, Touched,
+use quorate_message::{
+    Change, ClientChange, ClientRequest, Command as ClusterCommand, ProposalStatus, Response,
 };
+use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights, Touched};
 use serde_json::json;
 use std::num::NonZeroU32;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Add, change or revoke clients of a running cluster
 ///
-/// Changes require an admin key, or the configuration of a manager client.
+/// With --admin-key, a change is a proposal. Without it, the configured client makes the change itself: a
+/// manager changes the clients that it added, and a client may revoke itself.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate client add billing --dir billing --admin-key admin/keys/admin-0.key
-  quorate client list
-  quorate client rotate billing --dir billing-2 --admin-key admin/keys/admin-0.key
-  quorate client revoke billing --admin-key admin/keys/admin-0.key")]
+  quorate client new billing --owner acme --cluster cluster.toml --dir billing
+  quorate client add billing.request --allow rw:acme/billing/ --admin-key keys/admin.key
+  quorate client join billing --id 4 --dir billing
+  quorate client add trial --dir trial --allow rw: --admin-key keys/admin-0.key
+  quorate client revoke billing --admin-key keys/admin.key")]
 pub enum Command {
     /// List all clients
     List(ListClients),
-    /// Add a client, and write its files
+    /// Create a client's private keys on its own host, and a public request for its owner
+    New(New),
+    /// Add a client
     Add(Add),
-    /// Rotate a client's keys, and write its new files
+    /// Write the configuration of a client whose request was executed
+    Join(Join),
+    /// Replace a client's keys; only its owner can, and needs no other approval
     Rotate(Rotate),
     /// Revoke a client permanently
     Revoke(Revoke),
@@ -48,25 +58,16 @@ pub struct ListClients {
     common: CommonArgs,
 }
 
-/// Who makes a change, and with which rights.
-#[derive(Args)]
-struct Authority {
-    #[command(flatten)]
-    common: CommonArgs,
-    #[command(flatten)]
-    signatures: Signatures,
-}
-
 /// What a client may do.
 #[derive(Args)]
 struct RightsArgs {
     /// Grant read (r), write (w) or read-write (rw) access to a key prefix, e.g. rw:billing/; may be
-    /// repeated. A new client defaults to rw:, which covers all keys
-    #[arg(long = "allow", value_name = "ACCESS:PREFIX", value_parser = parse_right)]
+    /// repeated. rw: covers all keys
+    #[arg(long = "allow", required = true, value_name = "ACCESS:PREFIX", value_parser = parse_right)]
     allowed: Vec<Right>,
-    /// Allow the client to add, change and revoke other clients
-    #[arg(long)]
-    manager: bool,
+    /// Make it a manager, which may add this many clients with at most its own rights
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=1_000))]
+    max_clients: u16,
     /// Rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES")]
     max_rate: Option<NonZeroU32>,
@@ -88,60 +89,109 @@ fn parse_right(text: &str) -> Result<Right, String> {
 }
 
 impl RightsArgs {
-    fn rights(&self) -> Rights {
-        let max_rate = self.max_rate.map(NonZeroU32::get);
-        let (is_manager, max_bytes) = (self.manager, self.max_bytes);
-        let mut rights = Rights { is_manager, max_rate, max_bytes, ..Rights::default() };
-        if !self.allowed.is_empty() {
-            rights.keys = self.allowed.clone().into();
-        }
+    fn rights(&self) -> Result<Rights, Failure> {
+        let RightsArgs { allowed, max_clients, max_rate, max_bytes } = self;
+        let (keys, max_rate) = (allowed.clone().into(), max_rate.map(NonZeroU32::get));
+        let rights = Rights { keys, max_clients: *max_clients, max_rate, max_bytes: *max_bytes };
+        warn_about_wildcard(&rights);
         rights
+            .are_valid()
+            .then_some(rights)
+            .ok_or_else(|| Failure::usage(quorate_state::ClientRefusal::Rights))
     }
 }
 
-/// Add a client, and write its files
-///
-/// Copy the directory to the client's host, then delete the local copy.
-#[derive(Args)]
-pub struct Add {
-    /// Unique name of the client
-    name: String,
-    /// Directory for its files
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    #[command(flatten)]
-    rights: RightsArgs,
-    #[command(flatten)]
-    authority: Authority,
+pub(super) fn warn_about_wildcard(rights: &Rights) {
+    for right in rights.keys.iter().filter(|right| right.keys.from.ends_with(b"*")) {
+        note!(
+            "WARNING: '*' is no wildcard, so {} covers only keys with a literal '*': omit it",
+            describe_right(right)
+        );
+    }
 }
 
-/// Rotate a client's keys, and write its new files
+/// Create a client's private keys on its own host, and a public request for its owner
 ///
-/// Copy the directory to the client's host, and restart the client with the new files. The previous
-/// keys stay valid for the --overlap period.
+/// Writes NAME.request to the current directory. To rotate the keys of a client, use its name and a new --dir.
 #[derive(Args)]
-pub struct Rotate {
-    /// Name of the client
-    name: String,
-    /// Directory for its new files
+pub struct New {
+    /// Name of the client; MANAGER.NAME for the client of a manager
+    name: ClientName,
+    /// The party that owns the client [default: the manager, or the only founding administrator]
+    #[arg(long, value_name = "PARTY")]
+    owner: Option<Name>,
+    /// The cluster file, cluster.toml
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// New directory for its keys and configuration
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
+}
+
+/// Write the configuration of a client whose request was executed
+#[derive(Args)]
+pub struct Join {
+    /// Name of the client
+    name: ClientName,
+    /// Its number, as 'quorate client list' shows it
+    #[arg(long, value_name = "N")]
+    id: u32,
+    /// The directory that was given to 'quorate client new'
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
+    output: Output,
+}
+
+/// Where a client's new keys come from.
+#[derive(Args)]
+struct NewKeys {
+    /// A file from 'quorate client new'; or, with --dir, the name of the client
+    #[arg(value_name = "REQUEST|NAME")]
+    request: PathBuf,
+    /// For a client that runs on this host: create its keys and configuration in this new directory
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+/// Add a client
+///
+/// Only the owner that the request names can add it: its party proposes that, or its manager does it.
+#[derive(Args)]
+pub struct Add {
+    #[command(flatten)]
+    keys: NewKeys,
+    #[command(flatten)]
+    rights: RightsArgs,
+}
+
+/// Replace a client's keys; only its owner can, and needs no other approval
+///
+/// Restart the client with its new files within the --overlap period.
+#[derive(Args)]
+pub struct Rotate {
+    #[command(flatten)]
+    keys: NewKeys,
     /// How long the previous keys stay valid; use 0s if they were compromised
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     overlap: Duration,
-    #[command(flatten)]
-    authority: Authority,
+    /// The fingerprint that 'quorate client new' printed; without it, the command asks
+    #[arg(long, conflicts_with = "dir")]
+    fingerprint: Option<String>,
 }
 
 /// Revoke a client permanently
 ///
-/// Its connections are closed, and no further requests from it are executed.
+/// Its connections are closed, and its name cannot be used again. Its owner needs no other approval.
 #[derive(Args)]
 pub struct Revoke {
     /// Name of the client
-    name: String,
+    name: ClientName,
     #[command(flatten)]
-    authority: Authority,
+    proposing: Proposing,
 }
 
 /// Replace a client's access rights
@@ -150,11 +200,11 @@ pub struct Revoke {
 #[derive(Args)]
 pub struct SetRights {
     /// Name of the client
-    name: String,
+    name: ClientName,
     #[command(flatten)]
     rights: RightsArgs,
     #[command(flatten)]
-    authority: Authority,
+    proposing: Proposing,
 }
 
 /// Check whether a client may read or write a key
@@ -182,21 +232,22 @@ impl Command {
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Command::List(command) => command.run(),
-            Command::Add(command) => command.run(),
-            Command::Rotate(command) => command.run(),
-            Command::Revoke(Revoke { name, authority }) => {
-                authority.change(name, ClientChange::Revoke)?;
-                authority.report(&format!("revoked {name}"), name)
+            Command::New(command) => command.run(),
+            Command::Add(Add { keys, rights }) => {
+                let rights = rights.rights()?;
+                keys.install(|request| Ok(ClientChange::Add { request, rights }))
             }
-            Command::Rights(SetRights { name, rights, authority }) => {
-                if rights.allowed.is_empty() {
-                    let message = "no rights given: this command replaces all rights, so list them with \
-                                   --allow, e.g. 'rw:' for all keys";
-                    return Err(Failure::usage(message));
-                }
-                authority.change(name, |id| ClientChange::SetRights(id, rights.rights()))?;
-                let rights = describe(&rights.rights());
-                authority.report(&format!("{name} has these rights: {rights}"), name)
+            Command::Join(Join { name, id, dir, output }) => {
+                join(dir, name, ClientId(*id), *output)
+            }
+            Command::Rotate(command) => command.run(),
+            Command::Revoke(command) => command.run(),
+            Command::Rights(SetRights { name, rights, proposing }) => {
+                let (to, clients) = (rights.rights()?, ask(&proposing.common)?);
+                let from = find(&clients, &name.to_string())?.1.rights.clone();
+                change(proposing, None, |_| {
+                    Ok(ClientChange::SetRights { name: name.clone(), from, to })
+                })
             }
             Command::Check(command) => command.run(),
         }
@@ -252,108 +303,175 @@ impl ListClients {
     }
 }
 
-impl Add {
+/// The owner of a client that a party or a manager adds.
+fn owner_of(name: &ClientName, party: Option<&Name>) -> Result<Owner, Failure> {
+    match (&name.manager, party) {
+        (Some(manager), None) => Ok(Owner::Manager(manager.clone())),
+        (None, Some(party)) => Ok(Owner::Party(party.clone())),
+        (Some(_), Some(_)) => Err(Failure::usage(format!(
+            "{name} is the name of a manager's client: omit --owner and --admin-key, or choose a name without '.'"
+        ))),
+        (None, None) => Err(Failure::usage(format!(
+            "{name} needs an owner: name its party with --owner in 'quorate client new', or else with \
+             --admin-key; a manager's client is named MANAGER.{name}"
+        ))),
+    }
+}
+
+impl New {
     fn run(&self) -> Result<(), Failure> {
-        let Add { name, dir, authority, .. } = self;
-        let new = authority.create_files(dir, name)?;
-        let (signing, tls) = new.public_keys();
-        let keys = vec![ClientKeys { signing, tls, until: None }].into();
-        let (name_bytes, rights) = (name.as_str().into(), self.rights.rights());
-        let record = ClientRecord { name: name_bytes, keys, rights, is_revoked: false };
-        let id = authority.submit(ClientChange::Add(record))?;
-        authority.finish(&new, id, name)
+        let New { name, owner, cluster, dir } = self;
+        let file = ClusterFile::load(cluster)?;
+        let only = file
+            .admins
+            .names
+            .first()
+            .filter(|_| file.admins.names.len() == 1 && name.manager.is_none());
+        let owner = owner_of(name, owner.as_ref().or(only))?;
+        let path = PathBuf::from(format!("{name}.request"));
+        let request = new_client::create(dir, name, owner, &file).map_err(Failure::local)?;
+        files::replace(&path, request.to_text().as_bytes())?;
+        say!("Wrote {}: public keys, signed by their owner.", path.display());
+        say!("Fingerprint: {}", request.fingerprint());
+        say!("The private keys are in {}, and must stay on this host.", dir.join("keys").display());
+        say!(
+            "\nNext steps:\n  Send the file to {}, and tell them the fingerprint over another channel:",
+            request.owner
+        );
+        say!("    quorate client add {} --allow rw:PREFIX", path.display());
+        say!(
+            "  When that is executed:\n    quorate client join {name} --id N --dir {}",
+            dir.display()
+        );
+        Ok(())
+    }
+}
+
+fn join(dir: &Path, name: &ClientName, id: ClientId, output: Output) -> Result<(), Failure> {
+    let path = new_client::write_config(dir, name, id).map_err(Failure::local)?;
+    let path = path.display().to_string();
+    let text = format!(
+        "Wrote the configuration of {name}. To test it:\n  quorate status --config {path}\n"
+    );
+    output.print(&text, &json!({ "client": name.to_string(), "id": id.0, "config": path }))
+}
+
+impl NewKeys {
+    /// Makes a change that installs the keys.
+    fn install(
+        &self,
+        with: impl FnOnce(Box<ClientRequest>) -> Result<ClientChange, Failure>,
+    ) -> Result<(), Failure> {
+        let NewKeys { request: path, dir, proposing } = self;
+        let file = proposing.common.config()?.cluster;
+        let Some(dir) = dir else {
+            let request = ClientRequest::load(path)?;
+            if !Ed25519.verify_all(&request.checks(&file.id())) {
+                return Err(exchange::forged(path));
+            }
+            let owner = request.owner.clone();
+            let made = with(Box::new(request))?;
+            return change(proposing, None, |party| match &owner {
+                Owner::Party(owner) if party != Some(owner) => Err(Failure::refused(format!(
+                    "the request names {owner} as the owner, so only {owner} can propose it, with its --admin-key"
+                ))),
+                _ => Ok(made),
+            });
+        };
+        let name: ClientName = path.to_string_lossy().parse().map_err(Failure::usage)?;
+        let mut is_created = false;
+        let result = change(proposing, Some((dir, &name)), |party| {
+            let request = new_client::create(dir, &name, owner_of(&name, party)?, &file)
+                .map_err(Failure::local)?;
+            is_created = true;
+            with(Box::new(request))
+        });
+        // After any other failure, the cluster may have the keys.
+        if is_created && result.as_ref().is_err_and(|failure| failure.exit == Exit::Refused) {
+            let _ = std::fs::remove_dir_all(dir);
+        }
+        result
     }
 }
 
 impl Rotate {
     fn run(&self) -> Result<(), Failure> {
-        let Rotate { name, dir, overlap, authority } = self;
-        let new = authority.create_files(dir, name)?;
-        let (signing, tls) = new.public_keys();
-        let overlap = Span::from(*overlap);
-        let id =
-            authority.change(name, |id| ClientChange::ReplaceKeys(id, signing, tls, overlap))?;
-        authority.finish(&new, id, name)
-    }
-}
-
-impl Authority {
-    fn create_files(&self, dir: &std::path::Path, name: &str) -> Result<NewClient, Failure> {
-        let cluster = self.common.config()?.cluster;
-        NewClient::create(dir, name, &cluster).map_err(Failure::local)
-    }
-
-    /// Writes the configuration of a client whose keys the cluster has accepted.
-    fn finish(&self, new: &NewClient, id: ClientId, name: &str) -> Result<(), Failure> {
-        let path = new.write_config(id).map_err(Failure::local)?;
-        let text = format!(
-            "Wrote the files of {name}.\n\nNext steps:\n  Copy the directory to the client's host, \
-             then delete the local copy.\n  Test it on that host:\n    quorate status --config {}",
-            path.display()
-        );
-        self.report(&text, name)
-    }
-
-    fn report(&self, text: &str, name: &str) -> Result<(), Failure> {
-        self.common.output().print(&format!("{text}\n"), &json!({ "client": name }))
-    }
-
-    /// Makes a change of the client with this name. Returns its ID.
-    fn change(
-        &self,
-        name: &str,
-        change: impl Fn(ClientId) -> ClientChange,
-    ) -> Result<ClientId, Failure> {
-        let clients = ask(&self.common)?;
-        let (id, _) = find(&clients, name)?;
-        self.submit(change(*id))
-    }
-
-    /// Submits a change. Returns the changed client.
-    fn submit(&self, change: ClientChange) -> Result<ClientId, Failure> {
-        let cluster = self.common.config()?.cluster.id();
-        self.common.with_client(async |client| {
-            loop {
-                let after = overview(client).await?.last_command;
-                let changes = vec![Change::Client(change.clone())].into();
-                let command = Changes { after, changes };
-                let signatures = self.signatures.sign(&command, &cluster)?;
-                let signed = SignedCommand { command, signatures: signatures.into() };
-                match client.command(&signed).await? {
-                    Ok(overview) => {
-                        let changed = overview.clients.first().copied();
-                        return changed.ok_or_else(|| Failure::local("the cluster reported no changed client: check 'quorate client list'"));
-                    }
-                    // Another administrator was faster, or another client submitted a copy of this command.
-                    Err(CommandRefusal::Outdated) => {
-                        let clients = client.clients().await?;
-                        if let Some((id, _)) =
-                            clients.iter().find(|client| is_made(&change, client))
-                        {
-                            return Ok(*id);
-                        }
-                    }
-                    Err(refusal) => return Err(Failure::refused(refusal)),
-                }
+        self.keys.install(|request| {
+            let fingerprint = request.fingerprint();
+            let change = ClientChange::Rotate { request, overlap: Span::from(self.overlap) };
+            // No other administrator reads it, and whoever swapped the file would get the client.
+            if self.keys.dir.is_none() {
+                exchange::confirm(
+                    &change.to_string(),
+                    fingerprint,
+                    "fingerprint",
+                    self.fingerprint.as_deref(),
+                )?;
             }
+            Ok(change)
         })
     }
 }
 
-/// Whether a client is as a change would leave it.
-fn is_made(change: &ClientChange, (id, record): &(ClientId, ClientRecord)) -> bool {
-    let signs_with = |key| record.keys.first().is_some_and(|keys| keys.signing == key);
-    match change {
-        ClientChange::Add(new) => new.keys.first().is_some_and(|keys| signs_with(keys.signing)),
-        ClientChange::ReplaceKeys(client, signing, ..) => id == client && signs_with(*signing),
-        ClientChange::SetRights(client, rights) => id == client && record.rights == *rights,
-        ClientChange::Revoke(client) => id == client && record.is_revoked,
+impl Revoke {
+    fn run(&self) -> Result<(), Failure> {
+        let Revoke { name, proposing } = self;
+        let (clients, common) = (ask(&proposing.common)?, &proposing.common);
+        let (id, record) = find(&clients, &name.to_string())?;
+        if record.is_party_client() {
+            return Err(Failure::refused(quorate_message::CommandRefusal::PartyClient));
+        }
+        let revoke = ClientChange::Revoke { name: name.clone(), owner: record.owner.clone() };
+        if proposing.has_admin() || *id != common.config()?.id {
+            return change(proposing, None, |_| Ok(revoke));
+        }
+        let command = ClusterCommand::Client(revoke);
+        let result = common.with_client(async |client| carry(client, common, command).await)?;
+        result.transpose().map_err(Failure::refused)?;
+        common.output().print(&format!("Revoked {name}.\n"), &json!({ "client": name.to_string() }))
     }
+}
+
+/// Proposes a change, or makes it as the configured client. `make` gets the proposer, if there is one.
+///
+/// If it is executed and `local` names the directory of the client, writes the configuration there.
+fn change(
+    proposing: &Proposing,
+    local: Option<(&Path, &ClientName)>,
+    make: impl FnOnce(Option<&Name>) -> Result<ClientChange, Failure>,
+) -> Result<(), Failure> {
+    let (common, output) = (&proposing.common, proposing.common.output());
+    if proposing.has_admin() {
+        let view =
+            proposing.propose(|context| Ok(vec![Change::Client(make(Some(context.proposer))?)]))?;
+        return match (&view.status, local) {
+            (Some(ProposalStatus::Executed(applied)), Some((dir, name)))
+                if !applied.clients.is_empty() =>
+            {
+                join(dir, name, applied.clients[0], output)
+            }
+            _ => view.print(&common.config()?.cluster, output),
+        };
+    }
+    let change = make(None)?;
+    let command = ClusterCommand::Client(change.clone());
+    let response = common
+        .with_client(async |client| client.command(&command).await?.map_err(Failure::refused))?;
+    let Response::Changed(applied) = response else { return Err(Error::Unreadable.into()) };
+    if let Some(((dir, name), id)) = local.zip(applied.clients.first()) {
+        return join(dir, name, *id, output);
+    }
+    let change = Change::Client(change);
+    let step =
+        view::next_step(&change, &applied).map(|step| format!("{step}\n")).unwrap_or_default();
+    let ids: Vec<u32> = applied.clients.iter().map(|id| id.0).collect();
+    let json = json!({ "changes": [change.to_string()], "change_number": applied.number, "client_ids": ids });
+    output.print(&format!("Executed as change {}: {change}\n{step}", applied.number), &json)
 }
 
 /// Describes rights in the form of `--allow`.
 fn describe(rights: &Rights) -> String {
-    let manager = rights.is_manager.then(|| "manager".to_string());
+    let manager = (rights.max_clients > 0).then(|| format!("manages:{}", rights.max_clients));
     let rate = rights.max_rate.map(|rate| format!("{rate}/s"));
     let bytes = rights.max_bytes.map(|bytes| format!("{bytes}B"));
     let all = rights.keys.iter().map(describe_right).chain(manager).chain(rate).chain(bytes);
@@ -371,16 +489,16 @@ fn describe_right(right: &Right) -> String {
 }
 
 fn text(bytes: &Blob) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    bytes.escape_ascii().to_string()
 }
 
 fn table(clients: &[(ClientId, ClientRecord)]) -> Table {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["CLIENT", "NAME", "RIGHTS", "KEY"]);
+    table.load_style(NOTHING).set_header(["CLIENT", "NAME", "OWNER", "RIGHTS", "KEY"]);
     for (id, record) in clients {
         let key = record.keys.first().map_or_else(|| "-".into(), |keys| keys.signing.to_string());
         let rights = if record.is_revoked { "revoked".into() } else { describe(&record.rights) };
-        table.add_row([id.to_string(), text(&record.name), rights, key]);
+        table.add_row([id.to_string(), text(&record.name), record.owner.to_string(), rights, key]);
     }
     table
 }
@@ -398,7 +516,8 @@ fn to_json((id, record): &(ClientId, ClientRecord)) -> serde_json::Value {
         "id": id.0,
         "name": text(&record.name),
         "is_revoked": record.is_revoked,
-        "is_manager": record.rights.is_manager,
+        "owner": record.owner.to_string(),
+        "max_clients": record.rights.max_clients,
         "max_rate": record.rights.max_rate,
         "max_bytes": record.rights.max_bytes,
         "rights": record.rights.keys.iter().map(describe_right).collect::<Vec<_>>(),

@@ -34,6 +34,7 @@ mod list;
 mod member;
 mod node;
 mod party;
+mod proposal;
 mod put;
 mod receipt;
 mod serve;
@@ -113,6 +114,7 @@ enum StoreCommand {
   quorate status --config demo/config/client-0.toml
 
 {EXIT_CODES}"))]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 enum ServiceCommand {
     #[command(flatten)]
     Cluster(ClusterCommand),
@@ -134,6 +136,8 @@ enum ClusterCommand {
     #[command(subcommand)]
     Client(clients::Command),
     #[command(subcommand)]
+    Proposal(proposal::Command),
+    #[command(subcommand)]
     Evidence(evidence::Command),
 }
 
@@ -148,6 +152,7 @@ impl ClusterCommand {
             ClusterCommand::Status(command) => command.run(None),
             ClusterCommand::Member(command) => command.run(),
             ClusterCommand::Client(command) => command.run(),
+            ClusterCommand::Proposal(command) => command.run(),
             ClusterCommand::Evidence(command) => command.run(),
         }
     }

@@ -1,5 +1,8 @@
-//! `quorate party`: founds a cluster together with other organisations.
+//! `quorate party`: founds a cluster together with other organisations, and changes its parties.
 
+use super::clients::warn_about_wildcard;
+use super::member::{planned, set_needed};
+use super::proposal::{Context, Proposing};
 use super::{Failure, files};
 use clap::{Args, Subcommand};
 use quorate_config::founding::{self, FoundingError, PartyOptions};
@@ -7,16 +10,19 @@ use quorate_config::party::{PartyFile, default_grants};
 use quorate_config::{ClusterFile, ConfigError, Grant, keys};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
-use quorate_core::types::Committee;
-use quorate_message::Parameters;
-use std::path::PathBuf;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_message::command::MAX_COMMAND_BYTES;
+use quorate_message::{Change, CommandRefusal, Parameters, ReplicaRef, describe};
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
 
-/// Found a cluster with other organisations, without sharing private keys
+/// Found a cluster with other organisations, or change its parties, without sharing private keys
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate party new acme --address q.acme.example:7100 --dir /etc/quorate
   quorate init --name trade --party *.party --dir out
-  quorate party join out/cluster.toml --dir /etc/quorate")]
+  quorate party join out/cluster.toml --dir /etc/quorate
+  quorate party replace dune echo.party --admin-key keys/admin.key")]
 pub enum Command {
     /// Create a party's private keys, and its public party file
     ///
@@ -30,6 +36,97 @@ pub enum Command {
     /// Refuses the file unless it lists this party exactly as in its party file. Prints what the party
     /// agrees to, and the cluster id to compare with the other parties. Safe to repeat.
     Join(Join),
+    /// Propose to add a party: its administrator, its replica and its first client
+    Add(Add),
+    /// Propose to remove a party's administrator and replica, and to revoke all its clients
+    Remove(Remove),
+    /// Propose to put a new party in the place of another
+    Replace(Replace),
+}
+
+#[derive(Args)]
+pub struct Add {
+    /// The new party's file, from 'quorate party new'
+    file: PathBuf,
+    /// ID of its replica [default: one above the highest in use]
+    #[arg(long, value_name = "N")]
+    replica: Option<u16>,
+    #[command(flatten)]
+    approval: Approval,
+}
+
+#[derive(Args)]
+pub struct Remove {
+    /// Name of the party
+    name: Name,
+    #[command(flatten)]
+    approval: Approval,
+}
+
+#[derive(Args)]
+pub struct Replace {
+    /// Name of the party that leaves
+    name: Name,
+    #[command(flatten)]
+    new: Add,
+}
+
+#[derive(Args)]
+struct Approval {
+    /// Number of approvals that later changes require [default: a quorum, if the number of parties changes]
+    #[arg(long, value_name = "N")]
+    needed: Option<u16>,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+/// The changes with which a party leaves, except that of its replica; and that replica, if it is a member.
+fn departure(
+    context: &Context<'_>,
+    name: &Name,
+) -> Result<(Vec<Change>, Option<ReplicaRef>), Failure> {
+    if !context.overview.admins.names.contains(name) {
+        return Err(Failure::refused(CommandRefusal::NotAnAdmin));
+    }
+    let mut members = planned(context.overview).take(context.overview.next.len());
+    Ok((vec![Change::RemoveAdmin(name.clone())], members.find(|replica| replica.name == *name)))
+}
+
+impl Add {
+    fn run(&self, leaving: Option<&Name>) -> Result<(), Failure> {
+        let party = load_complete(&self.file)?;
+        self.approval.proposing.run(|context| {
+            let Context { overview, file, .. } = context;
+            let departure = leaving.map(|name| departure(&context, name)).transpose()?;
+            let (mut changes, replaces) = departure.unwrap_or_default();
+            let current = overview.configuration.members.iter().map(|member| member.id);
+            let used =
+                planned(overview).map(|replica| replica.id).chain(current).map(|id| id.0 + 1);
+            let first = u16::try_from(file.replicas.len()).unwrap_or(u16::MAX);
+            let replica = ReplicaId(self.replica.unwrap_or_else(|| used.fold(first, u16::max)));
+            changes.push(Change::AddParty { party: Box::new(party), replica, replaces });
+            let count = overview.admins.names.len() + usize::from(leaving.is_none());
+            changes.extend(set_needed(&overview.admins, count, self.approval.needed));
+            Ok(changes)
+        })
+    }
+}
+
+fn load_complete(path: &Path) -> Result<quorate_message::PartyRequest, Failure> {
+    let file = PartyFile::load(path).map_err(unusable)?;
+    file.to_request().ok_or_else(|| FoundingError::Unsigned(file.founder().name().clone()).into())
+}
+
+impl Remove {
+    fn run(&self) -> Result<(), Failure> {
+        self.approval.proposing.run(|context| {
+            let (mut changes, replica) = departure(&context, &self.name)?;
+            let admins = &context.overview.admins;
+            changes.extend(replica.map(Change::Remove));
+            changes.extend(set_needed(admins, admins.names.len() - 1, self.approval.needed));
+            Ok(changes)
+        })
+    }
 }
 
 #[derive(Args)]
@@ -45,6 +142,12 @@ pub struct New {
     /// Right of its first client: r:PREFIX, w:PREFIX or rw:PREFIX; may be repeated [default: rw:NAME/ r:]
     #[arg(long, value_name = "RIGHT")]
     allow: Vec<Grant>,
+    /// Rate limit of its first client, in writes per second on average
+    #[arg(long, value_name = "WRITES")]
+    max_rate: Option<NonZeroU32>,
+    /// Storage quota of its first client, in bytes
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(..1 << 63))]
+    max_bytes: Option<u64>,
     /// Use this admin key from 'quorate member key' on another machine, instead of creating one here
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
@@ -72,6 +175,12 @@ pub struct Join {
     /// Admin port for metrics and health checks, on loopback only
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
     admin_port: u16,
+    /// To join a running cluster: the ID of this party's replica, as the executed proposal shows it
+    #[arg(long, value_name = "N", requires = "client", value_parser = clap::value_parser!(u16).range(0..128))]
+    replica: Option<u16>,
+    /// To join a running cluster: the ID of this party's first client
+    #[arg(long, value_name = "N", requires = "replica")]
+    client: Option<u32>,
 }
 
 impl Command {
@@ -80,6 +189,9 @@ impl Command {
             Command::New(command) => command.run(),
             Command::Sign(command) => command.run(),
             Command::Join(command) => command.run(),
+            Command::Add(command) => command.run(None),
+            Command::Remove(command) => command.run(),
+            Command::Replace(Replace { name, new }) => new.run(Some(name)),
         }
     }
 }
@@ -117,17 +229,21 @@ pub(super) fn unusable(error: ConfigError) -> Failure {
 
 impl New {
     fn run(&self) -> Result<(), Failure> {
-        let New { name, address, dir, allow, admin_public_key } = self;
+        let New { name, address, dir, allow, max_rate, max_bytes, admin_public_key } = self;
+        warn_about_wildcard(&Grant::rights(allow));
         let options = PartyOptions {
             directory: dir.clone(),
             name: name.clone(),
             address: address.clone(),
             allow: if allow.is_empty() { default_grants(name) } else { allow.clone() },
+            max_rate: max_rate.map(NonZeroU32::get),
+            max_bytes: *max_bytes,
             admin_key: *admin_public_key,
         };
         let output = format!("{name}.party");
         let file = founding::new_party(&options, output.as_ref())?;
         say!("Wrote {output}: public keys, signed by their owner.");
+        say!("Fingerprint: {}", file.founder().fingerprint());
         say!("The private keys are in {}, and must stay on this host.", dir.join("keys").display());
         say!("\nNext steps:");
         if !file.is_complete() {
@@ -137,6 +253,10 @@ impl New {
         say!("  Send {output} to the other parties. With the files of all parties:");
         say!("    quorate init --name CLUSTER --party *.party --dir out");
         say!("    quorate party join out/cluster.toml --dir {}", dir.display());
+        say!(
+            "  To join a running cluster instead, tell each party the fingerprint, and let one run:"
+        );
+        say!("    quorate party add {output} --admin-key FILE");
         Ok(())
     }
 }
@@ -165,7 +285,17 @@ impl Join {
         let data = self.data.as_ref().map(std::path::absolute).transpose();
         let data = data.map_err(|error| Failure::usage(format!("invalid --data: {error}")))?;
         let data = data.map(|path| path.display().to_string());
-        let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref())?;
+        let admitted = self.replica.zip(self.client);
+        let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref(), admitted)?;
+        if admitted.is_some() {
+            say!("Wrote the configuration of {} for cluster {}.", joined.name, file.id().0);
+            say!(
+                "\nNext steps:\n  Compare this id with every other party. Only if all have the same:"
+            );
+            say!("    quorate node --config {}", joined.replica.display());
+            say!("    quorate status --config {}", joined.client.display());
+            return Ok(());
+        }
         // A repeated join keeps the installed file, whose addresses may differ.
         let installed = joined.replica.with_file_name("cluster.toml");
         let file = ClusterFile::load(&installed).map_err(unusable)?;
@@ -211,14 +341,19 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>) -> String {
     text += "\nFirst clients:\n";
     for client in &file.clients {
         let (name, allow) = (&client.name, &client.allow);
-        let rights: Vec<String> = allow.iter().map(Grant::describe).collect();
-        let rights = if rights.is_empty() { "access no keys".into() } else { rights.join("; ") };
-        text += &format!("  {name} may {rights}\n");
+        text += &format!("  {name} {}\n", describe::rights(&client.rights()));
         if allow.iter().any(|grant| grant.writes_outside(&format!("{name}/"))) {
             warnings.push(format!("the client of {name} may write outside \"{name}/\""));
         }
     }
-    text += "  No client has a quota yet: each one that may write can fill the store.\n";
+    if file.clients.iter().any(|client| client.max_bytes.is_none()) {
+        text +=
+            "  A client without a quota can fill the store: see 'quorate party new --max-bytes'.\n";
+    }
+    if file.parameters.bundle_bytes.min(file.parameters.result_bytes) < 2 * MAX_COMMAND_BYTES as u64
+    {
+        warnings.push("bundle_bytes or result_bytes is so low that proposals may not fit".into());
+    }
 
     let defaults = file.table_of(&Parameters::default());
     let parameters = file.table_of(&file.parameters);

@@ -6,7 +6,7 @@ use super::task::Command;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{ActiveEpoch, CommandResult, SignedCommand};
+use quorate_message::{ActiveEpoch, CommandResult};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WrongAnswers,
@@ -126,10 +126,11 @@ impl Client {
         }
     }
 
-    /// Executes an admin command (EP-10).
-    ///
-    /// A command without changes needs no signatures. It returns the current members.
-    pub async fn command(&self, command: &SignedCommand) -> Result<CommandResult, Error> {
+    /// Executes a command (GV-1). A request holds only one, so wait for each before sending the next.
+    pub async fn command(
+        &self,
+        command: &quorate_message::Command,
+    ) -> Result<CommandResult, Error> {
         let done = self.submit_one(command.to_operation()).await?;
         wire::decode(&done.result, wire::MAX_BYTES).map_err(|_| Error::Unreadable)
     }

@@ -10,6 +10,7 @@ use quorate_message::Admins;
 use quorate_message::command::MAX_ADDRESS_BYTES;
 use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
 use quorate_net::{Directory, Listed};
+use quorate_state::Rights;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -50,10 +51,26 @@ pub struct ClientEntry {
     pub name: Name,
     /// The keys that it may read and write.
     pub allow: Vec<Grant>,
+    /// Its rate limit, in writes per second.
+    pub max_rate: Option<u32>,
+    /// Its quota, in bytes.
+    pub max_bytes: Option<u64>,
     /// Public key that verifies its requests.
     pub key: PublicKey,
     /// Public key for TLS.
     pub tls_key: PublicKey,
+}
+
+impl ClientEntry {
+    pub fn rights(&self) -> Rights {
+        Rights { max_rate: self.max_rate, max_bytes: self.max_bytes, ..Grant::rights(&self.allow) }
+    }
+
+    /// The limits that it has, with their values in TOML.
+    pub(super) fn limits(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let limits = [("max_rate", self.max_rate.map(u64::from)), ("max_bytes", self.max_bytes)];
+        limits.into_iter().filter_map(|(field, value)| Some((field, value?.to_string())))
+    }
 }
 
 /// Maximum length of the cluster's name, in bytes.
@@ -108,6 +125,8 @@ struct RawClient {
     id: u32,
     name: String,
     allow: Vec<String>,
+    max_rate: Option<u32>,
+    max_bytes: Option<u64>,
     key: String,
     tls_key: String,
 }
@@ -149,7 +168,8 @@ impl ClusterFile {
     pub fn genesis(&self) -> Genesis {
         let profile = |client: &ClientEntry| ClientProfile {
             name: client.name.clone(),
-            rights: Grant::rights(&client.allow),
+            owner: self.owner_of(&client.name),
+            rights: client.rights(),
         };
         Genesis {
             name: self.name.as_bytes().to_vec().into(),
@@ -161,6 +181,14 @@ impl ClusterFile {
             client_identities: self.clients.iter().map(|client| client.tls_key).collect(),
             admins: self.admins.clone(),
             parameters: self.parameters,
+        }
+    }
+
+    /// A first client belongs to the administrator with its name, or else to the only one (CM-6).
+    fn owner_of(&self, client: &Name) -> Option<Name> {
+        match &self.admins.names[..] {
+            [only] => Some(only.clone()),
+            all => all.contains(client).then(|| client.clone()),
         }
     }
 
@@ -308,7 +336,8 @@ impl RawClient {
         let signing_key = key(&owner, "key", &self.key)?;
         let tls_key = key(&owner, "tls_key", &self.tls_key)?;
         let (name, allow) = (name(&owner, &self.name)?, grants(&owner, &self.allow)?);
-        Ok(ClientEntry { name, allow, key: signing_key, tls_key })
+        let RawClient { max_rate, max_bytes, .. } = self;
+        Ok(ClientEntry { name, allow, max_rate, max_bytes, key: signing_key, tls_key })
     }
 }
 

@@ -106,6 +106,10 @@ pub struct PartyOptions {
     pub address: String,
     /// Rights of its first client.
     pub allow: Vec<Grant>,
+    /// Rate limit of its first client, in writes per second.
+    pub max_rate: Option<u32>,
+    /// Quota of its first client, in bytes.
+    pub max_bytes: Option<u64>,
     /// The public admin key, if the private one is on another machine.
     pub admin_key: Option<PublicKey>,
 }
@@ -130,6 +134,8 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
         ("name", *founder.name() != options.name),
         ("address", founder.replica.address != options.address),
         ("allow", founder.client.allow != options.allow),
+        ("max_rate", founder.client.max_rate != options.max_rate),
+        ("max_bytes", founder.client.max_bytes != options.max_bytes),
         ("admin_key", options.admin_key != (!file.is_complete()).then_some(founder.admin_key)),
     ];
     if let Some((field, _)) = differences.into_iter().find(|(_, differs)| *differs) {
@@ -144,7 +150,8 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
 
 /// Creates the keys that an interrupted attempt has not created yet, and signs with all of them.
 fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
-    let PartyOptions { directory, name, address, allow, admin_key } = options.clone();
+    let PartyOptions { directory, name, address, allow, max_rate, max_bytes, admin_key } =
+        options.clone();
     let folder = directory.join(KEYS);
     let created = fs::create_dir_all(&directory).and_then(|()| keys::make_folder(&folder));
     created.map_err(|error| InitError::Write { path: folder.clone(), error })?;
@@ -163,7 +170,14 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
     let (key, tls_key) = (create(key)?, create(tls_key)?);
     let replica = ReplicaEntry { name: name.clone(), address, key, tls_key };
     let [_, key, tls_key] = paths(&directory, "client");
-    let client = ClientEntry { name, allow, key: create(key)?, tls_key: create(tls_key)? };
+    let client = ClientEntry {
+        name,
+        allow,
+        max_rate,
+        max_bytes,
+        key: create(key)?,
+        tls_key: create(tls_key)?,
+    };
     let admin_key = admin_key.map_or_else(|| create(folder.join("admin.key")), Ok)?;
     Ok(PartyFile::new(Founder { replica, admin_key, client }, &secrets))
 }
@@ -261,11 +275,15 @@ pub struct Joined {
 
 /// Checks that a cluster file lists the party of a directory exactly as it wrote, and writes the
 /// configuration of its replica and client. `data` is the replica's data directory, as an absolute path.
+///
+/// A party that a proposal added to a running cluster is not listed. It passes the numbers of its replica and
+/// its client as `admitted`.
 pub fn join(
     directory: &Path,
     file: &ClusterFile,
     admin_port: u16,
     data: Option<&str>,
+    admitted: Option<(u16, u32)>,
 ) -> Result<Joined, FoundingError> {
     let config = directory.join(CONFIG);
     if !config.join(OWN_FILE).exists() {
@@ -273,15 +291,18 @@ pub fn join(
     }
     let own = PartyFile::load(&config.join(OWN_FILE))?;
     let (own, name) = (own.founder(), own.founder().name().clone());
-    let founders = founders_of(file).ok_or(FoundingError::NotFounding)?;
-    check_founders(&file.name, &founders)?;
-    let listed = (0_u16..).zip(&founders).find(|(_, founder)| *founder.name() == name);
-    let (id, listed) = listed.ok_or_else(|| FoundingError::NotListed(name.clone()))?;
-    for ((field, found), (_, expected)) in listed.fields().into_iter().zip(own.fields()) {
-        if found != expected {
-            return Err(FoundingError::Altered { party: name, field, found, expected });
+    let mut file = file.clone();
+    let (id, client_id, address) = match admitted {
+        None => require_listed(own, &file).map(|id| (id, id.into(), None))?,
+        Some((id, _)) if usize::from(id) < file.replicas.len() => {
+            return Err(InitError::FirstReplica(id).into());
         }
-    }
+        Some((id, client)) => {
+            // An earlier replica with this number has left.
+            file.joined.retain(|(joined, _)| joined.0 != id);
+            (id, client, Some(own.replica.address.as_str()))
+        }
+    };
 
     let cluster = config.join("cluster.toml");
     let is_repeated = cluster.exists();
@@ -291,8 +312,8 @@ pub fn join(
     let ([replica, ..], [client, ..]) = (paths(directory, "replica"), paths(directory, "client"));
     // The cluster file comes last, so its presence shows that the other files are for its cluster.
     for (path, text) in [
-        (&replica, template::party_replica(id, admin_port, data)),
-        (&client, template::client(id.into(), "client")),
+        (&replica, template::party_replica(id, admin_port, data, address)),
+        (&client, template::client(client_id, "client")),
         (&cluster, file.to_text()),
     ] {
         if !(is_repeated && path.exists()) {
@@ -300,6 +321,28 @@ pub fn join(
         }
     }
     Ok(Joined { name, replica, client, is_repeated })
+}
+
+/// Requires a founding cluster file that lists this party unchanged. Returns the party's number.
+fn require_listed(own: &Founder, file: &ClusterFile) -> Result<u16, FoundingError> {
+    let founders = founders_of(file).ok_or(FoundingError::NotFounding)?;
+    check_founders(&file.name, &founders)?;
+    let listed = (0_u16..).zip(&founders).find(|(_, founder)| founder.name() == own.name());
+    let (id, listed) = listed.ok_or_else(|| FoundingError::NotListed(own.name().clone()))?;
+    let [listed, signed] = [listed, own].map(|party| BTreeMap::from_iter(party.fields()));
+    for field in listed.keys().chain(signed.keys()).copied() {
+        let [found, expected] =
+            [&listed, &signed].map(|fields| fields.get(field).map_or("none".into(), String::clone));
+        if found != expected {
+            return Err(FoundingError::Altered {
+                party: own.name().clone(),
+                field,
+                found,
+                expected,
+            });
+        }
+    }
+    Ok(id)
 }
 
 /// Writes a new file. Succeeds if the file already has this content.

@@ -35,19 +35,6 @@ impl Grant {
     pub fn writes_outside(&self, prefix: &str) -> bool {
         self.write && !self.prefix.starts_with(prefix)
     }
-
-    /// The grant in plain words.
-    pub fn describe(&self) -> String {
-        let access = match (self.read, self.write) {
-            (true, true) => "read and write",
-            (true, false) => "read",
-            (false, _) => "write",
-        };
-        match self.prefix.as_str() {
-            "" => format!("{access} all keys"),
-            prefix => format!("{access} keys under {prefix:?}"),
-        }
-    }
 }
 
 impl FromStr for Grant {

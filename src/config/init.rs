@@ -5,7 +5,7 @@ use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Epoch, MAX_REPLICAS, MIN_REPLICAS};
+use quorate_core::types::{Epoch, MAX_REPLICAS, MIN_REPLICAS};
 use quorate_message::Admins;
 use quorate_message::genesis::Parameters;
 use std::fs::{self, OpenOptions};
@@ -23,7 +23,7 @@ pub struct InitOptions {
     pub replicas: u16,
     /// Number of clients.
     pub clients: u32,
-    /// Number of administrators. More than half of them must sign a command.
+    /// Number of administrators. More than half of them must approve a change.
     pub admins: u16,
     /// Host of all replicas. Their addresses may be changed later.
     pub host: String,
@@ -92,9 +92,9 @@ pub enum InitError {
          is set by --base-port"
     )]
     Host(String),
-    /// The name of a client is invalid.
-    #[error("{0:?} is no name: use letters, digits, '-', '_' and '.'")]
-    Name(String),
+    /// The directory has no keys of a new client.
+    #[error("{0} has no new client: pass the --dir that you gave to 'quorate client new'")]
+    NoClient(PathBuf),
     /// A new replica has the number of a first one.
     #[error(
         "the number {0} belongs to a replica of the first day, and cannot be used again: choose \
@@ -251,46 +251,6 @@ pub fn init_replica(
     Ok((config, secret.public()))
 }
 
-/// The files of a client that joins a running cluster.
-pub struct NewClient {
-    directory: PathBuf,
-    party: NewParty,
-}
-
-impl NewClient {
-    /// Creates the keys of a client, and a copy of the cluster's file.
-    pub fn create(
-        directory: &Path,
-        name: &str,
-        cluster: &ClusterFile,
-    ) -> Result<NewClient, InitError> {
-        let party = NewParty::new(name.to_string())?;
-        if !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
-            return Err(InitError::Name(name.to_string()));
-        }
-        let failed = |error| InitError::Write { path: directory.to_path_buf(), error };
-        fs::create_dir(directory).map_err(failed)?;
-        keys::make_folder(&directory.join(KEYS)).map_err(failed)?;
-        let [_, key, tls_key] = party.paths(directory);
-        keys::store(&key, &party.key)?;
-        keys::store(&tls_key, &party.tls_key)?;
-        write_new(&directory.join(CONFIG).join("cluster.toml"), &cluster.to_text())?;
-        Ok(NewClient { directory: directory.to_path_buf(), party })
-    }
-
-    /// The public keys, for requests and for TLS.
-    pub fn public_keys(&self) -> (PublicKey, PublicKey) {
-        self.party.public()
-    }
-
-    /// Writes the configuration of the client, which has this number now.
-    pub fn write_config(&self, id: ClientId) -> Result<PathBuf, InitError> {
-        let [path, ..] = self.party.paths(&self.directory);
-        write_new(&path, &template::client(id.0, &self.party.stem))?;
-        Ok(path)
-    }
-}
-
 impl InitOptions {
     fn all_ports(&self) -> Result<Vec<(u16, u16)>, InitError> {
         let too_few = || InitError::Ports(self.replicas);
@@ -322,7 +282,7 @@ impl InitOptions {
         let client = |(id, party): (u32, &NewParty)| {
             let (key, tls_key) = party.public();
             let (name, allow) = (Name::numbered("client", id), vec![Grant::everything()]);
-            ClientEntry { name, allow, key, tls_key }
+            ClientEntry { name, allow, max_rate: None, max_bytes: None, key, tls_key }
         };
         ClusterFile {
             name: self.name.clone(),

@@ -19,6 +19,7 @@ pub mod founding;
 mod grant;
 pub mod init;
 pub mod keys;
+pub mod new_client;
 pub mod parse;
 pub mod party;
 pub mod paths;
@@ -30,7 +31,7 @@ pub mod text;
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError};
 pub use grant::Grant;
-pub use init::{InitError, InitOptions, Layout, NewClient, Ports, init, init_replica};
+pub use init::{InitError, InitOptions, Layout, Ports, init, init_replica};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 
 use quorate_net::directory::BadDirectory;

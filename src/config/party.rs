@@ -4,19 +4,13 @@ use super::cluster::{ClientEntry, ReplicaEntry, grants, key, name, require_addre
 use super::parse::printable_message;
 use super::template::{quoted, quoted_list};
 use super::{ConfigError, Grant, read, wrong};
-use quorate_core::crypto::{
-    Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer, SigningDomain, Tag, statement,
-};
+use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
-use quorate_core::wire::{Blob, List};
+use quorate_message::PartyRequest;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The domain tag of the signatures in a party file.
-const TAG: Tag = *b"quorate1 party__";
 
 /// An organisation that founds a cluster. Its replica, administrator and first client have its name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,18 +43,25 @@ impl Founder {
             ("address", quoted(&self.replica.address)),
             ("allow", quoted_list(&self.client.allow)),
         ];
+        fields.extend(self.client.limits());
         fields.extend(self.keys().map(|(field, key)| (field, format!("\"{key}\""))));
         fields
     }
 
-    /// The bytes that each key signs. No cluster exists yet, so the domain is zero.
+    /// What each key signs.
+    fn unsigned(&self) -> PartyRequest {
+        let (address, keys) =
+            (self.replica.address.as_str().into(), self.keys().map(|(_, key)| key));
+        PartyRequest::unsigned(self.name().clone(), address, self.client.rights(), keys)
+    }
+
     fn statement(&self) -> Vec<u8> {
-        let text = |text: &str| Blob::from(text);
-        let allow = self.client.allow.iter().map(|grant| text(&grant.to_string()));
-        let allow: List<Blob> = allow.collect();
-        let keys = self.keys().map(|(_, key)| key);
-        let body = (self.name().clone(), text(&self.replica.address), allow, keys);
-        statement(&TAG, SigningDomain(Digest::default()), &body)
+        self.unsigned().statement()
+    }
+
+    /// Identifies the content of the party file, for comparing it over another channel.
+    pub fn fingerprint(&self) -> String {
+        self.unsigned().fingerprint().to_string()
     }
 }
 
@@ -77,6 +78,8 @@ struct RawParty {
     name: String,
     address: String,
     allow: Vec<String>,
+    max_rate: Option<u32>,
+    max_bytes: Option<u64>,
     replica_key: String,
     replica_tls_key: String,
     admin_key: String,
@@ -115,6 +118,15 @@ impl PartyFile {
         self.signatures.contains_key(&self.founder.admin_key)
     }
 
+    /// The file as part of a proposal. None if the admin key has not signed it.
+    pub fn to_request(&self) -> Option<PartyRequest> {
+        let mut request = self.founder.unsigned();
+        for (key, proof) in request.keys.iter().zip(&mut request.proofs) {
+            *proof = *self.signatures.get(key)?;
+        }
+        Some(request)
+    }
+
     /// Adds the signature of the admin key. None if the file lists another admin key.
     pub fn signed_by_admin(mut self, key: &SecretKey) -> Option<PartyFile> {
         self.signatures.insert(key.public(), key.sign(&self.founder.statement()));
@@ -123,7 +135,7 @@ impl PartyFile {
 
     pub fn to_text(&self) -> String {
         let mut text = String::from(
-            "# A founding party of a Quorate cluster. This file contains no secrets: send it to the\n\
+            "# A party of a Quorate cluster. This file contains no secrets: send it to the\n\
              # other parties. Do not edit it: each key has signed all fields.\n\n",
         );
         for (field, value) in self.founder.fields() {
@@ -155,6 +167,8 @@ impl RawParty {
             client: ClientEntry {
                 name: name.clone(),
                 allow: grants(owner, &self.allow)?,
+                max_rate: self.max_rate,
+                max_bytes: self.max_bytes,
                 key: key(owner, "client_key", &self.client_key)?,
                 tls_key: key(owner, "client_tls_key", &self.client_tls_key)?,
             },

@@ -119,6 +119,7 @@ recovery_spacing = \"{recovery_spacing}\"
     for (id, client) in file.clients.iter().enumerate() {
         text += &format!("\n[[client]]\nid = {id}\nname = \"{}\"\n", client.name);
         text += &format!("allow = {}\n", quoted_list(&client.allow));
+        text.extend(client.limits().map(|(field, value)| format!("{field} = {value}\n")));
         text += &format!("key = \"{}\"\ntls_key = \"{}\"\n", client.key, client.tls_key);
     }
     if !file.joined.is_empty() {
@@ -140,9 +141,16 @@ pub(super) fn joining_replica(id: u16, admin: u16, address: &str) -> String {
     replica(id, admin).replacen(&format!("id = {id}\n"), &address, 1)
 }
 
-/// Writes `replica.toml` of a founding party.
-pub(super) fn party_replica(id: u16, admin: u16, data: Option<&str>) -> String {
-    let text = replica(id, admin).replace(&format!("replica-{id}"), "replica");
+/// Writes `replica.toml` of a party. One that joins a running cluster states its address.
+pub(super) fn party_replica(
+    id: u16,
+    admin: u16,
+    data: Option<&str>,
+    address: Option<&str>,
+) -> String {
+    let text =
+        address.map_or_else(|| replica(id, admin), |address| joining_replica(id, admin, address));
+    let text = text.replace(&format!("/replica-{id}"), "/replica");
     match data {
         Some(data) => text.replace("\"../data/replica\"", &quoted(data)),
         None => text,

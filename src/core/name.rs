@@ -1,4 +1,4 @@
-//! The names of replicas, administrators and first clients (ID-6).
+//! The names of replicas, administrators and clients (ID-6).
 
 use crate::types::ReplicaId;
 use crate::wire::{Blob, List};
@@ -82,6 +82,48 @@ impl<C> Decode<C> for Name {
 }
 
 bincode::impl_borrow_decode!(Name);
+
+/// The name of a client: `billing`, or `ops.worker` for one that the manager `ops` added (CM-10).
+#[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
+pub struct ClientName {
+    pub manager: Option<Name>,
+    pub name: Name,
+}
+
+impl ClientName {
+    /// The name as a client's record stores it.
+    pub fn to_blob(&self) -> Blob {
+        self.to_string().as_str().into()
+    }
+}
+
+impl From<Name> for ClientName {
+    fn from(name: Name) -> ClientName {
+        ClientName { manager: None, name }
+    }
+}
+
+impl FromStr for ClientName {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<ClientName, NameError> {
+        Ok(match text.split_once('.') {
+            Some((manager, name)) => {
+                ClientName { manager: Some(manager.parse()?), name: name.parse()? }
+            }
+            None => ClientName { manager: None, name: text.parse()? },
+        })
+    }
+}
+
+impl fmt::Display for ClientName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.manager {
+            Some(manager) => write!(out, "{manager}.{}", self.name),
+            None => write!(out, "{}", self.name),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

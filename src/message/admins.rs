@@ -1,4 +1,4 @@
-//! The administrators of a cluster, and the limits of their signatures.
+//! The administrators of a cluster.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
@@ -9,17 +9,14 @@ use std::collections::BTreeSet;
 /// Maximum administrators of a cluster.
 pub const MAX_ADMINS: usize = 16;
 
-/// Maximum signatures of administrators in a request: of all current and of all new ones.
-pub(super) const MAX_COMMAND_SIGNATURES: usize = 2 * MAX_ADMINS;
-
-/// The administrators, who sign commands (EP-18).
+/// The administrators, who approve changes (GV-1).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct Admins {
     /// Their keys.
     pub keys: List<PublicKey>,
     /// Their names, in the same order.
     pub names: List<Name>,
-    /// How many of them must sign a command.
+    /// How many of them must approve a change.
     pub needed: u16,
 }
 
@@ -34,7 +31,12 @@ impl Admins {
         self.names.iter().zip(&self.keys)
     }
 
-    /// Whether the names and keys are valid and distinct, and enough to sign a command.
+    /// The position of the administrator with this name.
+    pub fn position(&self, name: &Name) -> Option<usize> {
+        self.names.iter().position(|listed| listed == name)
+    }
+
+    /// Whether the names and keys are valid and distinct, and enough to approve a change.
     pub fn are_valid(&self) -> bool {
         let distinct: BTreeSet<&PublicKey> = self.keys.iter().collect();
         let are_listed = self.keys.iter().all(|key| key.listed().is_ok());

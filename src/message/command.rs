@@ -1,50 +1,34 @@
-//! Commands of administrators: they change the members and parameters of a running cluster (EP-10).
+//! Commands: they change the replicas, clients, parameters and administrators of a running cluster (GV-1).
 //!
 //! A command is an operation in the request of any listed client. The service never sees it.
 
 pub use super::admins::MAX_ADMINS;
 
 use super::admins::Admins;
-use super::bodies::Request;
 use super::epoch::{Configuration, Contact, Member};
 use super::genesis::Parameters;
-use bincode::{Decode, Encode};
-use quorate_core::crypto::{
-    Check, ClusterId, PublicKey, Scheme, Signature, Signer, Tag, statement,
+use super::proposal::{
+    Applied, ClientChange, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing,
 };
+use super::reject::Reject;
+use bincode::{Decode, Encode};
+use quorate_core::crypto::{Check, ClusterId, PublicKey};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, ReplicaId, Seq};
+use quorate_core::types::{ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use quorate_state::{ClientChange, ClientRefusal};
+use quorate_state::ClientRefusal;
 
 /// An operation that begins with these bytes is a command.
 const PREFIX: &[u8; 16] = b"quorate1 command";
 
-/// The domain tag of an administrator's signature.
-const TAG: Tag = *b"quorate1 admin__";
+/// Maximum bytes of a command. The largest previous and new rights of a client fit together.
+pub const MAX_COMMAND_BYTES: usize = 44 << 10;
 
-/// Maximum changes in a request.
-pub const MAX_CHANGES: usize = 16;
+/// Maximum signatures in a command: all votes, and those of a party file in each change.
+pub(super) const MAX_COMMAND_SIGNATURES: usize = MAX_ADMINS + 5 * MAX_CHANGES;
 
 /// Maximum bytes of a replica's address.
 pub const MAX_ADDRESS_BYTES: usize = 255;
-
-/// A change of the next epoch.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum Change {
-    /// A new replica may copy the state. It becomes a member when it has done so.
-    Admit(Learner),
-    /// A replica leaves: a member, or one that was admitted.
-    Remove(ReplicaId),
-    /// A member has another address.
-    Move(ReplicaId, Blob),
-    /// The cluster has other parameters.
-    SetParameters(Parameters),
-    /// Other administrators sign the next commands.
-    SetAdmins(Admins),
-    /// A client is added, changed or revoked. That takes effect at once.
-    Client(ClientChange),
-}
 
 /// A replica that was admitted, and is not a member yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -68,22 +52,26 @@ impl Learner {
     }
 }
 
-/// Changes that take effect together. Without changes, it only asks for the [`Overview`].
+/// An operation for the protocol itself.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct Command {
-    /// The digest of the last executed command. So no command is executed twice, or on members that
-    /// its administrators did not see.
-    pub after: Digest,
-    /// The changes in order.
-    pub changes: List<Change>,
+pub enum Command {
+    /// Opens a proposal, or adds votes to it. Any client may carry them.
+    Vote(SignedProposal),
+    /// A change that the sending client makes itself (CM-6).
+    Client(ClientChange),
+    /// Asks for the members and administrators.
+    Overview,
+    /// Asks for a proposal.
+    Show(ProposalId),
 }
 
-/// A command with the signatures of administrators.
+/// The response to each kind of command.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct SignedCommand {
-    pub command: Command,
-    /// The administrators' keys in ascending order, with their signatures.
-    pub signatures: List<(PublicKey, Signature)>,
+pub enum Response {
+    Voted(Standing),
+    Changed(Applied),
+    Overview(Box<Overview>),
+    Proposal(SignedProposal, ProposalStatus),
 }
 
 /// A member of the next epoch.
@@ -104,44 +92,76 @@ pub struct Overview {
     pub next: List<NextMember>,
     /// The replicas that may join.
     pub learners: List<Learner>,
-    /// The digest of the last executed command, which the next one must name.
-    pub last_command: Digest,
+    /// The parameters of the next epoch, as planned so far.
+    pub next_parameters: Parameters,
     /// Whether a change waits for the next epoch.
     pub is_ending: bool,
     /// The last number of this epoch, once it is known.
     pub end: Option<Seq>,
-    /// The clients that the command has changed.
-    pub clients: List<ClientId>,
+    /// The agreed time.
+    pub time: Timestamp,
+    pub admins: Admins,
+    /// How often the administrators have changed.
+    pub admins_version: u64,
+    /// The serial number of each administrator's next proposal.
+    pub next_serials: List<u64>,
 }
 
 /// Why a command has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
 pub enum CommandRefusal {
-    /// The signatures are not those of enough administrators.
-    #[error("the command needs the signatures of {needed} administrators, and has {found}")]
-    Signatures {
-        /// The number of administrators that must sign.
-        needed: u16,
-        /// The number that signed.
-        found: u16,
-    },
-    /// Another command was executed in the meantime.
-    #[error("another command was executed in the meantime: look at the members and try again")]
-    Outdated,
+    #[error(
+        "the cluster has no such proposal, or has dropped it: see 'quorate proposal list --all'"
+    )]
+    NoProposal,
+    #[error("the proposal is not open: only a vote of its proposer opens it")]
+    NotOpened,
+    #[error(
+        "another proposal has this id, or the id is out of turn; the proposer's next serial number is \
+         {next}: propose the change again"
+    )]
+    WrongSerial { next: u64 },
+    #[error(
+        "the administrators have changed since the proposal was written: propose the change again"
+    )]
+    Superseded,
+    #[error("the proposal has expired, or expires in more than 30 days: propose the change again")]
+    Expiry,
+    #[error("rate limit for changes exceeded; retry in {} ms", retry_after.0.div_ceil(1_000))]
+    RateLimited { retry_after: Span },
+    #[error("the change names a value, owner or key that is not the current one: propose it again")]
+    Stale,
+    #[error(
+        "only the owner may do this: a party installs its own keys and those of its clients, and a \
+         manager changes the clients that it added. Administrators pass --admin-key"
+    )]
+    NotOwner,
+    #[error(
+        "this client signs with a previous key, which cannot make changes: use its current files"
+    )]
+    PreviousKey,
+    #[error(
+        "a manager can grant only what it has: no other keys, no higher --max-rate or --max-bytes, and \
+         no --max-clients; see 'quorate client list'"
+    )]
+    NotCovered,
+    #[error(
+        "this client may add {0} clients, revoked ones included: administrators can raise its --max-clients"
+    )]
+    TooManyClients(u16),
+    #[error(
+        "the change would leave no client, and every command needs one: add another client first"
+    )]
+    LastClient,
+    #[error(
+        "the client with a party's name is revoked only with the party: rotate its keys, or remove its rights"
+    )]
+    PartyClient,
+    #[error("no administrator has this name: see 'quorate member list'")]
+    NotAnAdmin,
     /// The replica is neither a member nor admitted.
     #[error("replica {0} is not a member")]
     NotAMember(ReplicaId),
-    /// The new administrators have not signed their list.
-    #[error(
-        "{needed} of the new administrators must sign this change, too, and {found} have: so a wrong \
-         key cannot lock out all"
-    )]
-    NewAdmins {
-        /// The number of new administrators that must sign.
-        needed: u16,
-        /// The number that signed.
-        found: u16,
-    },
     /// The number is in use.
     #[error(
         "the number {0} is in use, or was until this epoch. If the replica has not joined yet, \
@@ -179,7 +199,7 @@ pub enum CommandRefusal {
     Client(#[from] ClientRefusal),
     /// The list of administrators is invalid.
     #[error(
-        "administrators need distinct names and valid keys, at most 16, and not more signatures than keys"
+        "administrators need distinct names and valid keys, 1 to 16 of them, and 1 to that many approvals"
     )]
     Admins,
     /// Another replica has the name.
@@ -188,40 +208,12 @@ pub enum CommandRefusal {
 }
 
 /// The result of a command.
-pub type CommandResult = Result<Overview, CommandRefusal>;
+pub type CommandResult = Result<Response, CommandRefusal>;
 
 impl Command {
-    /// The digest that the next command must name.
-    pub fn digest(&self) -> Digest {
-        Digest::of_parts(&[&TAG, &wire::encode(self)])
-    }
-
-    /// Signs the command as an administrator of a cluster.
-    pub fn sign(&self, cluster: &ClusterId, signer: &dyn Signer) -> Signature {
-        signer.sign(&self.statement(cluster))
-    }
-
-    /// The text that an administrator's signature covers.
-    pub(super) fn statement(&self, cluster: &ClusterId) -> Vec<u8> {
-        // The digest, because up to 16 signatures cover it.
-        statement(&TAG, cluster, &self.digest())
-    }
-}
-
-impl SignedCommand {
     /// Encodes the command as an operation.
     pub fn to_operation(&self) -> Blob {
-        let mut bytes = PREFIX.to_vec();
-        bytes.extend(wire::encode(self));
-        bytes.into()
-    }
-
-    /// Whether the command has a valid signature of this key.
-    pub fn is_signed_by(&self, key: PublicKey, cluster: &ClusterId, scheme: &impl Scheme) -> bool {
-        let found = self.signatures.iter().find(|(signer, _)| *signer == key);
-        found.is_some_and(|&(_, signature)| {
-            scheme.verify(&Check { key, statement: self.command.statement(cluster), signature })
-        })
+        [&PREFIX[..], &wire::encode(self)].concat().into()
     }
 
     /// Whether an operation is a command.
@@ -230,15 +222,17 @@ impl SignedCommand {
     }
 
     /// Decodes an operation. None if it is for the service.
-    pub fn from_operation(operation: &[u8]) -> Option<Result<SignedCommand, wire::Malformed>> {
+    pub fn from_operation(operation: &[u8]) -> Option<Result<Command, wire::Malformed>> {
         let command = operation.strip_prefix(PREFIX)?;
         Some(wire::decode(command, wire::MAX_BYTES))
     }
 
-    /// Decodes the commands in a request.
-    pub(super) fn all_in(
-        request: &Request,
-    ) -> impl Iterator<Item = Result<SignedCommand, wire::Malformed>> {
-        request.operations.iter().filter_map(|operation| SignedCommand::from_operation(operation))
+    /// Checks the form, and returns the signatures that must be valid.
+    pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
+        match self {
+            Command::Vote(signed) => signed.checks(cluster),
+            Command::Client(change) => Ok(change.checks(cluster)),
+            Command::Overview | Command::Show(_) => Ok(Vec::new()),
+        }
     }
 }

@@ -4,8 +4,6 @@
 //! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`EpochProof`]
 //! from one epoch to the next. All epoch proofs since the genesis form the **chain**.
 
-pub use super::admins::Admins;
-
 use super::certificate::CheckpointCertificate;
 use super::genesis::{Parameters, VerifiedGenesis};
 use super::verified::Verified;
@@ -80,8 +78,6 @@ pub struct Configuration {
     pub primary: ReplicaId,
     /// The shared parameters.
     pub parameters: Parameters,
-    /// The administrators.
-    pub admins: Admins,
 }
 
 impl Configuration {
@@ -102,7 +98,6 @@ impl Configuration {
             members: members.collect(),
             primary: ReplicaId(0),
             parameters: genesis.parameters,
-            admins: genesis.admins.clone(),
         }
     }
 

@@ -133,18 +133,24 @@ pub enum BadGenesis {
     Parameters(&'static str),
 }
 
-/// The name and rights of a first client.
+/// The name, owner and rights of a first client.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ClientProfile {
     pub name: Name,
+    /// The administrator that owns it (CM-6). Any other name means nobody.
+    pub owner: Option<Name>,
     pub rights: Rights,
 }
 
 impl ClientProfile {
     /// Clients with the names `client-0`, `client-1` and so on, which may read and write everything.
+    /// They belong to `admin-0`.
     pub fn sequence(count: usize) -> List<ClientProfile> {
         let names = Name::sequence("client", count).into_iter();
-        names.map(|name| ClientProfile { name, rights: Rights::default() }).collect()
+        let owner = Some(Name::numbered("admin", 0_u64));
+        names
+            .map(|name| ClientProfile { name, owner: owner.clone(), rights: Rights::default() })
+            .collect()
     }
 }
 

@@ -13,18 +13,22 @@ pub mod batch;
 pub mod bodies;
 pub mod certificate;
 pub mod command;
+pub mod describe;
 mod envelope;
 pub mod epoch;
 mod evidence;
 pub mod genesis;
 pub mod new_view;
+pub mod proposal;
 mod reject;
+mod requests;
 pub mod unverified;
 mod verified;
 pub mod verified_batch;
 pub mod verify;
 mod vote;
 
+pub use admins::Admins;
 pub use batch::{Batch, Item};
 pub use bodies::{
     Author, Body, Checkpoint, Commit, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey,
@@ -35,18 +39,21 @@ pub use certificate::{
     ReceiptCertificate,
 };
 pub use command::{
-    Change, Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, SignedCommand,
+    Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, Response,
 };
 pub use envelope::{
     ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SlotStatus, StartAnswer, Status,
     ToClient, VerifiedClientMessage, VerifiedPeerMessage, VerifiedStartAnswer,
 };
-pub use epoch::{
-    ActiveEpoch, Admins, Configuration, Contact, EpochProof, Member, VerifiedEpochProof,
-};
+pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, VerifiedEpochProof};
 pub use evidence::SavedEvidence;
 pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
+pub use proposal::{
+    AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,
+    ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,
+};
 pub use reject::Reject;
+pub use requests::{AdminRequest, ClientRequest, PartyRequest};
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;
 pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};

@@ -27,10 +27,9 @@
 //! Each case is a contradiction. So every decided batch is genuine. The argument does not depend
 //! on timing, or on which replicas check.
 
-use super::admins::MAX_COMMAND_SIGNATURES;
 use super::batch::{Batch, Item};
 use super::bodies::{PrePrepare, Prepare, Signed};
-use super::command::SignedCommand;
+use super::command::{Command, MAX_COMMAND_SIGNATURES};
 use super::reject::Reject;
 use super::verified::Verified;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
@@ -83,7 +82,7 @@ impl UnverifiedBatch {
         let items = self.0.items();
         let has_command = |item: &&Item| match item {
             Item::Request(request) => {
-                request.body.operations.iter().any(|operation| SignedCommand::is_one(operation))
+                request.body.operations.iter().any(|operation| Command::is_one(operation))
             }
             Item::NextKey(_) | Item::TimerReport(_) => false,
         };

@@ -4,14 +4,13 @@
 //! need state are checked by the replica. The verifier collects all signatures of a message, including those in
 //! certificates, removes duplicates, and verifies them together.
 
-use super::admins::MAX_COMMAND_SIGNATURES;
 use super::batch::{Batch, Item, NULL};
 use super::bodies::{
     Author, Body, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey, PrePrepare, Prepare,
     Receipt, Request, Signed, TimerReport, ViewChange,
 };
 use super::certificate::{Certificate, Claim, CommitCertificate, Endorsement, PreparedCertificate};
-use super::command::{MAX_CHANGES, SignedCommand};
+use super::command::{Command, MAX_COMMAND_BYTES};
 use super::envelope::{
     ClientMessage, Fetch, PeerMessage, StartAnswer, Status, VerifiedClientMessage,
     VerifiedPeerMessage, VerifiedStartAnswer,
@@ -429,20 +428,6 @@ impl<'a> SignatureChecks<'a> {
         Ok(())
     }
 
-    /// Collects the administrators' signatures of a command. The state decides which of them count.
-    fn command(&mut self, signed: &SignedCommand) -> Verdict {
-        let signatures = &*signed.signatures;
-        let are_ordered = signatures.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        ensure(are_ordered, Reject::Malformed)?;
-        let statement = signed.command.statement(&self.context.epoch.cluster());
-        self.collected.extend(signatures.iter().map(|(key, signature)| Check {
-            key: *key,
-            statement: statement.clone(),
-            signature: *signature,
-        }));
-        Ok(())
-    }
-
     /// Requires exactly `needed` members in strictly ascending order.
     fn members(&self, members: &[Endorsement], needed: usize) -> Verdict {
         let ordered = members.windows(2).all(|pair| pair[0].by < pair[1].by);
@@ -509,15 +494,14 @@ impl Rules for Request {
         let end = self.acknowledged.0.saturating_add(parameters.client_window);
         let is_in_window = self.last().is_some_and(|last| last.0 <= end);
         ensure(self.acknowledged < self.first && is_in_window, Reject::OutOfRange)?;
-        let (mut signatures, mut changes) = (0, 0);
-        SignedCommand::all_in(self).try_for_each(|command| {
-            let command = command.map_err(|_| Reject::Malformed)?;
-            signatures += command.signatures.len();
-            changes += command.command.changes.len();
-            let is_small = signatures <= MAX_COMMAND_SIGNATURES && changes <= MAX_CHANGES;
-            ensure(is_small, Reject::TooLarge)?;
-            checks.command(&command)
-        })
+        // GV-1
+        let mut commands = self.operations.iter().filter(|operation| Command::is_one(operation));
+        let Some(command) = commands.next() else { return Ok(()) };
+        ensure(commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES, Reject::TooLarge)?;
+        let command =
+            Command::from_operation(command).and_then(Result::ok).ok_or(Reject::Malformed)?;
+        checks.collected.extend(command.checks(&checks.context.epoch.cluster())?);
+        Ok(())
     }
 }
 

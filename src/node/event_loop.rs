@@ -103,8 +103,8 @@ pub(super) struct EventLoop {
     /// This replica's permanent key.
     pub(super) identity: PublicKey,
     pub(super) endpoint: Endpoint,
-    /// The epoch and the last command whose members this node has followed, and whether it voted.
-    pub(super) followed: Option<(Epoch, Digest, bool)>,
+    /// The epoch and the last change whose members this node has followed, and whether it voted.
+    pub(super) followed: Option<(Epoch, u64, bool)>,
     /// The last change of clients that this node has followed.
     pub(super) followed_clients: Option<Seq>,
     /// The lowest read barrier since the start. Below it, the replica may not know all clients.
@@ -360,8 +360,7 @@ impl EventLoop {
     /// Connects to new members, and disconnects from those that left.
     pub(super) fn follow_members(&mut self) {
         let is_voting = *self.replica.participation() == Participation::Voting;
-        let last_command = self.replica.agreed().next_epoch.last_command();
-        let latest = (self.replica.epoch().number(), last_command, is_voting);
+        let latest = (self.replica.epoch().number(), self.replica.agreed().changes, is_voting);
         if self.followed != Some(latest) {
             self.followed = Some(latest);
             let directory = self.endpoint.directory();

@@ -194,6 +194,14 @@ impl Monitor {
                 self.metrics.state_transfers.inc();
             }
             Notice::TransferDone(seq) => tracing::info!(%seq, "finished the state transfer"),
+            Notice::Changed(record) => {
+                tracing::info!(seq = %record.applied.seq, "executed {record}")
+            }
+            Notice::MissedChanges(count) => tracing::warn!(
+                count,
+                "the state transfer skipped changes that this replica cannot log: see the logs of \
+                 the other replicas"
+            ),
             Notice::MayVote => tracing::info!("the replica votes"),
             Notice::RolledBack => tracing::error!(
                 "this replica's log lacks signatures that peers hold, or is older than its state: \

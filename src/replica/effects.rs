@@ -173,6 +173,10 @@ pub enum Notice {
     Decided(Seq, Digest, View),
     /// A batch was executed.
     Executed(Seq, Digest),
+    /// A command made a change, in a batch that this replica executed or skipped (GV-7).
+    Changed(Box<quorate_message::ChangeRecord>),
+    /// A state transfer skipped this many changes that the state no longer describes.
+    MissedChanges(u64),
     /// A checkpoint became stable at this replica.
     Stable(Seq, Digest),
     /// This replica wants another view, and keeps voting.

@@ -40,6 +40,7 @@ compile_error!(
 mod agreement;
 mod effects;
 mod epoch;
+mod governance;
 mod liveness;
 mod mempool;
 mod observation;

@@ -33,10 +33,11 @@ mod tests;
 pub use super::limits::{Limits, Refusal};
 
 use super::accounts::Accounts;
-use super::clients::{self, ClientRecord, Clients, client_in, put_client};
+use super::clients::{self, ClientRecord, client_in, put_client};
 use super::data::{Change, data_range};
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
+use super::registry::Registry;
 use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
@@ -135,7 +136,7 @@ pub struct State {
 }
 
 /// Executes an operation that is not for the service. None if it is for the service.
-type Protocol<'a> = dyn FnMut(&[u8], &mut Clients<'_>) -> Option<Vec<u8>> + 'a;
+type Protocol<'a> = dyn FnMut(&[u8], &mut Registry<'_>) -> Option<Vec<u8>> + 'a;
 
 /// A client whose sessions were loaded from the tree.
 #[derive(Clone)]
@@ -216,6 +217,12 @@ impl State {
     /// client are deleted.
     pub fn set_client(&mut self, client: ClientId, record: ClientRecord, seq: Seq) {
         put_client(&mut self.tree, client, &record, seq);
+        self.follow_client(client, seq);
+    }
+
+    /// Makes the cache and the sessions of a client agree with its record in the tree.
+    fn follow_client(&mut self, client: ClientId, seq: Seq) {
+        let Some(record) = client_in(&self.tree, client) else { return };
         if record.is_revoked {
             self.cached.remove(&client);
             sessions::remove_all(&mut self.tree, client, seq);
@@ -301,8 +308,7 @@ impl State {
     /// # Panics
     /// If the name begins with `service/`, which is reserved for this module.
     pub fn set_system(&mut self, name: &[u8], value: Blob, seq: Seq) {
-        assert!(!name.starts_with(OWN_NAMES), "the name is reserved for the state's own entries");
-        self.tree.put(&system_key(name), value, seq);
+        self.tree.put(&protocol_key(name), value, seq);
     }
 
     /// Executes a request, and returns the outcome of each operation in order.
@@ -313,7 +319,7 @@ impl State {
         &mut self,
         at: &Moment,
         request: RequestRef<'_>,
-        mut protocol: impl FnMut(&[u8], &mut Clients<'_>) -> Option<Vec<u8>>,
+        mut protocol: impl FnMut(&[u8], &mut Registry<'_>) -> Option<Vec<u8>>,
     ) -> Vec<Executed> {
         let client = request.client;
         let Some(mut sessions) = self.take_sessions(client) else { return Vec::new() };
@@ -340,11 +346,13 @@ impl State {
             }
             let is_used =
                 outcomes.iter().any(|it| matches!(it.outcome, ExecutionOutcome::Executed(_)));
-            if sessions.put_back(&mut self.tree, session, is_used, &self.limits, at.seq) {
+            // A client may have revoked itself.
+            if self.cached.contains_key(&client)
+                && sessions.put_back(&mut self.tree, session, is_used, &self.limits, at.seq)
+            {
                 self.expired.insert(client);
             }
         }
-        // An operation may have revoked the client.
         if let Some(cached) = self.cached.get_mut(&client) {
             cached.sessions = sessions;
         }
@@ -459,10 +467,12 @@ impl State {
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
-        let mut clients = Clients::new(&self.tree, context.time);
-        let result = protocol(operation, &mut clients);
-        for (client, record) in clients.into_changed() {
-            self.set_client(client, record, context.seq);
+        let mut registry =
+            Registry::new(&self.tree, Moment { seq: context.seq, time: context.time });
+        let result = protocol(operation, &mut registry);
+        if let Some((tree, changed)) = registry.finish() {
+            self.tree = tree;
+            changed.into_iter().for_each(|client| self.follow_client(client, context.seq));
         }
         let result = result.or_else(|| clients::answer(&self.tree, operation));
         let result = result.unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
@@ -517,4 +527,10 @@ fn numbered<'a>(request: &RequestRef<'a>) -> impl Iterator<Item = (RequestNumber
 /// The key of a system entry in the tree.
 pub fn system_key(name: &[u8]) -> Vec<u8> {
     key_in(SYSTEM, &[name])
+}
+
+/// The key of a system entry that the protocol may write.
+pub(super) fn protocol_key(name: &[u8]) -> Vec<u8> {
+    assert!(!name.starts_with(OWN_NAMES), "the name is reserved for the state's own entries");
+    system_key(name)
 }

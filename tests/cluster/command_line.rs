@@ -379,25 +379,45 @@ fn change_needs_both_of_two_administrators() {
         until_found("the next epoch", || Some(list()).filter(|listed| listed["epoch"] == epoch))
     };
     let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key keys/admin-1.key");
-    let old = list()["admins"][0].as_str().expect("a key").to_owned();
-    let new = expect_exit(&cluster.layout, 0, "member key keys/admin-1.key");
-    let admins = format!("member admins admin-0={old} admin-1={new} --needed 2 {first}");
-    assert!(processes.expect(1, &admins).contains("new administrators must sign"));
-    processes.expect(0, &format!("{admins} {second}"));
-    assert_eq!(in_epoch(1)["admin_signatures"], 2);
+    expect_exit(&cluster.layout, 0, "member key keys/admin-1.key --name admin-1");
+    let admins = format!("member admins --set admin-1.admin --needed 2 {first}");
+    assert!(processes.expect(1, &admins).contains("one lost key blocks all changes"));
+    processes.expect(0, &format!("{admins} --force"));
+    assert_eq!(list()["admin_signatures"], 2);
+    let by_client = processes.expect(1, "member set window=64 --admin-key keys/client-0.key");
+    assert!(by_client.contains("is no administrator's key"), "{by_client}");
 
-    processes.expect(0, &format!("member set window=64 {first} --save change"));
-    assert!(processes.expect(0, "member sign change").contains("window = 64"));
-    let sign = |code, key| processes.expect(code, &format!("member sign change {key}"));
-    assert!(sign(1, first).contains("2 administrators, and has 1"));
-    sign(0, second);
-    assert_eq!(in_epoch(2)["parameters"]["window"], 64);
-    assert!(sign(1, second).contains("in the meantime"), "a replay");
+    // The proposer's key is on another machine.
+    let draft = processes.json("member set window=64 --save change --proposer admin-1");
+    let digest = draft["digest"].as_str().expect("a digest");
+    let approve =
+        |code, what: &str, key| processes.expect(code, &format!("proposal approve {what} {key}"));
+    let file = format!("change --digest {digest}");
+    assert!(approve(1, &file, first).contains("let the proposer sign first"));
+    approve(0, &file, second);
+    assert!(processes.expect(0, "proposal submit change").contains("approved by admin-1: 1 of 2"));
+    assert!(processes.expect(0, "proposal list").contains("set window: 32 -> 64"));
+    assert!(approve(2, "admin-1/1", first).contains("nothing was signed"));
+    assert!(approve(4, "admin-1/1 --digest 00", first).contains("nothing was signed"));
+    assert!(
+        approve(0, &format!("admin-1/1 --digest {digest}"), first).contains("Executed as change 2")
+    );
+    assert_eq!(in_epoch(1)["parameters"]["window"], 64);
 
-    processes.expect(0, &format!("member admins admin-1={new} {first} {second}"));
-    in_epoch(3);
-    let by_removed = processes.expect(1, &format!("member set window=32 {first}"));
-    assert!(by_removed.contains("1 administrators, and has 0"), "{by_removed}");
+    processes.expect(0, &format!("member set window=32 {first}"));
+    assert!(
+        processes
+            .expect(0, &format!("proposal withdraw admin-0/2 {first}"))
+            .contains("was withdrawn")
+    );
+    assert!(approve(1, "admin-0/2", second).contains("was withdrawn"));
+    assert_eq!(processes.json("proposal list")["proposals"], serde_json::json!([]));
+    processes.expect(0, &format!("member admins --remove admin-1 {first} {second}"));
+    assert!(
+        processes
+            .expect(1, &format!("member set window=32 {second}"))
+            .contains("is no administrator's key")
+    );
 }
 
 /// The commands of "Change the clients" in docs/operations.md.
@@ -427,7 +447,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
         });
     };
     let done = (Some(0), String::new());
-    assert_eq!(manage(&["add", "billing", "--dir", &path("first")]), done);
+    assert_eq!(manage(&["add", "billing", "--allow", "rw:", "--dir", &path("first")]), done);
     assert_eq!(put("first", "60s"), Some(0));
     let wait_for_status = |config: &str, line: &str| {
         until_found(line, || {
@@ -436,8 +456,9 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
         });
     };
     wait_for_status("first/config/billing.toml", "Clients: 3; this one is billing");
-    let again = manage(&["add", "billing", "--dir", &path("again")]);
-    assert!(again.0 == Some(1) && again.1.contains("must be unique"), "{again:?}");
+    let again = manage(&["add", "billing", "--allow", "rw:", "--dir", &path("again")]);
+    assert!(again.0 == Some(1) && again.1.contains("never reused"), "{again:?}");
+    assert!(!cluster.layout.directory.join("again").exists(), "a refusal leaves no keys behind");
     assert_eq!(manage(&["rotate", "billing", "--dir", &path("second"), "--overlap", "1h"]), done);
     assert_eq!((put("first", "60s"), put("second", "60s")), (Some(0), Some(0)));
     assert_eq!(manage(&["rotate", "billing", "--dir", &path("third"), "--overlap", "0s"]), done);
@@ -457,12 +478,40 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     assert_eq!((&last["name"], &last["is_revoked"]), (&"billing".into(), &true.into()));
 }
 
+/// The commands of "Managers" in docs/operations.md.
+#[test]
+fn manager_adds_a_client_that_revokes_itself() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    processes.expect(
+        0,
+        "client rights client-0 --allow rw:ops/ --max-clients 1 --admin-key keys/admin-0.key",
+    );
+    expect_exit(
+        &cluster.layout,
+        0,
+        "client new client-0.worker --cluster config/cluster.toml --dir worker",
+    );
+    let refusal = processes.expect(1, "client add client-0.worker.request --allow rw:other/*");
+    assert!(
+        refusal.contains("'*' is no wildcard") && refusal.contains("can grant only what it has"),
+        "{refusal}"
+    );
+    let added = processes.expect(0, "client add client-0.worker.request --allow rw:ops/1/");
+    assert!(added.contains("quorate client join client-0.worker --id 2 --dir"), "{added}");
+    expect_exit(&cluster.layout, 0, "client join client-0.worker --id 2 --dir worker");
+    let as_worker = "--config worker/config/client-0.worker.toml --timeout 300s";
+    expect_exit(&cluster.layout, 0, &format!("client revoke client-0.worker {as_worker}"));
+    assert_eq!(processes.json("client list")["clients"][2]["is_revoked"], true);
+}
+
 /// CM-7: no checkpoint has the new client, and two replicas cannot execute their logs again.
 #[test]
 fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    processes.expect(0, "client add billing --dir billing --admin-key keys/admin-0.key");
+    processes
+        .expect(0, "client add billing --dir billing --allow rw: --admin-key keys/admin-0.key");
     (0..4).for_each(|id| processes.kill(id));
     (0..2).for_each(|id| processes.start(id).expect("the replica starts"));
     let put = "put key value --config billing/config/billing.toml --timeout";
@@ -518,12 +567,13 @@ fn client_gets_new_keys_under_load_without_failed_write() {
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let path = |name: &str| cluster.layout.directory.join(name).display().to_string();
     let admin_key = cluster.layout.admins[0].display().to_string();
-    let manage = |command: &str, folder: &str| {
-        let arguments = ["client", command, "billing", "--dir", &path(folder)];
-        let output = processes.run(&[&arguments[..], &["--admin-key", &admin_key]].concat());
+    let manage = |command: &[&str], folder: &str| {
+        let arguments = ["billing", "--dir", &path(folder)];
+        let output = processes
+            .run(&[&["client"], command, &arguments[..], &["--admin-key", &admin_key]].concat());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
-    manage("add", "first");
+    manage(&["add", "--allow", "rw:"], "first");
     let configs = ["first", "second"].map(|name| path(name) + "/config/billing.toml");
     let (phase, mut phases) = tokio::sync::watch::channel(0);
     let load = std::thread::spawn(move || {
@@ -541,7 +591,7 @@ fn client_gets_new_keys_under_load_without_failed_write() {
     });
     let pass = || std::thread::sleep(Duration::from_millis(300));
     pass();
-    manage("rotate", "second");
+    manage(&["rotate"], "second");
     pass();
     phase.send_replace(1);
     pass();

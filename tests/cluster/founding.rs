@@ -22,12 +22,12 @@ impl Hosts {
     /// Creates the parties, and collects their files in `mail`.
     fn with_parties() -> Hosts {
         let hosts =
-            Hosts { root: tempfile::tempdir().expect("a directory"), ports: ports::free(4) };
+            Hosts { root: tempfile::tempdir().expect("a directory"), ports: ports::free(5) };
         keys::make_folder(&hosts.path("vault")).expect("a directory");
         let admin_key = hosts.run("vault", 0, "member key admin.key");
         for (id, name) in PARTIES.into_iter().enumerate() {
             let offline = format!("--admin-public-key {admin_key}");
-            let options = if name == "dune" { offline.as_str() } else { "" };
+            let options = if name == "dune" { offline.as_str() } else { "--max-bytes 100000" };
             hosts.run(name, 0, &format!("{} {options}", hosts.party_new(id)));
             hosts.send(&format!("{name}/{name}.party"), &format!("mail/{name}.party"));
         }
@@ -77,6 +77,100 @@ impl Hosts {
     }
 }
 
+const KEY: &str = "--admin-key etc/keys/admin.key";
+
+/// The rest of the first line that contains a text.
+fn after<'a>(output: &'a str, text: &str) -> &'a str {
+    let (_, rest) =
+        output.split_once(text).unwrap_or_else(|| panic!("{text:?} is not in: {output}"));
+    rest.lines().next().unwrap_or_default()
+}
+
+/// A party reads a proposal, and approves what it has read.
+fn approve(hosts: &Hosts, party: &str, id: &str) -> String {
+    let shown = hosts.client(party, 0, &format!("proposal show {id}"));
+    hosts.client(
+        party,
+        0,
+        &format!("proposal approve {id} --digest {} {KEY}", after(&shown, "\ndigest ")),
+    )
+}
+
+/// acme adds a client on the host `app`, with the approvals of bolt and, offline, of dune.
+fn add_client(hosts: &Hosts) {
+    let new = hosts.run(
+        "app",
+        0,
+        "client new billing --owner acme --cluster ../mail/out/cluster.toml --dir one",
+    );
+    hosts.send("app/billing.request", "mail/billing.request");
+    let add = format!("client add ../mail/billing.request --allow rw:acme/billing/ {KEY}");
+    assert!(hosts.client("bolt", 1, &add).contains("only acme can propose it"));
+    let proposed = hosts.client("acme", 0, &add);
+    assert_eq!(after(&proposed, "fingerprint "), after(&new, "Fingerprint: "));
+    assert!(approve(hosts, "bolt", "acme/1").contains("approved by acme, bolt: 2 of 3"));
+    hosts.client("dune", 0, "proposal show acme/1 --save ../mail/change");
+    let file = "../mail/change --cluster ../mail/out/cluster.toml";
+    let shown = hosts.run("vault", 0, &format!("proposal show {file}"));
+    assert!(shown.contains("may read and write keys under \"acme/billing/\""), "{shown}");
+    let digest = after(&shown, "\ndigest ");
+    hosts.run(
+        "vault",
+        0,
+        &format!("proposal approve {file} --digest {digest} --admin-key admin.key"),
+    );
+    let executed = hosts.client("dune", 0, "proposal submit ../mail/change");
+    hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "one"));
+    hosts.run("app", 0, "put acme/billing/7 paid --config one/config/billing.toml --timeout 300s");
+}
+
+/// The owner rotates the client's keys alone. Then the other parties revoke it, which takes three approvals.
+fn rotate_and_revoke_client(hosts: &Hosts) {
+    let new = hosts.run(
+        "app",
+        0,
+        "client new billing --owner acme --cluster ../mail/out/cluster.toml --dir two",
+    );
+    let rotate = format!("client rotate ../app/billing.request --overlap 0s {KEY}");
+    hosts.client("acme", 2, &rotate);
+    let executed = hosts.client(
+        "acme",
+        0,
+        &format!("{rotate} --fingerprint {}", after(&new, "Fingerprint: ")),
+    );
+    hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "two"));
+    let put = "put acme/billing/8 paid --config two/config/billing.toml";
+    assert!(
+        hosts.client("bolt", 0, &format!("client revoke billing {KEY}")).contains("bolt: 1 of 3")
+    );
+    approve(hosts, "cora", "bolt/1");
+    hosts.run("app", 0, &format!("{put} --timeout 300s"));
+    assert!(approve(hosts, "acme", "bolt/1").contains("Executed"));
+    until_found("the refusal", || {
+        let output = quorate()
+            .current_dir(hosts.path("app"))
+            .args(put.split(' '))
+            .arg("--timeout=1s")
+            .output()
+            .ok()?;
+        assert!(!output.status.success(), "the client is revoked");
+        (output.status.code() == Some(6)).then_some(())
+    });
+}
+
+/// The others put echo in the place of dune, and write its configuration.
+fn replace_party(hosts: &Hosts) {
+    let (port, admin_port) = hosts.ports[4];
+    let new = hosts.run("echo", 0, &format!("party new echo --address 127.0.0.1:{port} --dir etc"));
+    let proposed = hosts.client("cora", 0, &format!("party replace dune ../echo/echo.party {KEY}"));
+    assert_eq!(after(&proposed, "fingerprint "), after(&new, "Fingerprint: "));
+    approve(hosts, "acme", "cora/1");
+    let executed = approve(hosts, "bolt", "cora/1");
+    hosts.send("acme/etc/config/cluster.toml", "echo/cluster.toml");
+    let join = after(&executed, "host of echo: quorate ").replace("DIR", "etc");
+    hosts.run("echo", 0, &format!("{join} --admin-port {admin_port}"));
+}
+
 /// The content of all files under a directory.
 fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
@@ -94,7 +188,9 @@ fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Each private key as PEM, in hexadecimal and as raw bytes, with the directory of its owner.
 fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
     let mut found = Vec::new();
-    for host in PARTIES.into_iter().chain(["vault"]) {
+    for host in
+        PARTIES.into_iter().chain(["vault", "app", "echo"]).filter(|host| hosts.path(host).exists())
+    {
         for path in files_in(&hosts.path(host)).into_keys() {
             let Ok(key) = keys::load(&path, false) else { continue };
             let pem = key.to_pem().lines().nth(1).expect("a body").into();
@@ -104,11 +200,11 @@ fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
     found
 }
 
-/// The commands of "Found a cluster" in docs/operations.md (ID-7).
+/// The commands of "Found a cluster" and "Make a change" in docs/operations.md (ID-7, GV).
 #[test]
-fn four_parties_found_a_cluster_and_no_private_key_leaves_its_host() {
+fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() {
     let hosts = Hosts::with_parties();
-    let secrets = private_keys(&hosts);
+    let mut secrets = private_keys(&hosts);
     assert_eq!(secrets.len(), 4 * 5);
     let mut printed = hosts.run("mail", 0, &format!("{INIT} --dir out"));
     let reversed = "init --name trade --party dune.party cora.party bolt.party acme.party";
@@ -128,7 +224,7 @@ fn four_parties_found_a_cluster_and_no_private_key_leaves_its_host() {
             &format!("Cluster id: {}", id.0),
             &format!("{name} (you): replica {index}"),
             "approval of 3 of the 4 parties",
-            "bolt may read and write keys under \"bolt/\"; read all keys",
+            "bolt may read and write keys under \"bolt/\", may read all keys, no rate limit, a quota of 100000",
         ] {
             assert!(shown.contains(expected) && !shown.contains("WARNING"), "{shown}");
         }
@@ -157,35 +253,46 @@ fn four_parties_found_a_cluster_and_no_private_key_leaves_its_host() {
     });
     assert!(status.contains("3 (dune)"), "{status}");
 
-    // Three parties approve a change; dune does so offline.
-    let key = "--admin-key etc/keys/admin.key";
-    hosts.client("acme", 0, &format!("member set batch_items=500 {key} --save ../mail/one"));
-    let refusal = hosts.client("bolt", 1, &format!("member sign ../mail/one {key}"));
-    assert!(refusal.contains("3 administrators, and has 2"), "{refusal}");
-    hosts.client("bolt", 0, &format!("member sign ../mail/one {key} --save ../mail/two"));
-    let offline = "--cluster ../mail/out/cluster.toml --admin-key admin.key --save ../mail/three";
-    let shown = hosts.run("vault", 0, &format!("member sign-offline ../mail/two {offline}"));
-    assert!(shown.contains("approved by acme, bolt, dune: 3 of 3"), "{shown}");
-    hosts.client("dune", 0, "member sign ../mail/three --submit");
+    add_client(&hosts);
+    rotate_and_revoke_client(&hosts);
+    replace_party(&hosts);
+    secrets.extend(private_keys(&hosts));
+    processes.add(hosts.path("echo/etc/config/replica.toml")).expect("a valid configuration");
+    processes.start(4).expect("the replica starts");
     let members = until_found("the next epoch", || {
         Some(hosts.client("cora", 0, "member list")).filter(|list| list.starts_with("epoch 1"))
     });
-    assert!(PARTIES.iter().all(|name| members.matches(name).count() == 2), "{members}");
-    for id in 0..4 {
-        processes.kill(id);
+    assert!(members.matches("echo").count() == 2 && !members.contains("dune"), "{members}");
+    assert!(members.contains(&format!("127.0.0.1:{}", hosts.ports[0].0)), "{members}");
+    let clients = hosts.client("echo", 0, "client list");
+    assert!(after(&clients, "dune").contains("revoked"), "{clients}");
+    for id in 0..3 {
+        until_found("a log of all changes", || {
+            let log = fs::read_to_string(processes.log(id)).ok()?;
+            let lines = [
+                "proposal acme/1, approved by acme, bolt, dune: add client billing",
+                "proposal bolt/1, approved by acme, bolt, cora: revoke client billing",
+                "proposal cora/1, approved by acme, bolt, cora: remove administrator dune",
+            ];
+            lines.iter().all(|line| log.contains(line)).then_some(())
+        });
     }
+    // The new party is needed for a quorum.
+    processes.kill(0);
+    hosts.client("echo", 0, "put echo/greeting hello");
+    (1..5).for_each(|id| processes.kill(id));
 
     // Repeating the commands changes nothing. Above all, it does not bring back a first voting key.
     let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| files_in(&hosts.path(path)));
     let before = files();
-    printed += &hosts.run("acme", 0, &hosts.party_new(0));
+    printed += &hosts.run("acme", 0, &format!("{} --max-bytes 100000", hosts.party_new(0)));
     hosts.run("mail", 0, &format!("{INIT} --dir out"));
     assert!(join(0).contains("already joined"));
     hosts.run("acme", 7, "party new acme --address other.example:1 --dir etc");
     assert!(files() == before);
 
     // The data directories are large, and nothing but a replica writes to them.
-    for name in PARTIES {
+    for name in PARTIES.into_iter().chain(["echo"]) {
         fs::remove_dir_all(hosts.path(&format!("{name}/etc/data"))).expect("a data directory");
     }
     fs::write(hosts.path("mail/printed"), printed).expect("a writable disk");
@@ -206,15 +313,17 @@ fn init_refuses_tampered_and_conflicting_party_files() {
         assert!(refusal.contains(complaint), "{complaint:?} is not in: {refusal}");
         assert!(!hosts.path("mail/out").exists());
     };
-    let (acme, dune) = (hosts.read("mail/acme.party"), hosts.read("mail/dune.party"));
+    let acme = hosts.read("mail/acme.party");
     let with_acme = |text: String, complaint| {
         fs::write(hosts.path("mail/changed.party"), text).expect("a writable disk");
         refused(4, "dune.party changed.party", complaint);
     };
     // Each field and each signature in turn is that of another party.
-    let lines = acme.lines().zip(dune.lines()).filter(|(own, other)| own != other);
+    let cora = hosts.read("mail/cora.party");
+    let lines = acme.lines().zip(cora.lines()).filter(|(own, other)| own != other);
     assert_eq!(lines.clone().count(), 8 + 5);
     lines.for_each(|(own, other)| with_acme(acme.replace(own, other), "missing or invalid"));
+    with_acme(acme.replace("max_bytes = 100000\n", ""), "missing or invalid");
     with_acme(acme.replace("\"acme\"", "\"a\\u001b[2J\""), "is not a valid name");
     with_acme(format!("\"\\u001b[2J\" = 1\n{acme}"), "not a party file");
 
@@ -248,6 +357,7 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
         refused(text.replace(&key.to_string(), &other()), "but your party file has");
     }
     refused(text.replace(&replica.address, "evil.example:1"), "lists address = ");
+    refused(text.replace("max_bytes = 100000\n", ""), "lists max_bytes = none");
     refused(text.replace("rw:acme/", "r:acme/"), "lists allow = ");
     refused(text.replace("\"acme\"", "\"acne\""), "does not list acme");
     let (key, tls_key) = (other(), other());

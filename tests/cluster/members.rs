@@ -8,13 +8,14 @@ use quorate_client::{Action, Client, ClientBuilder, KeyValueClient, Receipt};
 use quorate_config as config;
 use quorate_config::keys;
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, ReplicaId};
-use quorate_core::wire::{Blob, List};
+use quorate_core::types::{ReplicaId, Timestamp};
+use quorate_core::wire::Blob;
 use quorate_message::{
-    Change, Command, CommandRefusal, CommandResult, Learner, Overview, Parameters, SignedCommand,
+    Change, ClientChange, Command, CommandRefusal, Overview, Parameters, Proposal, ProposalId,
+    ProposalStatus, ReplicaRef, Response, SignedProposal, Verdict,
 };
 use quorate_node::{NodeBuilder, NodeError};
-use quorate_state::{ClientChange, KeyRange};
+use quorate_state::{KeyRange, Owner};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -35,22 +36,40 @@ impl Admin {
         Admin { client: builder.connect().await.expect("a client"), key, cluster: id }
     }
 
-    async fn submit(&self, after: Digest, changes: Vec<Change>) -> CommandResult {
-        let command = Command { after, changes: changes.into() };
-        let signature = command.sign(&self.cluster, &self.key);
-        let signatures = vec![(self.key.public(), signature)].into();
-        let signed = SignedCommand { command, signatures };
-        within("a command", self.client.command(&signed)).await.expect("an answer")
+    async fn send(&self, command: Command) -> Response {
+        let result = within("a command", self.client.command(&command)).await;
+        result.expect("an answer").expect("no refusal")
     }
 
     async fn overview(&self) -> Overview {
-        self.submit(Digest::default(), Vec::new()).await.expect("a question needs no rights")
+        let Response::Overview(overview) = self.send(Command::Overview).await else {
+            panic!("no overview")
+        };
+        *overview
     }
 
-    /// Submits a change on top of the latest command.
+    async fn propose(&self, change: Change) -> ProposalStatus {
+        let Overview { admins, admins_version, next_serials, time, .. } = self.overview().await;
+        let id = ProposalId { proposer: admins.names[0].clone(), serial: next_serials[0] };
+        let (expires, changes) = (Timestamp(time.0 + 3_600_000_000), vec![change].into());
+        let mut signed =
+            SignedProposal::new(Proposal { id, expires, admins, admins_version, changes });
+        signed.vote(Verdict::Approve, &self.cluster, &self.key);
+        let Response::Voted(standing) = self.send(Command::Vote(signed)).await else {
+            panic!("no vote")
+        };
+        standing.status
+    }
+
     async fn change(&self, change: Change) {
-        let after = self.overview().await.last_command;
-        self.submit(after, vec![change]).await.expect("an allowed change");
+        let status = self.propose(change).await;
+        assert!(matches!(status, ProposalStatus::Executed(_)), "{status:?}");
+    }
+
+    async fn member(&self, id: u16) -> ReplicaRef {
+        let member =
+            self.overview().await.configuration.member(ReplicaId(id)).expect("a member").clone();
+        ReplicaRef { id: member.id, name: member.name, identity: member.identity }
     }
 
     async fn wait_for_members(&self, members: &[u16]) {
@@ -68,6 +87,10 @@ impl Admin {
     }
 }
 
+fn set_parameters(to: Parameters) -> Change {
+    Change::SetParameters { from: frequent_checkpoints(), to }
+}
+
 /// Starts a new replica. It joins in the place of another, if one is named.
 async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u16>) {
     let (port, admin_port) = quorate_config::ports::free(1)[0];
@@ -77,9 +100,14 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let made = config::init_replica(&directory, file, id, &address, admin_port);
     let (path, identity) = made.expect("new files");
     let (id, address) = (ReplicaId(id), Blob::from(address.as_str()));
-    let replaces = replaces.map(ReplicaId);
+    let replaces = match replaces {
+        Some(old) => Some(admin.member(old).await),
+        None => None,
+    };
     let name = Name::numbered("replica", id.0);
-    admin.change(Change::Admit(Learner { id, name, identity, address, replaces })).await;
+    admin
+        .change(Change::Admit { replica: ReplicaRef { id, name, identity }, address, replaces })
+        .await;
     let node = NodeBuilder::load(&path)
         .expect("a valid file and keys")
         .start()
@@ -201,14 +229,14 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
     }
     client.put(b"b", b"2").await.expect("written");
     for id in [5, 6] {
-        admin.change(Change::Remove(ReplicaId(id))).await;
+        admin.change(Change::Remove(admin.member(id).await)).await;
     }
     admin.wait_for_members(&[0, 1, 2, 3, 4]).await;
-    admin.change(Change::Remove(ReplicaId(1))).await;
+    admin.change(Change::Remove(admin.member(1).await)).await;
     admin.wait_for_members(&[0, 2, 3, 4]).await;
 
     let parameters = Parameters { checkpoint_interval: 10, window: 40, ..frequent_checkpoints() };
-    admin.change(Change::SetParameters(parameters)).await;
+    admin.change(set_parameters(parameters)).await;
     until("the next epoch", async || admin.overview().await.configuration.parameters == parameters)
         .await;
     for number in 0..50 {
@@ -229,7 +257,9 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     writer.put(b"key", b"public").await.expect("written");
     within("a change", watch.next()).await.expect("allowed");
     let revoke = async {
-        admin.change(Change::Client(ClientChange::Revoke(ClientId(0)))).await;
+        let (name, owner) =
+            (Name::numbered("client", 0_u64).into(), Owner::Party(Name::numbered("admin", 0_u64)));
+        admin.change(Change::Client(ClientChange::Revoke { name, owner })).await;
         writer.put(b"key", b"secret").await.expect("written");
     };
     let (next, ()) = tokio::join!(within("the end of the watch", watch.next()), revoke);
@@ -273,7 +303,7 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
     let parameters = Parameters { protocol_version: 9, ..frequent_checkpoints() };
-    admin.change(Change::SetParameters(parameters)).await;
+    admin.change(set_parameters(parameters)).await;
     let mut stops = [0; 4];
     // A replica that lags can catch up only in the moments in which the others run.
     until("a quorum has stopped twice", async || {
@@ -291,29 +321,17 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_without_rights_or_sense_are_refused() {
+async fn senseless_changes_are_refused() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
     let first = admin.overview().await;
-    let remove = |id| vec![Change::Remove(ReplicaId(id))];
-    let refusal = async |changes| {
-        let after = admin.overview().await.last_command;
-        admin.submit(after, changes).await.expect_err("refused")
-    };
-    let outdated = admin.submit(Digest([1; 32]), remove(1)).await;
-    assert_eq!(outdated, Err(CommandRefusal::Outdated));
-    assert_eq!(refusal(remove(1)).await, CommandRefusal::Size);
-    assert_eq!(refusal(remove(1)).await, CommandRefusal::Size);
-    let unknown = CommandRefusal::NotAMember(ReplicaId(9));
-    assert_eq!(refusal(remove(9)).await, unknown);
-    let bad = Parameters { window: 1, ..frequent_checkpoints() };
-    let bad = vec![Change::SetParameters(bad)];
-    assert_eq!(refusal(bad).await, CommandRefusal::Parameters);
-    let unsigned = Command { after: first.last_command, changes: remove(1).into() };
-    let unsigned = SignedCommand { command: unsigned, signatures: List::default() };
-    let result = admin.client.command(&unsigned).await.expect("an answer");
-    let expected = CommandRefusal::Signatures { needed: 1, found: 0 };
-    assert_eq!(result.expect_err("refused"), expected);
+    let refused = ProposalStatus::Refused;
+    let member = admin.member(1).await;
+    assert_eq!(admin.propose(Change::Remove(member.clone())).await, refused(CommandRefusal::Size));
+    let unknown = Change::Remove(ReplicaRef { id: ReplicaId(9), ..member });
+    assert_eq!(admin.propose(unknown).await, refused(CommandRefusal::NotAMember(ReplicaId(9))));
+    let bad = set_parameters(Parameters { window: 1, ..frequent_checkpoints() });
+    assert_eq!(admin.propose(bad).await, refused(CommandRefusal::Parameters));
     let last = admin.overview().await;
     assert_eq!((last.configuration, last.is_ending), (first.configuration, false));
 }

@@ -1,86 +1,36 @@
 //! Tests of clients that are added, changed and revoked while the cluster serves (CM).
 
-use quorate_core::crypto::{PublicKey, SecretKey};
-use quorate_core::types::{ClientId, RequestNumber, Seq, Span, Timestamp};
-use quorate_core::wire::{self, Blob, List};
-use quorate_kv::{Action, Field, KeyValue, KvOperation, KvRefusal, KvResult, Range, Sort};
+use crate::commands::{
+    administer, approved, key, keys_for, next_request, order, party, request, revoke, set_rights,
+};
+use quorate_core::types::{ClientId, ReplicaId, RequestNumber, Span, View};
+use quorate_core::wire::Blob;
+use quorate_kv::{Action, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
-    Change, Command, CommandRefusal, CommandResult, Reply, ReplyOutcome, Request, Signed,
-    SignedCommand,
+    Applied, Change, ClientChange, ClientMessage, CommandRefusal, Reply, ReplyOutcome, ToClient,
 };
-use quorate_state::{
-    ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Limits, Moment,
-    NumberStatus, RequestRef, Right, Rights, State,
-};
-use std::sync::Arc;
-use world::client_key;
-use world::solo::{Out, SESSION, Solo, get, put};
+use quorate_state::{ClientRefusal, Denial, KeyRange, Right, Rights};
+use world::solo::{SESSION, Solo, get, put};
+use world::{Cluster, World, client_key};
 
 const NEW: ClientId = ClientId(4);
 
-fn key(seed: u8) -> SecretKey {
-    SecretKey::from_seed(&[seed; 32])
+fn add(solo: &mut Solo, name: &str, seed: u8) -> Result<Applied, CommandRefusal> {
+    let request = keys_for(solo, name, party("admin-0"), seed);
+    administer(solo, Change::Client(ClientChange::Add { request, rights: Rights::default() }))
 }
 
-/// A client with the signing key of this seed.
-fn client(name: &str, seed: u8) -> ClientRecord {
-    let keys = ClientKeys { signing: key(seed).public(), tls: key(seed + 1).public(), until: None };
-    ClientRecord { name: name.into(), keys: vec![keys].into(), ..ClientRecord::default() }
+/// Gives a client the signing key with the seed 70.
+fn rotation(cluster: &Cluster, name: &str, overlap: Span) -> Change {
+    Change::Client(ClientChange::Rotate {
+        request: keys_for(cluster, name, party("admin-0"), 70),
+        overlap,
+    })
 }
 
-/// A request with one operation, signed by any key.
-fn request(
-    solo: &Solo,
-    id: ClientId,
-    key: &SecretKey,
-    number: u64,
-    operation: &[u8],
-) -> Signed<Request> {
-    let body = Request {
-        client: id,
-        key: key.public(),
-        session: SESSION,
-        first: RequestNumber(number),
-        acknowledged: RequestNumber(number - 1),
-        operations: vec![Blob::from(operation)].into(),
-    };
-    Signed::sign(body, &solo.genesis.cluster(), key)
-}
-
-fn next_number(solo: &Solo, client: ClientId) -> u64 {
-    let status =
-        |number: &u64| solo.replica().state().status(client, SESSION, RequestNumber(*number));
-    (1..1_000_000).find(|number| status(number) == NumberStatus::Open).expect("a free number")
-}
-
-fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
-    let batch = solo.batch_of(&[request]);
-    solo.decide(0, solo.executed() + 1, &batch)
-}
-
-fn command(solo: &Solo, from: u32, is_signed: bool, change: ClientChange) -> Signed<Request> {
-    let after = solo.replica().agreed().next_epoch.last_command();
-    let command = Command { after, changes: vec![Change::Client(change)].into() };
-    let admin = client_key(99);
-    let signatures = match is_signed {
-        true => vec![(admin.public(), command.sign(&solo.genesis.cluster(), &admin))].into(),
-        false => List::default(),
-    };
-    let operation = SignedCommand { command, signatures }.to_operation();
-    let number = next_number(solo, ClientId(from));
-    request(solo, ClientId(from), &client_key(from), number, &operation)
-}
-
-/// Changes the clients. A command without an administrator's signature needs a manager.
-fn change(solo: &mut Solo, from: u32, is_signed: bool, change: ClientChange) -> CommandResult {
-    let request = command(solo, from, is_signed, change);
-    let outcome = order(solo, &request).replies().pop().expect("a reply").outcome;
-    let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
-    wire::decode(&result, wire::MAX_BYTES).expect("the result of a command")
-}
-
-fn add(solo: &mut Solo, name: &str, seed: u8) -> CommandResult {
-    change(solo, 0, true, ClientChange::Add(client(name, seed)))
+fn limit(solo: &mut Solo, client: u32, rights: Rights) {
+    let change = set_rights(solo, client, rights);
+    administer(solo, change).expect("allowed");
 }
 
 #[test]
@@ -94,44 +44,13 @@ fn new_client_is_served_until_it_is_revoked() {
     let waiting = request(&solo, NEW, &key(60), 2, &operation);
     solo.submit(&waiting);
     assert_eq!(solo.replica().memory_usage().waiting, 1);
-    change(&mut solo, 0, true, ClientChange::Revoke(NEW)).expect("allowed");
+    administer(&mut solo, Change::Client(revoke("new", party("admin-0")))).expect("allowed");
     assert_eq!(solo.replica().memory_usage().waiting, 0, "nobody waits for it any more");
     assert_eq!(order(&mut solo, &waiting).replies(), []);
     assert_eq!(solo.replica().state().sessions(NEW), [], "no session");
     // Another client may get the key, but not the number.
     assert_eq!(add(&mut solo, "newer", 60).expect("allowed").clients[0], ClientId(5));
     assert_eq!(order(&mut solo, &waiting).replies(), []);
-}
-
-/// Most clients were added before this one, so managers cannot add more.
-#[test]
-fn managers_leave_client_numbers_for_administrators() {
-    let (service, limits) = (Arc::new(KeyValue), Limits::default());
-    let mut state = State::genesis(service, limits, [ClientId(1), ClientId(98_998)]);
-    let moment = Moment { seq: Seq(1), time: Timestamp(1) };
-    let mut number = 0;
-    let mut add = |seed: u8, by_admins: bool| {
-        number += 1;
-        let request = RequestRef {
-            client: ClientId(1),
-            key: client_key(1).public(),
-            session: SESSION,
-            first: RequestNumber(number),
-            acknowledged: RequestNumber(0),
-            operations: &[Blob::from("add")],
-        };
-        let (mut result, name) = (None, format!("new-{seed}"));
-        state.execute_with(&moment, request, |_, clients| {
-            result = Some(clients.apply(&ClientChange::Add(client(&name, seed)), by_admins));
-            Some(Vec::new())
-        });
-        result.expect("executed")
-    };
-    assert_eq!(add(10, false), Ok(()));
-    assert_eq!(add(20, false), Err(ClientRefusal::Full));
-    assert_eq!(add(20, true), Ok(()));
-    let ids: Vec<u32> = state.clients_since(Some(Seq(0))).map(|(id, _)| id.0).collect();
-    assert_eq!(ids, [98_999, 99_000]);
 }
 
 /// A faulty primary orders a request that another key signed in the name of client 2.
@@ -150,9 +69,8 @@ fn request_with_another_key_does_not_displace_that_of_the_client() {
 fn replaced_keys_are_valid_for_the_given_time() {
     let mut solo = Solo::new(1);
     add(&mut solo, "new", 60).expect("allowed");
-    let (signing, tls) = (key(70).public(), key(71).public());
-    let replace = ClientChange::ReplaceKeys(NEW, signing, tls, Span::seconds(5));
-    change(&mut solo, 0, true, replace).expect("allowed");
+    let replace = rotation(&solo, "new", Span::seconds(5));
+    administer(&mut solo, replace).expect("allowed");
     let mut is_served = |number, seed| {
         let request = request(&solo, NEW, &key(seed), number, &put("a", "1"));
         !order(&mut solo, &request).replies().is_empty()
@@ -170,7 +88,7 @@ fn replaced_keys_are_valid_for_the_given_time() {
 fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
     let mut solo = Solo::new(1);
     let slow = Rights { max_rate: Some(4), ..Rights::default() };
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(2), slow)).expect("allowed");
+    limit(&mut solo, 2, slow);
     let mut number = 0;
     let mut put_at = |seconds| {
         number += 1;
@@ -214,24 +132,14 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
 }
 
 #[test]
-fn only_managers_and_administrators_change_clients() {
+fn client_needs_an_unused_name_and_unused_keys() {
     let mut solo = Solo::new(1);
-    let add = || ClientChange::Add(client("new", 60));
-    let refused = CommandRefusal::Signatures { needed: 1, found: 0 };
-    assert_eq!(change(&mut solo, 3, false, add()), Err(refused));
-    let manager = Rights { is_manager: true, ..Rights::default() };
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(3), manager)).expect("allowed");
-    change(&mut solo, 3, false, add()).expect("a manager");
-    let taken = |refusal| Err(CommandRefusal::Client(refusal));
-    assert_eq!(change(&mut solo, 3, false, add()), taken(ClientRefusal::Name));
-    let same_key = ClientChange::Add(client("other", 60));
-    assert_eq!(change(&mut solo, 3, false, same_key), taken(ClientRefusal::Key));
-    let weak = ClientKeys { signing: PublicKey([0; 32]), tls: key(80).public(), until: None };
-    let weak = ClientRecord { keys: vec![weak].into(), ..client("other", 80) };
-    assert_eq!(change(&mut solo, 3, false, ClientChange::Add(weak)), taken(ClientRefusal::Key));
-    let revoke = || ClientChange::Revoke(ClientId(9));
-    assert_eq!(change(&mut solo, 3, false, revoke()), taken(ClientRefusal::Unknown(ClientId(9))));
-    assert_eq!(solo.replica().agreed().next_epoch.end(), None, "no new epoch is needed");
+    add(&mut solo, "new", 60).expect("allowed");
+    assert_eq!(add(&mut solo, "new", 70), Err(ClientRefusal::NameUsed.into()));
+    assert_eq!(add(&mut solo, "other", 60), Err(ClientRefusal::Key.into()));
+    let unknown = Change::Client(revoke("other", party("admin-0")));
+    assert_eq!(administer(&mut solo, unknown), Err(ClientRefusal::Unknown.into()));
+    assert!(!solo.replica().agreed().next_epoch.is_ending(), "no new epoch is needed");
 }
 
 /// A result of the key-value service for this operation of client 3.
@@ -257,7 +165,7 @@ fn rights_are_judged_at_the_place_of_each_operation() {
     };
     let keys = vec![right("a/", true, false), right("b/", true, true)].into();
     let rights = Rights { keys, ..Rights::default() };
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(3), rights)).expect("allowed");
+    limit(&mut solo, 3, rights);
     assert!(is_refusal(&result_of(&mut solo, 2, &put("a/1", "y"))));
     assert!(!is_refusal(&result_of(&mut solo, 3, &put("b/1", "y"))));
     assert!(!is_refusal(&result_of(&mut solo, 4, &get("a/1"))));
@@ -275,7 +183,7 @@ fn rights_are_judged_at_the_place_of_each_operation() {
     let allowed = query(&solo, "a/1");
     assert!(is_refusal(&KvResult::from_bytes(&query(&solo, "c").result).expect("a result")));
     let more = Rights::default();
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(3), more)).expect("allowed");
+    limit(&mut solo, 3, more);
     let later = query(&solo, "a/1");
     assert_eq!(later.result, allowed.result);
     assert!(later.changed > allowed.changed);
@@ -286,9 +194,11 @@ fn new_rights_apply_within_their_batch() {
     let mut solo = Solo::new(1);
     assert!(!is_refusal(&result_of(&mut solo, 1, &put("a", "1"))));
     let keys = vec![Right { keys: KeyRange::all(), read: true, write: false }].into();
-    let limit = ClientChange::SetRights(ClientId(3), Rights { keys, ..Rights::default() });
+    let limit =
+        approved(&solo, 1, solo.wall(), set_rights(&solo, 3, Rights { keys, ..Rights::default() }));
     let write = request(&solo, ClientId(3), &client_key(3), 2, &put("a", "2"));
-    let batch = solo.batch_of(&[&command(&solo, 0, true, limit), &write]);
+    let batch =
+        solo.batch_of(&[&next_request(&solo, 0, &client_key(0), &limit.to_operation()), &write]);
     solo.decide(0, 2, &batch);
     let kept = solo
         .replica()
@@ -305,33 +215,8 @@ fn revoked_client_gets_no_stored_reply() {
     let write = solo.write(3, 1);
     order(&mut solo, &write);
     assert_eq!(solo.submit(&write).replies().len(), 1);
-    change(&mut solo, 0, true, ClientChange::Revoke(ClientId(3))).expect("allowed");
+    administer(&mut solo, Change::Client(revoke("client-3", party("admin-0")))).expect("allowed");
     assert_eq!(solo.submit(&write).replies(), []);
-}
-
-// Attacks of review 4. Each test states the rule that should hold.
-
-use quorate_core::types::{Digest, ReplicaId, View};
-use quorate_message::{ClientMessage, ToClient};
-use quorate_state::clients as service_clients;
-use world::World;
-
-fn world_request(
-    world: &World,
-    id: u32,
-    key: &SecretKey,
-    number: u64,
-    operation: &[u8],
-) -> Signed<Request> {
-    let body = Request {
-        client: ClientId(id),
-        key: key.public(),
-        session: SESSION,
-        first: RequestNumber(number),
-        acknowledged: RequestNumber(number - 1),
-        operations: vec![Blob::from(operation)].into(),
-    };
-    Signed::sign(body, &world.genesis.cluster(), key)
 }
 
 /// Client 3 has got new keys. The former ones expire while the cluster is idle.
@@ -341,21 +226,9 @@ fn world_after_expiry() -> World {
     world.order(1..=20);
     world.pass(Span::seconds(5));
     let before = world.executed()[0];
-    let change = ClientChange::ReplaceKeys(
-        ClientId(3),
-        key(70).public(),
-        key(71).public(),
-        Span::seconds(5),
-    );
-    let command =
-        Command { after: Digest::default(), changes: vec![Change::Client(change)].into() };
-    let after = world.replica(0).agreed().next_epoch.last_command();
-    let command = Command { after, ..command };
-    let admin = client_key(99);
-    let signature = command.sign(&world.genesis.cluster(), &admin);
-    let signatures = vec![(admin.public(), signature)].into();
-    let operation = SignedCommand { command, signatures }.to_operation();
-    let request = world_request(&world, 0, &client_key(0), 21, &operation);
+    let change = rotation(&world, "client-3", Span::seconds(5));
+    let operation = approved(&world, 1, world.replica(0).agreed().time, change).to_operation();
+    let request = request(&world, ClientId(0), &client_key(0), 21, &operation);
     world.submit_to_all(&request);
     world.deliver_all();
     assert_eq!(world.executed(), [before + 1; 4]);
@@ -367,10 +240,10 @@ fn world_after_expiry() -> World {
 #[test]
 fn request_with_expired_key_costs_no_view() {
     let mut world = world_after_expiry();
-    let late = world_request(&world, 3, &client_key(3), 1, &put("a", "late"));
+    let late = request(&world, ClientId(3), &client_key(3), 1, &put("a", "late"));
     world.submit_to_all(&late);
     world.deliver_all();
-    let genuine = world_request(&world, 3, &key(70), 1, &put("a", "genuine"));
+    let genuine = request(&world, ClientId(3), &key(70), 1, &put("a", "genuine"));
     for _ in 0..24 {
         world.submit_to_all(&genuine);
         world.pass(Span::seconds(5));
@@ -393,7 +266,7 @@ fn require_same_view_under_load(world: &mut World) {
 #[test]
 fn request_with_expired_key_makes_no_primary_unfair() {
     let mut world = world_after_expiry();
-    let late = world_request(&world, 3, &client_key(3), 1, &put("a", "late"));
+    let late = request(&world, ClientId(3), &client_key(3), 1, &put("a", "late"));
     world.submit_to_all(&late);
     require_same_view_under_load(&mut world);
 }
@@ -403,39 +276,11 @@ fn request_with_expired_key_makes_no_primary_unfair() {
 fn expired_request_in_the_pools_of_backups_costs_no_view() {
     let mut world = world_after_expiry();
     world.lose(|flight| flight.to == ReplicaId(0));
-    let late = world_request(&world, 3, &client_key(3), 1, &put("a", "late"));
+    let late = request(&world, ClientId(3), &client_key(3), 1, &put("a", "late"));
     (1..4).for_each(|id| world.submit(&late, ReplicaId(id)));
     world.deliver_all();
     world.heal();
     require_same_view_under_load(&mut world);
-}
-
-/// An administrator signs a command, and the client that submits it is a manager.
-#[test]
-fn command_of_a_manager_cannot_be_repeated_by_others() {
-    let mut solo = Solo::new(1);
-    let manager = Rights { is_manager: true, ..Rights::default() };
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(3), manager.clone())).expect("ok");
-    let after = solo.replica().agreed().next_epoch.last_command();
-    let promote = ClientChange::SetRights(ClientId(2), manager);
-    let command = Command { after, changes: vec![Change::Client(promote)].into() };
-    let admin = client_key(99);
-    let signature = command.sign(&solo.genesis.cluster(), &admin);
-    let signatures = vec![(admin.public(), signature)].into();
-    let operation = SignedCommand { command, signatures }.to_operation();
-    let number = next_number(&solo, ClientId(3));
-    let first = request(&solo, ClientId(3), &client_key(3), number, &operation);
-    assert_eq!(order(&mut solo, &first).replies().len(), 1);
-    // The manager takes the rights away again.
-    let none = Rights { keys: List::default(), ..Rights::default() };
-    change(&mut solo, 3, false, ClientChange::SetRights(ClientId(2), none)).expect("ok");
-    let rights =
-        |solo: &Solo| solo.replica().state().client(ClientId(2)).expect("it").rights.clone();
-    assert!(!rights(&solo).is_manager);
-    // Client 2 saw the command, and repeats it.
-    let again = request(&solo, ClientId(2), &client_key(2), 1, &operation);
-    order(&mut solo, &again);
-    assert!(!rights(&solo).is_manager, "client 2 has made itself a manager");
 }
 
 /// A proof shows the neighbours of a missing key, and digests from which short values can be guessed.
@@ -451,44 +296,26 @@ fn only_clients_that_may_read_everything_get_proofs() {
     assert!(prove(&mut solo));
     let keys = vec![Right { keys: KeyRange::prefix(b"b/"), read: true, write: true }].into();
     let rights = Rights { keys, ..Rights::default() };
-    change(&mut solo, 0, true, ClientChange::SetRights(ClientId(3), rights)).expect("allowed");
+    limit(&mut solo, 3, rights);
     assert!(!prove(&mut solo));
 }
 
-/// Rights may name bounds of any length. Any client can ask for the records of 256 clients at once.
+/// Any client can list the clients, so their records must stay small.
 #[test]
-fn list_of_clients_is_limited_in_bytes() {
+fn rights_are_limited_in_bytes() {
     let mut solo = Solo::new(1);
-    for id in 0..4 {
-        let long = KeyRange { from: vec![7; 2_000_000].into(), until: None };
-        let all = Right { keys: KeyRange::all(), read: true, write: true };
-        let keys = vec![all, Right { keys: long, read: true, write: true }];
-        let rights = Rights { keys: keys.into(), is_manager: true, ..Rights::default() };
-        let after = solo.replica().agreed().next_epoch.last_command();
-        let changes = vec![Change::Client(ClientChange::SetRights(ClientId(id), rights))].into();
-        let command = Command { after, changes };
-        let admin = client_key(99);
-        let signature = command.sign(&solo.genesis.cluster(), &admin);
-        let signatures = vec![(admin.public(), signature)].into();
-        let operation = SignedCommand { command, signatures }.to_operation();
-        let number = next_number(&solo, ClientId(0));
-        let huge = request(&solo, ClientId(0), &client_key(0), number, &operation);
-        order(&mut solo, &huge);
-    }
-    let question = service_clients::question(ClientId(0));
-    let answer = solo.replica().state().query(ClientId(0), &question);
-    let limit = solo.genesis.parameters.result_bytes;
-    let bytes = answer.result.len() as u64;
-    assert!(bytes <= limit, "a question of {} bytes has an answer of {bytes}", question.len());
+    let long = KeyRange { from: vec![7; 17_000].into(), until: None };
+    let keys = vec![Right { keys: long, read: true, write: true }].into();
+    let change = set_rights(&solo, 3, Rights { keys, ..Rights::default() });
+    assert_eq!(administer(&mut solo, change), Err(ClientRefusal::Rights.into()));
 }
 
 /// `--overlap 0s` is for stolen keys.
 #[test]
 fn stolen_key_is_invalid_at_once() {
     let mut solo = Solo::new(1);
-    let replace =
-        ClientChange::ReplaceKeys(ClientId(3), key(70).public(), key(71).public(), Span(0));
-    change(&mut solo, 0, true, replace).expect("ok");
+    let replace = rotation(&solo, "client-3", Span(0));
+    administer(&mut solo, replace).expect("allowed");
     // A faulty primary proposes times that lie behind by less than the tolerance, which is 10 s.
     solo.now = solo.now.plus(Span::seconds(9));
     let stolen = request(&solo, ClientId(3), &client_key(3), 1, &put("a", "stolen"));
@@ -499,19 +326,18 @@ fn stolen_key_is_invalid_at_once() {
     assert_eq!(solo.decide(0, next, &batch).replies(), []);
 }
 
-/// Client 3 copies the command that revokes it, and its own request is ordered first.
+/// Client 3 copies the votes that revoke it, and its own request is ordered first.
 #[test]
-fn client_cannot_use_up_the_command_that_revokes_it() {
+fn client_that_carries_its_own_revocation_is_revoked_and_leaves_no_session() {
     let mut solo = Solo::new(1);
-    let revoke = Change::Client(ClientChange::Revoke(ClientId(3)));
-    let command = Command { after: Digest::default(), changes: vec![revoke].into() };
-    let admin = client_key(99);
-    let signature = command.sign(&solo.genesis.cluster(), &admin);
-    let signatures = vec![(admin.public(), signature)].into();
-    let operation = SignedCommand { command, signatures }.to_operation();
-    for (client, is_revoked) in [(3, false), (0, true)] {
-        let request = request(&solo, ClientId(client), &client_key(client), 1, &operation);
-        order(&mut solo, &request);
-        assert_eq!(solo.replica().state().client(ClientId(3)).is_none(), is_revoked);
-    }
+    let write = solo.write(3, 1);
+    order(&mut solo, &write);
+    solo.advance_to(8);
+    let command =
+        approved(&solo, 1, solo.wall(), Change::Client(revoke("client-3", party("admin-0"))));
+    let request = next_request(&solo, 3, &client_key(3), &command.to_operation());
+    order(&mut solo, &request);
+    solo.advance_to(16);
+    assert!(solo.replica().state().client(ClientId(3)).is_none());
+    assert_eq!(solo.replica().state().sessions(ClientId(3)), []);
 }

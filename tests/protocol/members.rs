@@ -1,17 +1,18 @@
-//! Tests of administrators' commands and of new members (EP-10 to EP-14).
+//! Tests of changes of members, and of new members (EP-10 to EP-14).
 
-use quorate_core::crypto::{Ed25519, PublicKey, SecretKey, Signature};
+use crate::commands::{administer, approved, send};
+use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
-    Span, View,
+    ClientId, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+    View,
 };
-use quorate_core::wire::{Blob, List};
+use quorate_core::wire::Blob;
 use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
 use quorate_message::bodies::Confirmation;
 use quorate_message::{
-    ActiveEpoch, Admins, Change, ClientMessage, Command, Configuration, EpochProof, Learner,
-    Parameters, Reject, Reply, ReplyOutcome, SignedCommand, ToClient,
+    ActiveEpoch, Change, ClientMessage, Command, Configuration, EpochProof, Parameters, Reject,
+    ReplicaRef, Reply, ReplyOutcome, ToClient,
 };
 use quorate_session as client;
 use quorate_session::{Session, Setup, TicketOutcome};
@@ -19,30 +20,18 @@ use std::sync::Arc;
 use world::solo::{Solo, get, put};
 use world::{Cluster, Node, World, client_key, parameters, replica_key};
 
-fn signed(solo: &Cluster, after: Digest, change: Change) -> SignedCommand {
-    let command = Command { after, changes: vec![change].into() };
-    let admin = client_key(99);
-    let signature = command.sign(&solo.genesis.cluster(), &admin);
-    SignedCommand { command, signatures: vec![(admin.public(), signature)].into() }
-}
-
-fn learner(id: u16, key_number: u16, replaces: Option<u16>) -> Learner {
-    Learner {
+/// A replica that has the key with its own number.
+fn replica(id: u16) -> ReplicaRef {
+    ReplicaRef {
         id: ReplicaId(id),
         name: Name::numbered("replica", id),
-        identity: replica_key(key_number).public(),
-        address: Blob::from("host:1"),
-        replaces: replaces.map(ReplicaId),
+        identity: replica_key(id).public(),
     }
 }
 
-fn order(solo: &mut Solo, client: u32, number: u64, command: &SignedCommand) {
-    let seq = solo.executed() + 1;
-    let operation = command.to_operation();
-    let request = solo.request(client, number, number - 1, &[&operation]);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, seq, &batch);
-    assert_eq!(solo.executed(), seq);
+fn admit(id: u16, key_number: u16, replaces: Option<u16>) -> Change {
+    let new = ReplicaRef { identity: replica_key(key_number).public(), ..replica(id) };
+    Change::Admit { replica: new, address: Blob::from("host:1"), replaces: replaces.map(replica) }
 }
 
 /// All remaining members announce their keys, and the epoch ends.
@@ -55,73 +44,33 @@ fn finish_epoch(solo: &mut Solo, members: std::ops::Range<u16>) -> Vec<Arc<Epoch
     solo.replica().epoch_proofs().to_vec()
 }
 
-/// An administrator's command was refused. Later, any client repeats it.
+/// An administrator's proposal was refused. In the next epoch, a client repeats it.
 #[test]
-fn refused_command_has_no_effect_later() {
+fn refused_proposal_has_no_effect_later() {
     let mut solo = Solo::of(6, 1);
-    let first = signed(&solo, Digest::default(), Change::Remove(ReplicaId(5)));
-    order(&mut solo, 1, 1, &first);
-    let second = signed(&solo, first.command.digest(), Change::Remove(ReplicaId(4)));
-    order(&mut solo, 1, 2, &second);
-    assert!(solo.replica().agreed().next_epoch.key_of(ReplicaId(4)).is_some(), "refused");
+    administer(&mut solo, Change::Remove(replica(5))).expect("allowed");
+    let second = approved(&solo, 2, solo.wall(), Change::Remove(replica(4)));
+    let refused = send(&mut solo, &second);
     finish_epoch(&mut solo, 0..5);
     assert_eq!(solo.epoch.number(), Epoch(1));
-    order(&mut solo, 2, 1, &second);
+    assert_eq!(send(&mut solo, &second), refused);
     assert!(solo.replica().agreed().next_epoch.key_of(ReplicaId(4)).is_some(), "removed by replay");
-}
-
-/// The next epoch needs fewer signatures, and a client repeats a command that had too few.
-#[test]
-fn command_without_enough_signatures_stays_invalid_in_the_next_epoch() {
-    let mut solo = Solo::of(6, 1);
-    let all = [client_key(98), client_key(99)];
-    let admins = |needed| {
-        let keys = all.iter().map(SecretKey::public).collect();
-        Change::SetAdmins(Admins::numbered(keys, needed))
-    };
-    let sign = |solo: &Solo, change: Change, signers: &[&SecretKey]| {
-        let after = solo.replica().agreed().next_epoch.last_command();
-        let command = Command { after, changes: vec![change].into() };
-        let cluster = solo.genesis.cluster();
-        let mut signatures: Vec<_> =
-            signers.iter().map(|key| (key.public(), command.sign(&cluster, *key))).collect();
-        signatures.sort();
-        SignedCommand { command, signatures: signatures.into() }
-    };
-    let [other, first] = &all;
-    let two = sign(&solo, admins(2), &[first, other]);
-    order(&mut solo, 1, 1, &two);
-    finish_epoch(&mut solo, 0..6);
-    let one = sign(&solo, admins(1), &[first, other]);
-    order(&mut solo, 1, 2, &one);
-    let weak = sign(&solo, Change::Remove(ReplicaId(5)), &[first]);
-    order(&mut solo, 1, 3, &weak);
-    finish_epoch(&mut solo, 0..6);
-    assert_eq!(solo.replica().epoch().admins.needed, 1);
-    order(&mut solo, 2, 1, &weak);
-    assert!(solo.replica().agreed().next_epoch.key_of(ReplicaId(5)).is_some(), "removed by replay");
-    let strong = sign(&solo, Change::Remove(ReplicaId(5)), &[first]);
-    order(&mut solo, 2, 2, &strong);
-    assert!(solo.replica().agreed().next_epoch.key_of(ReplicaId(5)).is_none(), "one is enough");
 }
 
 #[test]
 fn number_of_cancelled_admission_is_free_and_those_of_first_members_are_not() {
     let mut solo = Solo::of(5, 1);
-    let mut after = Digest::default();
-    let mut learners_after = |number: u64, change: Change| {
-        let command = signed(&solo, after, change);
-        order(&mut solo, 1, number, &command);
-        after = command.command.digest();
+    let mut learners_after = |change: Change| {
+        let _ = administer(&mut solo, change);
         solo.replica().agreed().next_epoch.learners().to_vec()
     };
-    assert_eq!(learners_after(1, Change::Admit(learner(9, 60, Some(4)))).len(), 1);
-    assert_eq!(learners_after(2, Change::Admit(learner(9, 61, None))).len(), 1, "refused");
+    assert_eq!(learners_after(admit(9, 9, Some(4))).len(), 1);
+    assert_eq!(learners_after(admit(9, 61, None)).len(), 1, "refused");
     // Another replica could have the number 4 later, so the new one must not replace it then.
-    assert_eq!(learners_after(3, Change::Remove(ReplicaId(4)))[0].replaces, None);
-    assert_eq!(learners_after(4, Change::Remove(ReplicaId(9))), []);
-    assert_eq!(learners_after(5, Change::Admit(learner(9, 61, None))).len(), 1);
-    assert_eq!(learners_after(6, Change::Admit(learner(4, 62, None))).len(), 1, "refused");
+    assert_eq!(learners_after(Change::Remove(replica(4)))[0].replaces, None);
+    assert_eq!(learners_after(Change::Remove(replica(9))), []);
+    assert_eq!(learners_after(admit(9, 61, None)).len(), 1);
+    assert_eq!(learners_after(admit(4, 62, None)).len(), 1, "refused");
 }
 
 const ME: ClientId = ClientId(0);
@@ -324,44 +273,50 @@ fn client_finds_primary_of_next_epoch() {
     assert_eq!(session.primary(), next.epoch.committee().primary(View(0)));
 }
 
-/// A listed client may send commands with any keys. They must not cost more than other requests.
+/// GV-1: a listed client may send any commands. They must not cost much more than other requests.
 #[test]
-fn request_has_few_signatures_of_administrators() {
+fn request_has_one_command_with_valid_and_distinct_votes() {
     let cluster = Cluster::new(4, 4, parameters());
-    let key = |index: u8| (PublicKey([index; 32]), Signature([0; 64]));
-    let command = Command { after: Digest::default(), changes: List::default() };
-    let with = |signatures: u8| {
-        let signatures = (0..signatures).map(key).collect();
-        SignedCommand { command: command.clone(), signatures }.to_operation()
+    let verdict = |commands: &[Command]| {
+        let operations: Vec<Blob> = commands.iter().map(Command::to_operation).collect();
+        let operations: Vec<&[u8]> = operations.iter().map(|operation| &operation[..]).collect();
+        cluster.verifier.request(cluster.request(1, 1, 0, &operations)).err()
     };
-    for (signatures, verdict) in [(16, Reject::BadSignature), (17, Reject::TooLarge)] {
-        let request = cluster.request(1, 1, 0, &[&with(signatures), &with(16)]);
-        assert_eq!(cluster.verifier.request(request).err(), Some(verdict));
-    }
-}
-
-#[test]
-fn administrator_cannot_sign_a_command_twice() {
-    let cluster = Cluster::new(4, 4, parameters());
-    let mut command = signed(&cluster, Digest::default(), Change::Remove(ReplicaId(3)));
-    command.signatures = vec![command.signatures[0]; 2].into();
-    let request = cluster.request(1, 1, 0, &[&command.to_operation()]);
-    assert_eq!(cluster.verifier.request(request).err(), Some(Reject::Malformed));
+    let changed = |change: fn(&mut quorate_message::SignedProposal)| {
+        let mut command = approved(&cluster, 1, Default::default(), Change::Remove(replica(3)));
+        let Command::Vote(signed) = &mut command else { panic!("{command:?}") };
+        change(signed);
+        verdict(&[command])
+    };
+    assert_eq!(changed(|_| {}), None);
+    assert_eq!(verdict(&[Command::Overview, Command::Overview]), Some(Reject::TooLarge));
+    assert_eq!(changed(|it| it.votes = vec![it.votes[0]; 2].into()), Some(Reject::Malformed));
+    assert_eq!(changed(|it| it.votes.0[0].admin = 1), Some(Reject::Malformed));
+    assert_eq!(changed(|it| it.proposal.id.serial = 2), Some(Reject::BadSignature));
+    assert_eq!(
+        changed(|it| it.votes.0[0].verdict = quorate_message::Verdict::Withdraw),
+        Some(Reject::BadSignature)
+    );
+    assert_eq!(
+        changed(|it| it.proposal.changes = vec![Change::SetNeeded(1); 5].into()),
+        Some(Reject::TooLarge)
+    );
+    let huge =
+        changed(|it| it.proposal.changes.0[0] = Change::Move(replica(3), vec![0; 50_000].into()));
+    assert_eq!(huge, Some(Reject::TooLarge));
 }
 
 /// EP-7: five members have a quorum of four, and four members have one of three.
 #[test]
 fn epoch_proof_has_quorum_of_the_epoch_that_ends() {
     let mut world = World::new(5);
-    change(&mut world, 1, Change::Remove(ReplicaId(4)));
+    change(&mut world, 1, Change::Remove(replica(4)));
     pass(&mut world, 10);
     assert_eq!(world.replica(0).epoch_proofs()[0].certificate.voters().count(), 4);
 }
 
 fn change(world: &mut World, number: u64, change: Change) {
-    let latest = world.running().max_by_key(|replica| replica.executed()).expect("one runs");
-    let after = latest.agreed().next_epoch.last_command();
-    let command = signed(&world.cluster, after, change);
+    let command = approved(&world.cluster, number, world::START_TIME, change);
     let request = world.request(3, number, number - 1, &[&command.to_operation()]);
     world.submit_to_all(&request);
     world.pass(Span::seconds(1));
@@ -369,7 +324,7 @@ fn change(world: &mut World, number: u64, change: Change) {
 
 /// Admits a new replica in the place of a member, and starts it.
 fn replace(world: &mut World, number: u64, old: u16, new: u16) {
-    change(world, number, Change::Admit(learner(new, new, Some(old))));
+    change(world, number, admit(new, new, Some(old)));
     let settings = world.nodes[0].settings;
     let first = world.cluster.in_epoch(&ActiveEpoch::first(Arc::clone(&world.genesis)));
     assert_eq!(world.nodes.len(), usize::from(new));
@@ -478,13 +433,10 @@ fn replica_returns_while_clients_write() {
 #[test]
 fn member_that_left_cannot_return_with_its_key() {
     let mut solo = Solo::of(5, 1);
-    let remove = signed(&solo, Digest::default(), Change::Remove(ReplicaId(4)));
-    order(&mut solo, 1, 1, &remove);
+    administer(&mut solo, Change::Remove(replica(4))).expect("allowed");
     finish_epoch(&mut solo, 0..4);
-    for (number, key, joins) in [(2, 4, 0), (3, 60, 1)] {
-        let after = solo.replica().agreed().next_epoch.last_command();
-        let admit = signed(&solo, after, Change::Admit(learner(5, key, None)));
-        order(&mut solo, 1, number, &admit);
+    for (key, joins) in [(4, 0), (60, 1)] {
+        let _ = administer(&mut solo, admit(5, key, None));
         assert_eq!(solo.replica().agreed().next_epoch.learners().len(), joins);
     }
 }
@@ -533,7 +485,7 @@ fn all_replicas_restart_before_the_epoch_of_a_new_one() {
     world.isolate(ReplicaId(2));
     replace(&mut world, 1, 3, 4);
     pass(&mut world, 5);
-    change(&mut world, 2, Change::Move(ReplicaId(0), Blob::from("host:2")));
+    change(&mut world, 2, Change::Move(replica(0), Blob::from("host:2")));
     for id in [0, 1, 3, 4] {
         world.restart(ReplicaId(id));
         world.pass(Span::seconds(2));

@@ -1,8 +1,6 @@
 //! Receipts of each kind of operation, each with the statement that is true of it.
 
-use crate::support::{
-    Cluster, SIGNERS, client_key, hex, judge_all_changes, key, one_line, proven_text,
-};
+use crate::support::{Cluster, SIGNERS, client_key, judge_all_changes, key, one_line, proven_text};
 use quorate_core::crypto::PublicKey;
 use quorate_core::model::ModelSigner;
 use quorate_core::types::{
@@ -15,14 +13,13 @@ use quorate_kv::{
 };
 use quorate_message as message;
 use quorate_message::{
-    Change, Command, CommandRefusal, CommandResult, Configuration, Overview, ReceiptCertificate,
-    Request, Signed, SignedCommand,
+    Admins, Change, Command, CommandRefusal, CommandResult, Configuration, Overview, Proposal,
+    ProposalId, ReceiptCertificate, Request, Response, Signed, SignedProposal, Verdict,
 };
 use quorate_session::Receipt;
 use quorate_session::statement::{self, Report};
 use quorate_state::{
-    ClientChange, ClientRecord, ExecutionOutcome, KeyRange, Limits, Moment, RequestRef, Rights,
-    State, clients,
+    ClientRecord, ExecutionOutcome, KeyRange, Limits, Moment, RequestRef, Rights, State, clients,
 };
 use std::sync::Arc;
 
@@ -48,7 +45,7 @@ const OPEN: &str =
 impl Store {
     fn new(cluster: Cluster) -> Store {
         let state = State::genesis(Arc::new(KeyValue), Limits::default(), [0, 1].map(ClientId));
-        let command_result = Err(CommandRefusal::Signatures { needed: 2, found: 1 });
+        let command_result = Err(CommandRefusal::Size);
         let mut store = Store { cluster, state, client: ClientId(0), executed: 0, command_result };
         for (key, value) in [("a/1", "paid"), ("a/1", "refunded"), ("a/2", "open")] {
             store.execute(
@@ -76,7 +73,7 @@ impl Store {
             operations: &operations,
         };
         let executed = self.state.execute_with(&at, request, |operation, _| {
-            SignedCommand::from_operation(operation).map(|_| wire::encode(&self.command_result))
+            Command::from_operation(operation).map(|_| wire::encode(&self.command_result))
         });
         let ExecutionOutcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
         let (operation, result) = (kept.operation, Digest::of(&kept.result));
@@ -349,28 +346,29 @@ fn changed_receipt_of_lease_is_invalid_or_true() {
 #[test]
 fn changed_receipt_of_admin_operation_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
-    let change =
-        Change::Client(ClientChange::ReplaceKeys(ClientId(1), key(11), key(12), Span::ZERO));
-    let command = Command { after: Digest::default(), changes: vec![change].into() };
-    let signature = command.sign(&store.cluster.epoch.cluster(), &ModelSigner(key(13)));
-    let command = SignedCommand { command, signatures: vec![(key(13), signature)].into() };
+    let admins = Admins::numbered(vec![key(13)].into(), 1);
+    let id = ProposalId { proposer: admins.names[0].clone(), serial: 7 };
+    let changes = vec![Change::SetNeeded(2)].into();
+    let proposal =
+        Proposal { id, expires: Timestamp(0), admins: admins.clone(), admins_version: 0, changes };
+    let (digest, mut signed) = (proposal.digest(), SignedProposal::new(proposal));
+    signed.vote(Verdict::Approve, &store.cluster.epoch.cluster(), &ModelSigner(key(13)));
+    let command = Command::Vote(signed);
     store.check_bytes(
         &command.to_operation(),
         &format!(
-            "type: admin command after command: {} changes: - type: rotate client keys client: 1
-            signing key: {} tls key: {} overlap: 0s signed by keys: - {}",
-            hex(&[0; 32]),
-            key(11),
-            key(12),
+            r#"type: vote proposal: "admin-0/7" digest: {digest} expires: 1970-01-01T00:00:00.000000Z
+            claimed admins: names: - "admin-0" keys: - {} needed: 1 admins version: 0
+            changes: - "require 2 approvals for each change" approvals: - "admin-0" withdrawals: none"#,
             key(13),
         ),
-        "type: refused reason: too few admin signatures needed: 2 found: 1",
+        r#"type: refused reason: "a cluster must have 4 to 100 replicas""#,
     );
     store.check_bytes(
         &clients::question(ClientId(1)),
         "type: client list from client: 1",
-        r#"type: clients first clients: - client: 1 record: name: "" keys: none rights: keys:
-        - keys: from: "" until excluding: no end read: yes write: yes is manager: no max rate: none
+        r#"type: clients first clients: - client: 1 record: name: "" owner: "nobody" keys: none rights: keys:
+        - keys: from: "" until excluding: no end read: yes write: yes max clients: 0 max rate: none
         max bytes: none is revoked: no"#,
     );
     let size = store.state.reader().statistics();
@@ -383,20 +381,21 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
             size[2].1, size[3].1,
         ),
     );
-    store.command_result = Ok(Overview {
+    store.command_result = Ok(Response::Overview(Box::new(Overview {
         configuration: Configuration::clone(&store.cluster.epoch),
         next: List::default(),
         learners: List::default(),
-        last_command: command.command.digest(),
+        next_parameters: store.cluster.epoch.parameters,
         is_ending: false,
         end: None,
-        clients: vec![ClientId(1)].into(),
-    });
+        time: Timestamp(0),
+        admins,
+        admins_version: 0,
+        next_serials: vec![1].into(),
+    })));
     let file = store.execute(&command.to_operation(), client_key()).to_bytes();
     let genuine = store.verify(&file).expect("a valid receipt");
-    assert!(
-        proven_text(&genuine).contains("result: type: accepted changed clients: 1 last command:")
-    );
+    assert!(proven_text(&genuine).contains("result: type: members overview: configuration:"));
     judge_all_changes(&file, |file| store.verify(file), |report| assert_eq!(*report, genuine));
 }
 
@@ -415,7 +414,7 @@ fn changed_receipt_of_denial_is_invalid_or_true() {
     store.check(delete, text, denied);
 }
 
-/// A manager can give a client a key of its choice (CM-3), and anybody can sign a copy of a request.
+/// An owner can give a client a key of its choice (CM-3), and anybody can sign a copy of a request.
 #[test]
 fn name_is_proven_only_by_the_key_in_the_genesis() {
     for (client, doubt) in [(0, "lists ANOTHER key"), (1, "does not list this client")] {

@@ -234,6 +234,8 @@ pub fn notice(notice: &Notice) -> Option<String> {
         Notice::Diverged { seq, .. } => format!("detects a wrong state at {seq}"),
         Notice::TransferBegan(seq) => format!("fetches the state at {seq}"),
         Notice::TransferDone(seq) => format!("has fetched the state at {seq}"),
+        Notice::Changed(record) => format!("executes change {}", record.applied.number),
+        Notice::MissedChanges(count) => format!("missed {count} changes"),
         Notice::MayVote => "may vote".to_string(),
         Notice::RolledBack => "detects that its disk lost data".to_string(),
         Notice::BeganEpoch(epoch, seq) => format!("begins epoch {epoch} after {seq}"),

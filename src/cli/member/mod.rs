@@ -1,24 +1,22 @@
 //! `quorate member`: the replicas of a running cluster.
 
-mod signing;
-
-use super::Failure;
 use super::access::{CommonArgs, print};
+use super::proposal::exchange::{self, PublicFile};
+use super::proposal::{Context, Proposing, overview};
+use super::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_client::{Client, Error};
 use quorate_config as config;
-use quorate_config::keys;
-use quorate_core::crypto::PublicKey;
+use quorate_config::{ClusterFile, keys};
+use quorate_core::crypto::{Ed25519, PublicKey, Scheme};
 use quorate_core::name::Name;
-use quorate_core::types::{ReplicaId, Span};
-use quorate_core::wire::{Blob, List};
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::wire::Blob;
+use quorate_message::proposal::MAX_CHANGES;
 use quorate_message::{
-    Admins, Change, Command as Signable, Contact, Learner, Overview, Parameters, SignedCommand,
+    AdminRequest, Admins, Change, CommandRefusal, Contact, Overview, ReplicaRef,
 };
 use serde_json::json;
-pub(super) use signing::Signatures;
-use signing::Signing;
 use std::path::PathBuf;
 
 /// List, add, replace or remove the members of a running cluster
@@ -44,14 +42,10 @@ pub enum Command {
     Move(Move),
     /// Change cluster parameters
     Set(SetParameters),
-    /// Replace the list of admin keys
+    /// Add or remove administrators, or replace your admin key
     Admins(SetAdmins),
     /// Generate an admin key
     Key(NewKey),
-    /// Co-sign and submit a change that another administrator has saved
-    Sign(signing::Sign),
-    /// Show or co-sign a saved change on a machine that cannot reach the cluster
-    SignOffline(signing::SignOffline),
 }
 
 /// List the members and any pending change
@@ -105,7 +99,7 @@ pub struct Add {
     #[command(flatten)]
     replica: NewReplica,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
 /// Replace a member with a new replica
@@ -121,7 +115,7 @@ pub struct Replace {
     #[command(flatten)]
     replica: NewReplica,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
 /// Remove a member, or a replica that has not joined yet
@@ -130,7 +124,7 @@ pub struct Remove {
     /// ID of the replica
     id: u16,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
 /// Change the address of a member
@@ -144,7 +138,7 @@ pub struct Move {
     #[arg(long)]
     address: String,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
 /// Change cluster parameters
@@ -157,20 +151,23 @@ pub struct SetParameters {
     #[arg(required = true, value_name = "NAME=VALUE")]
     changes: Vec<String>,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
-/// Replace the list of admin keys
+/// Add or remove administrators, replace your admin key, or change how many must approve
 #[derive(Args)]
 pub struct SetAdmins {
-    /// Names and public keys of all administrators, effective from the next epoch
-    #[arg(required = true, value_name = "NAME=KEY", value_parser = parse_admin)]
-    admins: Vec<(Name, PublicKey)>,
-    /// Number of admin signatures that a change requires
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    needed: u16,
+    /// File from 'quorate member key --name': a new administrator, or the proposer's next key
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["remove", "needed"])]
+    set: Vec<PathBuf>,
+    /// Remove this administrator, and revoke all its clients
+    #[arg(long, value_name = "NAME")]
+    remove: Vec<Name>,
+    /// Number of approvals that a change requires [default: a quorum, if the number of administrators changes]
+    #[arg(long, value_name = "N")]
+    needed: Option<u16>,
     #[command(flatten)]
-    signing: Signing,
+    proposing: Proposing,
 }
 
 /// Generate an admin key, and print its public key
@@ -178,6 +175,9 @@ pub struct SetAdmins {
 pub struct NewKey {
     /// File to write the private key to; must not exist
     file: PathBuf,
+    /// Also write NAME.admin, a public request for 'quorate member admins --set'
+    #[arg(long)]
+    name: Option<Name>,
 }
 
 impl Command {
@@ -185,62 +185,93 @@ impl Command {
         match self {
             Command::List(command) => command.run(),
             Command::New(command) => command.run(),
-            Command::Add(Add { id, replica, signing }) => {
-                signing.submit(|_, _| Ok(replica.admission(*id, None)))
+            Command::Add(Add { id, replica, proposing }) => {
+                proposing.run(|_| Ok(vec![replica.admission(*id, None)]))
             }
-            Command::Replace(Replace { id, by, replica, signing }) => {
-                signing.submit(|_, _| Ok(replica.admission(*by, Some(ReplicaId(*id)))))
+            Command::Replace(Replace { id, by, replica, proposing }) => proposing.run(|context| {
+                Ok(vec![replica.admission(*by, Some(find(context.overview, *id)?))])
+            }),
+            Command::Remove(Remove { id, proposing }) => {
+                proposing.run(|context| Ok(vec![Change::Remove(find(context.overview, *id)?)]))
             }
-            Command::Remove(Remove { id, signing }) => {
-                signing.submit(|_, _| Ok(Change::Remove(ReplicaId(*id))))
-            }
-            Command::Move(Move { id, address, signing }) => {
-                let address = Blob::from(address.as_str());
-                signing.submit(|_, _| Ok(Change::Move(ReplicaId(*id), address.clone())))
-            }
+            Command::Move(Move { id, address, proposing }) => proposing.run(|context| {
+                Ok(vec![Change::Move(find(context.overview, *id)?, address.as_str().into())])
+            }),
             Command::Set(command) => command.run(),
             Command::Admins(command) => command.run(),
             Command::Key(command) => command.run(),
-            Command::Sign(command) => command.run(),
-            Command::SignOffline(command) => command.run(),
         }
     }
 }
 
+/// The members of the next epoch, and the replicas that may join.
+pub(super) fn planned(overview: &Overview) -> impl Iterator<Item = ReplicaRef> {
+    let members = overview.next.iter().map(|next| (next.member.contact(), &next.member.name));
+    let all =
+        members.chain(overview.learners.iter().map(|learner| (learner.contact(), &learner.name)));
+    all.map(|(Contact { id, identity, .. }, name)| ReplicaRef { id, name: name.clone(), identity })
+}
+
+fn find(overview: &Overview, id: u16) -> Result<ReplicaRef, Failure> {
+    let found = planned(overview).find(|replica| replica.id.0 == id);
+    found.ok_or_else(|| Failure::refused(CommandRefusal::NotAMember(ReplicaId(id))))
+}
+
+/// The address of a replica. The state has none for a first replica that has not moved.
+pub(super) fn address_of(contact: &Contact<'_>, file: &ClusterFile) -> String {
+    match file.replicas.get(usize::from(contact.id.0)) {
+        Some(first) if contact.address.is_empty() => first.address.clone(),
+        _ => contact.address.escape_ascii().to_string(),
+    }
+}
+
+/// Sets the number of approvals for `count` administrators, if it has to change. The default is a quorum.
+pub(super) fn set_needed(admins: &Admins, count: usize, needed: Option<u16>) -> Option<Change> {
+    let quorum =
+        u16::try_from(count).ok().and_then(Committee::new).map_or(count / 2 + 1, Committee::quorum);
+    let default = u16::try_from(quorum).ok().filter(|_| count != admins.names.len());
+    needed.or(default).filter(|needed| *needed != admins.needed).map(Change::SetNeeded)
+}
+
 impl SetParameters {
     fn run(&self) -> Result<(), Failure> {
-        self.signing.submit(|overview, file| {
-            require_no_change(overview)?;
-            let configuration = &overview.configuration;
-            let parameters = file.changed_parameters(&configuration.parameters, &self.changes);
-            let parameters = parameters.map_err(Failure::usage)?;
-            if parameters == configuration.parameters {
+        self.proposing.run(|Context { overview, file, .. }| {
+            let from = overview.next_parameters;
+            let to = file.changed_parameters(&from, &self.changes).map_err(Failure::usage)?;
+            if to == from {
                 return Err(Failure::usage("the cluster already has these parameters"));
             }
-            require_safe_times(&configuration.parameters, &parameters)?;
-            if let Some(committee) = configuration.committee() {
-                parameters.check_for(committee).map_err(Failure::usage)?;
+            if let Some(committee) = overview.configuration.committee() {
+                to.check_for(committee).map_err(Failure::usage)?;
             }
-            Ok(Change::SetParameters(parameters))
+            Ok(vec![Change::SetParameters { from, to }])
         })
     }
 }
 
 impl SetAdmins {
     fn run(&self) -> Result<(), Failure> {
-        self.signing.submit(|overview, _| {
-            require_no_change(overview)?;
-            let names = self.admins.iter().map(|(name, _)| name.clone()).collect();
-            let keys = self.admins.iter().map(|(_, key)| *key).collect();
-            Ok(Change::SetAdmins(Admins { keys, names, needed: self.needed }))
+        self.proposing.run(|Context { overview: Overview { admins, .. }, .. }| {
+            let mut changes: Vec<Change> = self.remove.iter().cloned().map(Change::RemoveAdmin).collect();
+            let mut count = admins.names.len().saturating_sub(changes.len());
+            for path in &self.set {
+                let request = AdminRequest::load(path)?;
+                if !Ed25519.verify_all(&request.checks()) {
+                    return Err(exchange::forged(path));
+                }
+                count += usize::from(!admins.names.contains(&request.name));
+                changes.push(Change::SetAdmin(request));
+            }
+            changes.extend(set_needed(admins, count, self.needed));
+            match changes.len() {
+                0 => Err(Failure::usage("the cluster already needs this many approvals")),
+                1..=MAX_CHANGES => Ok(changes),
+                _ => Err(Failure::usage(format!(
+                    "a proposal has at most {MAX_CHANGES} changes, that of --needed included: make several"
+                ))),
+            }
         })
     }
-}
-
-fn parse_admin(text: &str) -> Result<(Name, PublicKey), Box<dyn std::error::Error + Send + Sync>> {
-    let (name, key) =
-        text.split_once('=').ok_or("write NAME=KEY, as 'quorate member list' does")?;
-    Ok((name.parse()?, key.parse()?))
 }
 
 impl NewKey {
@@ -251,43 +282,25 @@ impl NewKey {
         }
         keys::require_private_parent(&self.file)?;
         let key = keys::generate().map_err(Failure::local)?;
+        let request = self.name.as_ref().map(|name| (PathBuf::from(format!("{name}.admin")), name));
+        request.iter().try_for_each(|(path, _)| files::require_new(path))?;
         keys::store(&self.file, &key)?;
+        if let Some((path, name)) = request {
+            files::write_new(&path, AdminRequest::new(name.clone(), &key).to_text().as_bytes())?;
+            note!(
+                "Wrote {}. Each approver should compare this public key with you:",
+                path.display()
+            );
+        }
         print(format!("{}\n", key.public()).as_bytes())
     }
 }
 
-/// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
-fn require_safe_times(present: &Parameters, next: &Parameters) -> Result<(), Failure> {
-    let (tolerance, spacing) = (next.time_tolerance, next.recovery_spacing);
-    let is_safe = (Span::seconds(1)..=Span::seconds(60)).contains(&tolerance);
-    if tolerance != present.time_tolerance && !is_safe {
-        // No command could undo it: backups would accept no batch.
-        let message = "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch";
-        return Err(Failure::usage(message));
-    }
-    let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
-    if spacing != present.recovery_spacing && !is_safe {
-        return Err(Failure::usage(
-            "recovery_spacing must be from 1m to 1d: with a lower value, one faulty replica could force constant epoch changes",
-        ));
-    }
-    Ok(())
-}
-
-/// Refuses a change that would undo the one in progress.
-fn require_no_change(overview: &Overview) -> Result<(), Failure> {
-    if overview.is_ending {
-        let message = "another change is in progress: wait until 'quorate member list' shows none";
-        return Err(Failure::refused(message));
-    }
-    Ok(())
-}
-
 impl NewReplica {
-    fn admission(&self, id: u16, replaces: Option<ReplicaId>) -> Change {
-        let (identity, address) = (self.tls_key, Blob::from(self.address.as_str()));
+    fn admission(&self, id: u16, replaces: Option<ReplicaRef>) -> Change {
         let name = self.name.clone().unwrap_or_else(|| Name::numbered("replica", id));
-        Change::Admit(Learner { id: ReplicaId(id), name, identity, address, replaces })
+        let replica = ReplicaRef { id: ReplicaId(id), name, identity: self.tls_key };
+        Change::Admit { replica, address: self.address.as_str().into(), replaces }
     }
 }
 
@@ -315,25 +328,9 @@ impl ShowMembers {
     fn run(&self) -> Result<(), Failure> {
         let overview = ask(&self.common)?;
         let file = self.common.config()?.cluster;
-        let parameters = file.table_of(&overview.configuration.parameters);
-        let json = overview_json(&overview, &parameters);
-        self.common.output().print(&overview_text(&overview), &json)
+        let json = overview_json(&overview, &file);
+        self.common.output().print(&overview_text(&overview, &file), &json)
     }
-}
-
-/// Queries the current members. This needs no admin key.
-pub(super) async fn overview(client: &Client) -> Result<Overview, Failure> {
-    let command = Signable { after: Default::default(), changes: List::default() };
-    let question = SignedCommand { command, signatures: List::default() };
-    let unanswered = |error| match error {
-        Error::Unknown { .. } => {
-            let message = "no quorum: too few replicas responded; run 'quorate status' to see which are missing";
-            Failure::no_quorum(message)
-        }
-        error => error.into(),
-    };
-    let result = client.command(&question).await.map_err(unanswered)?;
-    result.map_err(Failure::refused)
 }
 
 fn state_of(overview: &Overview) -> String {
@@ -348,14 +345,11 @@ fn state_of(overview: &Overview) -> String {
     format!("a change waits about two minutes for {}", missing.join(", "))
 }
 
-fn overview_text(overview: &Overview) -> String {
+fn overview_text(overview: &Overview, file: &ClusterFile) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(["REPLICA", "NAME", "STATE", "ADDRESS", "TLS KEY"]);
     let mut add = |contact: Contact<'_>, name: &Name, state: &str| {
-        let address = match String::from_utf8_lossy(contact.address) {
-            address if address.is_empty() => "as in cluster.toml".to_string(),
-            address => address.into_owned(),
-        };
+        let address = address_of(&contact, file);
         let key = contact.identity.to_string();
         table.add_row([contact.id.to_string(), name.to_string(), state.into(), address, key]);
     };
@@ -371,23 +365,24 @@ fn overview_text(overview: &Overview) -> String {
         let state = learner.replaces.map_or_else(|| "may join".into(), replaced);
         add(learner.contact(), &learner.name, &state);
     }
-    let needed = present.admins.needed;
+    let needed = overview.admins.needed;
     let keys: String =
-        present.admins.iter().map(|(name, key)| format!("\n  {name}={key}")).collect();
+        overview.admins.iter().map(|(name, key)| format!("\n  {name}={key}")).collect();
     format!(
-        "epoch {}: {}\n\n{table}\n\nadministrators, of which {needed} must sign a change:{keys}\n",
+        "epoch {}: {}\n\n{table}\n\nadministrators, of which {needed} must approve a change:{keys}\n",
         present.epoch,
         state_of(overview)
     )
 }
 
-fn overview_json(overview: &Overview, parameters: &toml::Table) -> serde_json::Value {
+fn overview_json(overview: &Overview, file: &ClusterFile) -> serde_json::Value {
+    let parameters = file.table_of(&overview.configuration.parameters);
     let text = |bytes: &Blob| String::from_utf8_lossy(bytes).into_owned();
     let members = overview.configuration.members.iter().map(|member| {
         json!({
             "id": member.id.0,
             "name": member.name.as_str(),
-            "address": text(&member.address),
+            "address": address_of(&member.contact(), file),
             "tls_key": member.identity.to_string(),
         })
     });
@@ -400,7 +395,7 @@ fn overview_json(overview: &Overview, parameters: &toml::Table) -> serde_json::V
             "replaces": learner.replaces.map(|id| id.0),
         })
     });
-    let admins = &overview.configuration.admins;
+    let admins = &overview.admins;
     let next = overview
         .next
         .iter()

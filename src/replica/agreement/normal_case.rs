@@ -406,6 +406,9 @@ impl Replica {
         }
         self.reads.wake_watches(&executed.changed_keys);
         self.send_replies(executed.answers);
+        for record in executed.changes {
+            self.out.notice(Notice::Changed(Box::new(record)));
+        }
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);
         }

@@ -1,23 +1,20 @@
-//! The agreed plan for the next epoch (EP-3 to EP-7, EP-10 to EP-12, EP-16 to EP-18).
+//! The agreed plan for the next epoch (EP-3 to EP-7, EP-10 to EP-12, EP-16, EP-17).
 //! It is part of the replicated state.
 //!
 //! Each member announces its next voting key in advance. An epoch ends when a replica has lost its
-//! disk, when a new one joins, or when administrators change anything else. The end is the first
+//! disk, when a new one joins, or when administrators change members or parameters. The end is the first
 //! checkpoint that is at least a window above the batch after which all members have announced their
 //! keys.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{
-    ClientId, Committee, Digest, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp,
-};
+use quorate_core::name::Name;
+use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_message::command::MAX_ADDRESS_BYTES;
 use quorate_message::{
-    Admins, Change, CommandRefusal, CommandResult, Configuration, Learner, Member, NextKey,
-    NextMember, Overview, Parameters, SignedCommand,
+    CommandRefusal, Configuration, Learner, Member, NextKey, NextMember, Parameters, ReplicaRef,
 };
-use quorate_state::{ClientChange, ClientRefusal, Clients};
 
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -95,9 +92,6 @@ pub struct NextEpoch {
     /// messages would tell them that they have left.
     former_identities: List<PublicKey>,
     parameters: Parameters,
-    admins: Admins,
-    /// The digest of the last executed command.
-    last_command: Digest,
     /// The time of the first change that ends the current epoch.
     ends_since: Option<Timestamp>,
     /// The last number of the current epoch, once it is known.
@@ -115,8 +109,6 @@ impl NextEpoch {
             left: List::default(),
             former_identities: List::default(),
             parameters: first.parameters,
-            admins: first.admins.clone(),
-            last_command: Digest::default(),
             ends_since: None,
             end: None,
         }
@@ -138,9 +130,14 @@ impl NextEpoch {
         missing.map(|planned| planned.member.id)
     }
 
-    /// The digest of the last executed command of administrators.
-    pub fn last_command(&self) -> Digest {
-        self.last_command
+    /// The members of the next epoch.
+    pub(crate) fn members(&self) -> List<NextMember> {
+        self.members.iter().map(Planned::summary).collect()
+    }
+
+    /// The parameters of the next epoch.
+    pub(crate) fn parameters(&self) -> Parameters {
+        self.parameters
     }
 
     /// The new members, and others with a new disk.
@@ -239,123 +236,95 @@ impl NextEpoch {
         Some(draft)
     }
 
-    // Commands.
+    // Changes that administrators have approved. They are made on a copy, which `adopt` checks.
 
-    /// Executes a command of a client. One that is refused changes nothing.
-    ///
-    /// Managers may change clients without the signatures of administrators. A command with signatures
-    /// always needs enough of them: else it would not be used up, and others could repeat it.
-    pub(crate) fn execute(
+    /// Replaces the plan by a changed copy, if that may follow the current epoch (EP-10).
+    pub(crate) fn adopt(
         &mut self,
-        signed: &SignedCommand,
+        mut draft: NextEpoch,
         current: &Configuration,
-        clients: &mut Clients<'_>,
-        from: ClientId,
         time: Timestamp,
-    ) -> CommandResult {
-        let command = &signed.command;
-        let is_manager = clients.get(from).is_some_and(|client| client.rights.is_manager);
-        let is_about_clients = |change: &Change| matches!(change, Change::Client(_));
-        if !command.changes.is_empty() {
-            // It could not learn the result. This does not use the command up: the client may have copied
-            // it from that of another one.
-            if command.changes.contains(&Change::Client(ClientChange::Revoke(from))) {
-                return Err(ClientRefusal::Own.into());
-            }
-            let by_admins = !is_manager || !signed.signatures.is_empty();
-            if by_admins || !command.changes.iter().all(is_about_clients) {
-                self.require_admins(signed, current)?;
-                if command.after != self.last_command {
-                    return Err(CommandRefusal::Outdated);
-                }
-                // A refused command is used up, too. Otherwise, any client could repeat it later.
-                self.last_command = command.digest();
-            }
-            let (mut draft, mut changed) = (self.clone(), clients.clone());
-            for change in &*command.changes {
-                match change {
-                    Change::Client(change) => changed.apply(change, by_admins)?,
-                    change => draft.apply(change, current)?,
-                }
-            }
-            draft.check(current)?;
-            if !draft.has_same_rules(self) {
-                draft.ends_since.get_or_insert(time);
-            }
-            (*self, *clients) = (draft, changed);
+    ) -> Result<(), CommandRefusal> {
+        if draft == *self {
+            return Ok(());
         }
-        Ok(self.overview(current, clients))
+        draft.check(current)?;
+        if !draft.has_same_rules(self) {
+            draft.ends_since.get_or_insert(time);
+        }
+        *self = draft;
+        Ok(())
     }
 
-    /// The verifier has checked the signatures. This counts the administrators among the signers.
-    fn require_admins(
-        &self,
-        signed: &SignedCommand,
+    /// Requires that the plan has this replica, with this name and key (GV-2).
+    fn require_known(&self, replica: &ReplicaRef) -> Result<ReplicaId, CommandRefusal> {
+        let member = self.planned(replica.id).map(|it| (&it.member.name, it.member.identity));
+        let learner = self.learner(replica.id).map(|it| (&it.name, it.identity));
+        match member.or(learner) {
+            None => Err(CommandRefusal::NotAMember(replica.id)),
+            Some(known) if known == (&replica.name, replica.identity) => Ok(replica.id),
+            Some(_) => Err(CommandRefusal::Stale),
+        }
+    }
+
+    pub(crate) fn remove(
+        &mut self,
+        replica: &ReplicaRef,
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
-        let is_admin =
-            |key: &PublicKey| current.admins.keys.contains(key) && self.admins.keys.contains(key);
-        let needed = current.admins.needed.max(self.admins.needed);
-        let count = |is_counted: &dyn Fn(&PublicKey) -> bool| {
-            let found = signed.signatures.iter().filter(|(key, _)| is_counted(key)).count();
-            u16::try_from(found).unwrap_or(u16::MAX)
-        };
-        let found = count(&is_admin);
-        if needed == 0 || found < needed {
-            return Err(CommandRefusal::Signatures { needed, found });
+        let replica = self.require_known(replica)?;
+        // Its admission may have replaced another member. The cluster would become smaller unnoticed.
+        if self.planned(replica).is_some() && current.member(replica).is_none() {
+            return Err(CommandRefusal::Joining(replica));
         }
-        // Otherwise, a wrong key in the new list could lock out all administrators.
-        for change in &*signed.command.changes {
-            let Change::SetAdmins(Admins { keys, needed, .. }) = change else { continue };
-            let (needed, found) = (*needed, count(&|key| keys.contains(key)));
-            if found < needed {
-                return Err(CommandRefusal::NewAdmins { needed, found });
-            }
+        self.members.0.retain(|planned| planned.member.id != replica);
+        self.learners.0.retain(|learner| learner.id != replica);
+        // Later, another replica may have this number.
+        if let Some(new) = self.learners.0.iter_mut().find(|new| new.replaces == Some(replica)) {
+            new.replaces = None;
         }
         Ok(())
     }
 
-    fn apply(&mut self, change: &Change, current: &Configuration) -> Result<(), CommandRefusal> {
-        match change {
-            Change::Admit(learner) => self.admit(learner, current),
-            Change::Remove(replica) => {
-                // Its admission may have replaced another member. The cluster would become smaller unnoticed.
-                if self.planned(*replica).is_some() && current.member(*replica).is_none() {
-                    return Err(CommandRefusal::Joining(*replica));
-                }
-                let before = self.members.len() + self.learners.len();
-                self.members.0.retain(|planned| planned.member.id != *replica);
-                self.learners.0.retain(|learner| learner.id != *replica);
-                // Later, another replica may have this number.
-                let mut replacing = self.learners.0.iter_mut();
-                if let Some(new) = replacing.find(|new| new.replaces == Some(*replica)) {
-                    new.replaces = None;
-                }
-                let is_known = self.members.len() + self.learners.len() < before;
-                if is_known { Ok(()) } else { Err(CommandRefusal::NotAMember(*replica)) }
-            }
-            Change::Move(replica, address) => {
-                require_address(address)?;
-                let members = &mut self.members.0;
-                let planned = members.iter_mut().find(|planned| planned.member.id == *replica);
-                let planned = planned.ok_or(CommandRefusal::NotAMember(*replica))?;
-                planned.member.address = address.clone();
-                Ok(())
-            }
-            Change::SetParameters(parameters) => {
-                self.parameters = *parameters;
-                Ok(())
-            }
-            Change::SetAdmins(admins) if admins.are_valid() => {
-                self.admins = admins.clone();
-                Ok(())
-            }
-            Change::SetAdmins(_) => Err(CommandRefusal::Admins),
-            Change::Client(_) => unreachable!("the caller changes the clients"),
-        }
+    /// Keeps a party that leaves from returning with a replica that was admitted earlier.
+    pub(crate) fn cancel_admission(&mut self, name: &Name) {
+        self.learners.0.retain(|learner| learner.name != *name);
     }
 
-    fn admit(&mut self, learner: &Learner, current: &Configuration) -> Result<(), CommandRefusal> {
+    pub(crate) fn move_member(
+        &mut self,
+        replica: &ReplicaRef,
+        address: &Blob,
+    ) -> Result<(), CommandRefusal> {
+        require_address(address)?;
+        let replica = self.require_known(replica)?;
+        let planned = self.members.0.iter_mut().find(|planned| planned.member.id == replica);
+        planned.ok_or(CommandRefusal::NotAMember(replica))?.member.address = address.clone();
+        Ok(())
+    }
+
+    pub(crate) fn set_parameters(
+        &mut self,
+        from: &Parameters,
+        to: &Parameters,
+    ) -> Result<(), CommandRefusal> {
+        if *from != self.parameters {
+            return Err(CommandRefusal::Stale);
+        }
+        self.parameters = *to;
+        Ok(())
+    }
+
+    pub(crate) fn admit(
+        &mut self,
+        replica: &ReplicaRef,
+        address: &Blob,
+        replaces: Option<&ReplicaRef>,
+        current: &Configuration,
+    ) -> Result<(), CommandRefusal> {
+        let replaces = replaces.map(|replaced| self.require_known(replaced)).transpose()?;
+        let ReplicaRef { id, name, identity } = replica.clone();
+        let learner = Learner { id, name, identity, address: address.clone(), replaces };
         require_address(&learner.address)?;
         let members = self.members.iter().map(|planned| &planned.member);
         let members = members.chain(&*current.members);
@@ -390,7 +359,7 @@ impl NextEpoch {
         if self.learners.len() >= self.members.len() {
             return Err(CommandRefusal::TooManyChanges(0));
         }
-        self.learners.0.push(learner.clone());
+        self.learners.0.push(learner);
         let committee = self.largest_committee().ok_or(CommandRefusal::Size)?;
         self.parameters.check_for(committee).map_err(|_| CommandRefusal::Parameters)
     }
@@ -404,9 +373,7 @@ impl NextEpoch {
 
     /// Whether the plans differ at most in the replicas that may join.
     fn has_same_rules(&self, other: &NextEpoch) -> bool {
-        self.members == other.members
-            && self.parameters == other.parameters
-            && self.admins == other.admins
+        self.members == other.members && self.parameters == other.parameters
     }
 
     /// The members of the next epoch, if their number is allowed.
@@ -436,18 +403,6 @@ impl NextEpoch {
         if is_allowed { Ok(()) } else { Err(CommandRefusal::Parameters) }
     }
 
-    fn overview(&self, current: &Configuration, clients: &Clients<'_>) -> Overview {
-        Overview {
-            configuration: current.clone(),
-            next: self.members.iter().map(Planned::summary).collect(),
-            learners: self.learners.clone(),
-            last_command: self.last_command,
-            is_ending: self.is_ending(),
-            end: self.end,
-            clients: clients.changed().collect(),
-        }
-    }
-
     // The end of the epoch.
 
     /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
@@ -472,8 +427,6 @@ impl NextEpoch {
         self.end.take_if(|end| *end == at)?;
         self.ends_since = None;
         let epoch = current.epoch.next();
-        // A command without enough signatures for this epoch must not become valid in the next one.
-        self.last_command = Digest::of_parts(&[&self.last_command.0, &epoch.0.to_be_bytes()]);
         let primary = self.first_primary(epoch, current);
         let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
         let (ids, identities): (Vec<_>, Vec<_>) =
@@ -490,7 +443,6 @@ impl NextEpoch {
             primary,
             members: self.members.iter().map(|planned| planned.member.clone()).collect(),
             parameters: self.parameters,
-            admins: self.admins.clone(),
         })
     }
 

@@ -5,6 +5,7 @@
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
 use crate::epoch::next_epoch::NextEpoch;
+use crate::governance::{Governance, entries};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
@@ -14,12 +15,12 @@ use quorate_core::wire::{self, Blob};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::{
-    Batch, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome, Request, SignedCommand,
-    TimerReport, VerifiedGenesis,
+    Batch, ChangeRecord, Command, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome,
+    Request, TimerReport, VerifiedGenesis,
 };
 use quorate_state::{
-    ClientKeys, ClientRecord, Clients, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
-    RequestRef, State, Tree,
+    ClientKeys, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, Owner, RawService,
+    Registry, RequestRef, State, Tree,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub struct Agreed {
     pub chain: Digest,
     /// The plan for the next epoch.
     pub next_epoch: NextEpoch,
+    /// The number of executed changes (GV-7).
+    pub changes: u64,
 }
 
 /// The outcome of an operation, for its client.
@@ -68,6 +71,8 @@ pub struct Executed {
     pub items: Vec<ExecutedItem>,
     /// Whether the batch may have changed the plan for the next epoch.
     pub planned: bool,
+    /// The changes that commands made.
+    pub changes: Vec<ChangeRecord>,
     /// The clients of which sessions or numbers have expired (CL-15).
     pub expired: BTreeSet<ClientId>,
     /// Whether the batch changed clients.
@@ -106,11 +111,13 @@ impl Executor {
         for (client, record) in first_clients(genesis) {
             state.set_client(client, record, Seq::GENESIS);
         }
+        entries::begin(&mut state, &genesis.admins);
         let agreed = Agreed {
             seq: Seq::GENESIS,
             time: Timestamp::default(),
             chain: genesis.cluster().0,
             next_epoch: NextEpoch::new(&configuration),
+            changes: 0,
         };
         let mut executor = Executor { service, state, agreed, configuration };
         executor.store_configuration();
@@ -181,7 +188,6 @@ impl Executor {
             agreed.time = agreed.time.max(batch.time());
         }
         let mut executed = Executed::default();
-        let last_command = self.agreed.next_epoch.last_command();
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
         for item in batch.into_iter().flat_map(Batch::items) {
@@ -215,7 +221,7 @@ impl Executor {
         executed.changed_timers = self.state.last_timer_change() != last_timer_change;
         executed.changed_clients = self.state.last_client_change() != last_client_change;
         let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
-        executed.planned |= next_epoch.last_command() != last_command;
+        executed.planned |= !executed.changes.is_empty();
         next_epoch.update_end(*seq, *time, &self.configuration);
         if self.configuration.is_checkpoint(self.agreed.seq) {
             self.seal(&mut executed);
@@ -286,13 +292,13 @@ impl Executor {
             acknowledged: request.acknowledged,
             operations: &request.operations,
         };
-        let Agreed { next_epoch, time, .. } = &mut self.agreed;
-        let execute_command = |operation: &[u8], clients: &mut Clients<'_>| {
-            let command = SignedCommand::from_operation(operation)?;
+        let Agreed { next_epoch: plan, changes: count, .. } = &mut self.agreed;
+        let (current, log) = (&self.configuration, &mut executed.changes);
+        let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
+            let command = Command::from_operation(operation)?;
             let command = command.expect("the signatures were verified, so it can be decoded");
-            let (configuration, client) = (&self.configuration, request.client);
-            let result = next_epoch.execute(&command, configuration, clients, client, *time);
-            Some(wire::encode(&result))
+            let mut governance = Governance { registry, plan, current, count, log };
+            Some(wire::encode(&governance.execute(command, request.client, request.key)))
         };
         for result in self.state.execute_with(&moment, reference, execute_command) {
             let (seq, operation, outcome) = match result.outcome {
@@ -336,7 +342,9 @@ fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, C
         |((id, (signing, tls)), profile)| {
             let keys = ClientKeys { signing: *signing, tls: *tls, until: None };
             let (name, rights) = (Blob::from(profile.name.as_str()), profile.rights.clone());
-            (id, ClientRecord { name, keys: vec![keys].into(), rights, is_revoked: false })
+            let owner = profile.owner.clone().filter(|owner| genesis.admins.names.contains(owner));
+            let owner = owner.map_or(Owner::Nobody, Owner::Party);
+            (id, ClientRecord { name, owner, keys: vec![keys].into(), rights, is_revoked: false })
         },
     )
 }

@@ -303,6 +303,7 @@ impl Replica {
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
         self.out.save(seq, digest, tree);
         self.out.notice(Notice::TransferDone(seq));
+        self.report_skipped_changes(previous.agreed().changes);
         self.reads.wake_all_watches();
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
         self.mempool.on_state_fetched(observe!(self));
@@ -310,6 +311,18 @@ impl Replica {
         self.update_empty_batch_timer();
         self.execute_decided();
         self.propose();
+    }
+
+    /// Reports the changes after the one with this number, which a state transfer has skipped (GV-7).
+    fn report_skipped_changes(&mut self, last: u64) {
+        let kept = crate::governance::entries::changes_after(self.executor.state(), last);
+        let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);
+        for record in kept {
+            self.out.notice(Notice::Changed(Box::new(record)));
+        }
+        if missed > 0 {
+            self.out.notice(Notice::MissedChanges(missed));
+        }
     }
 
     /// Sends a part of a checkpoint's state, or only its changes since an older checkpoint.

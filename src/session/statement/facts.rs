@@ -32,7 +32,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         voters,
         voter_names,
     } = receipt;
-    let author = "Managers and administrators can replace a client's keys and act as that\n\
+    let author = "The owner of a client can replace its keys, and then act as that\n\
         client. Attribute the operation only to whoever you know to hold the\n\
         signing key.";
     let (key, name, doubt) = match key {

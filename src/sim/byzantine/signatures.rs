@@ -4,14 +4,14 @@
 //! not compile until it is listed here.
 
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{PublicKey, Signature};
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    Batch, Body, Checkpoint, CheckpointCertificate, Command, Commit, CommitCertificate,
+    AdminVote, Batch, Body, Checkpoint, CheckpointCertificate, Command, Commit, CommitCertificate,
     Confirmation, Endorsement, EpochProof, Evidence, Item, NewView, NextKey, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Receipt, Request, Signed, SignedCommand, SignedVote,
-    StartAnswer, TimerReport, ToClient, ViewChange,
+    PrePrepare, Prepare, PreparedCertificate, Proposal, Receipt, Request, Signed, SignedProposal,
+    SignedVote, StartAnswer, TimerReport, ToClient, ViewChange,
 };
 
 /// Sees the signatures of a message, inner ones first. Each method returns whether it changed any.
@@ -20,8 +20,8 @@ pub(crate) trait Visitor {
     /// changed a part of the body.
     fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, is_stale: bool) -> bool;
 
-    /// Visits an administrator's signature.
-    fn admin(&mut self, command: &Command, signature: &mut (PublicKey, Signature)) -> bool;
+    /// Visits an administrator's vote.
+    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool;
 }
 
 /// A message, or a part of one.
@@ -133,12 +133,13 @@ impl Visit for Request {
         let Request { operations, client: _, key: _, session: _, first: _, acknowledged: _ } = self;
         let mut is_changed = false;
         for operation in &mut operations.0 {
-            let Some(Ok(mut signed)) = SignedCommand::from_operation(operation) else { continue };
-            let SignedCommand { command, signatures } = &mut signed;
-            signatures.0.iter_mut().for_each(|one| is_changed |= visitor.admin(command, one));
+            let Some(Ok(Command::Vote(mut signed))) = Command::from_operation(operation) else {
+                continue;
+            };
+            let SignedProposal { proposal, votes } = &mut signed;
+            votes.0.iter_mut().for_each(|vote| is_changed |= visitor.admin(proposal, vote));
             if is_changed {
-                signatures.0.sort();
-                *operation = signed.to_operation();
+                *operation = Command::Vote(signed).to_operation();
             }
         }
         is_changed

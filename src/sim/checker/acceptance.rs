@@ -140,7 +140,7 @@ impl Checker {
 
     /// Until when an epoch is confirmed to a client. Without administrators, members never change.
     fn confirmed_until(&self, client: ClientProcess, epoch: Epoch) -> Option<Instant> {
-        if self.configuration(Epoch::FIRST).admins.keys.is_empty() {
+        if !self.replay.has_admins() {
             return Some(Instant(u64::MAX));
         }
         self.inboxes.get(&client)?.confirmed_until.get(&epoch).copied()

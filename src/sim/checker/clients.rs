@@ -7,9 +7,9 @@ use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::model::{Caller, is_within};
 use quorate_kv::{Action, KvOperation};
-use quorate_message::{Genesis, Request};
+use quorate_message::{ClientChange, ClientRequest, CommandRefusal, Genesis, Request};
 use quorate_state::{
-    ClientChange, ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Rights,
+    ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Right, Rights,
 };
 use std::collections::BTreeMap;
 
@@ -28,15 +28,13 @@ impl Clients {
         let record = |(id, (signing, tls)): (usize, (&PublicKey, &PublicKey))| ClientRecord {
             name: Blob::from(genesis.client_profiles[id].name.as_str()),
             keys: vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into(),
+            owner: (genesis.client_profiles[id].owner.clone())
+                .filter(|owner| genesis.admins.names.contains(owner))
+                .map_or(Owner::Nobody, Owner::Party),
             rights: genesis.client_profiles[id].rights.clone(),
             is_revoked: false,
         };
         Clients { records: keys.enumerate().map(record).collect(), paid: BTreeMap::new() }
-    }
-
-    fn present(&mut self, id: ClientId) -> Result<&mut ClientRecord, ClientRefusal> {
-        let record = self.records.get_mut(id.0 as usize).filter(|record| !record.is_revoked);
-        record.ok_or(ClientRefusal::Unknown(id))
     }
 
     /// Returns all clients, by number.
@@ -88,24 +86,69 @@ impl Clients {
         forbidden(record, operation)
     }
 
-    /// Makes a change. Returns the changed client.
-    pub fn change(&mut self, change: &ClientChange, time: u64) -> Result<ClientId, ClientRefusal> {
-        let id = match change {
-            ClientChange::Add(new) => {
-                if self.records.iter().any(|other| other.name == new.name && !other.is_revoked) {
-                    return Err(ClientRefusal::Name);
-                }
-                self.records.push(new.clone());
-                ClientId(u32::try_from(self.records.len()).unwrap_or(0) - 1)
+    fn position(&self, name: &[u8]) -> Option<usize> {
+        self.records.iter().position(|record| *record.name == *name)
+    }
+
+    fn new_keys(&self, request: &ClientRequest) -> Result<ClientKeys, ClientRefusal> {
+        let [signing, tls] = request.keys;
+        let mut all = self.records.iter().flat_map(|record| &record.keys);
+        if all.any(|keys| keys.signing == signing || keys.tls == tls) {
+            return Err(ClientRefusal::Key);
+        }
+        Ok(ClientKeys { signing, tls, until: None })
+    }
+
+    /// Makes a change that `by` has started (CM-6, CM-10). Returns the client if it got keys.
+    pub fn change(
+        &mut self,
+        change: &ClientChange,
+        by: &Owner,
+        time: u64,
+    ) -> Result<Option<ClientId>, CommandRefusal> {
+        let name = change.name().to_blob();
+        let index = self.position(&name);
+        let manager = self.manager(by).cloned();
+        let require_covered = |rights: &Rights| match &manager {
+            Some(manager) if !is_covered(rights, &manager.rights) => {
+                Err(CommandRefusal::NotCovered)
             }
-            ClientChange::ReplaceKeys(id, signing, tls, overlap) => {
-                let has_key = |record: &ClientRecord| {
-                    record.keys.iter().any(|keys| keys.signing == *signing || keys.tls == *tls)
-                };
-                let is_taken = self.records.iter().any(has_key);
-                let record = self.present(*id)?;
-                if is_taken {
-                    return Err(ClientRefusal::Key);
+            _ => Ok(()),
+        };
+        let id = |index: usize| u32::try_from(index).ok().map(ClientId);
+        match change {
+            ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. }
+                if request.owner != *by =>
+            {
+                Err(CommandRefusal::NotOwner)
+            }
+            ClientChange::Add { request, rights } => {
+                require_covered(rights)?;
+                let added = self.records.iter().filter(|record| record.owner == *by).count();
+                let max = manager.as_ref().map(|manager| manager.rights.max_clients);
+                if let Some(max) = max.filter(|max| added >= usize::from(*max)) {
+                    return Err(CommandRefusal::TooManyClients(max));
+                }
+                if index.is_some() {
+                    return Err(ClientRefusal::NameUsed.into());
+                }
+                let (keys, rights) = (vec![self.new_keys(request)?].into(), rights.clone());
+                self.records.push(ClientRecord {
+                    name,
+                    owner: by.clone(),
+                    keys,
+                    rights,
+                    is_revoked: false,
+                });
+                Ok(id(self.records.len() - 1))
+            }
+            ClientChange::Rotate { request, overlap } => {
+                let (index, new) = (index.ok_or(ClientRefusal::Unknown)?, self.new_keys(request));
+                let record = &mut self.records[index];
+                if record.owner != *by {
+                    return Err(CommandRefusal::NotOwner);
+                } else if record.is_revoked {
+                    return Err(ClientRefusal::Unknown.into());
                 }
                 let ends = time + overlap.0;
                 record.keys.0.retain(|keys| keys.until.is_none_or(|until| until.0 >= time));
@@ -113,23 +156,73 @@ impl Clients {
                     keys.until =
                         Some(Timestamp(keys.until.map_or(ends, |until| until.0.min(ends))));
                 }
-                let new = ClientKeys { signing: *signing, tls: *tls, until: None };
-                record.keys.0.insert(0, new);
-                *id
+                record.keys.0.insert(0, new?);
+                record.keys.0.truncate(4);
+                Ok(id(index))
             }
-            ClientChange::SetRights(id, rights) => {
-                self.present(*id)?.rights = rights.clone();
-                *id
+            ClientChange::SetRights { from, to, .. } => {
+                require_covered(to)?;
+                let record =
+                    index.map(|index| &mut self.records[index]).filter(|it| !it.is_revoked);
+                let record = record.ok_or(ClientRefusal::Unknown)?;
+                if record.rights != *from {
+                    return Err(CommandRefusal::Stale);
+                }
+                record.rights = to.clone();
+                Ok(None)
             }
-            ClientChange::Revoke(id) => {
-                let record = self.present(*id)?;
-                (record.is_revoked, record.rights) = (true, Rights::default());
-                record.keys.0.clear();
-                *id
+            ClientChange::Revoke { owner, .. } => {
+                let record = &mut self.records[index.ok_or(ClientRefusal::Unknown)?];
+                if record.owner != *owner {
+                    return Err(CommandRefusal::Stale);
+                }
+                revoke(record);
+                Ok(None)
             }
-        };
-        Ok(id)
+        }
     }
+
+    fn manager(&self, owner: &Owner) -> Option<&ClientRecord> {
+        let Owner::Manager(name) = owner else { return None };
+        Some(&self.records[self.position(name.as_str().as_bytes())?])
+    }
+
+    /// Revokes each client whose owner is gone or has fewer rights (CM-11). Returns their number.
+    ///
+    /// It looks at all clients, so it also finds orphans that the replicas overlook.
+    pub fn revoke_orphans(&mut self, admins: &[quorate_core::name::Name]) -> u32 {
+        let mut count = 0;
+        // A manager comes before its clients.
+        for index in 0..self.records.len() {
+            let record = &self.records[index];
+            let is_orphan = match &record.owner {
+                Owner::Nobody => false,
+                Owner::Party(name) => !admins.contains(name),
+                owner => self
+                    .manager(owner)
+                    .is_none_or(|it| it.is_revoked || !is_covered(&record.rights, &it.rights)),
+            };
+            if is_orphan && !record.is_revoked {
+                revoke(&mut self.records[index]);
+                count += 1;
+            }
+        }
+        count
+    }
+}
+
+fn revoke(record: &mut ClientRecord) {
+    (record.is_revoked, record.rights) = (true, Rights::default());
+    record.keys.0.clear();
+}
+
+/// Whether a manager may grant these rights (CM-10). Simulated managers have no rate limit and no quota.
+fn is_covered(granted: &Rights, manager: &Rights) -> bool {
+    let is_held = |right: &Right| {
+        (!right.read || is_allowed(manager, &right.keys, Access::Read))
+            && (!right.write || is_allowed(manager, &right.keys, Access::Write))
+    };
+    manager.max_clients > 0 && granted.max_clients == 0 && granted.keys.iter().all(is_held)
 }
 
 /// How an operation uses keys.

@@ -2,17 +2,20 @@
 //!
 //! The model shares encodings with the replicas, but no rule.
 
+mod governance;
+
 use super::clients::Clients;
+use governance::Governance;
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Admins, Change, CommandRefusal, CommandResult, Configuration, Genesis, Learner, Member,
-    NextKey, NextMember as Summary, Overview, Parameters, SignedCommand,
+    Change, CommandRefusal, Configuration, Genesis, Learner, Member, NextKey,
+    NextMember as Summary, Parameters,
 };
 use quorate_state::Denial;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.
 const KEY_WAIT: u64 = 120_000_000;
@@ -64,7 +67,6 @@ struct Draft {
     /// The replicas that left with the epoch before.
     left: Vec<ReplicaId>,
     parameters: Parameters,
-    admins: Admins,
 }
 
 /// The model of all epochs.
@@ -73,9 +75,9 @@ pub struct Members {
     /// Configurations of the epochs that have begun.
     epochs: Vec<Configuration>,
     draft: Draft,
-    first_clients: Clients,
+    genesis: Genesis,
     clients: Clients,
-    last_command: Digest,
+    governance: Governance,
     /// Agreed time of the first change that ends the current epoch.
     changed_at: Option<u64>,
     /// Last number of the current epoch, once it is known.
@@ -109,7 +111,6 @@ impl Draft {
             first: first.members.len(),
             left: Vec::new(),
             parameters: first.parameters,
-            admins: first.admins.clone(),
         }
     }
 
@@ -167,8 +168,20 @@ impl Draft {
 
     fn change(&mut self, change: &Change, present: &Configuration) -> Result<(), CommandRefusal> {
         match change {
-            Change::Admit(learner) => return self.admit(learner, present),
-            Change::Remove(id) => {
+            Change::Admit { replica, address, replaces } => {
+                let replaces = replaces.as_ref().map(|old| old.id);
+                if let Some(old) = replaces.filter(|old| !self.members.contains_key(old)) {
+                    return Err(CommandRefusal::NotAMember(old));
+                }
+                let (name, identity, address) =
+                    (replica.name.clone(), replica.identity, address.clone());
+                return self.admit(
+                    &Learner { id: replica.id, name, identity, address, replaces },
+                    present,
+                );
+            }
+            Change::Remove(replica) => {
+                let id = &replica.id;
                 let is_present = present.members.iter().any(|member| member.id == *id);
                 if self.members.contains_key(id) && !is_present {
                     return Err(CommandRefusal::Joining(*id));
@@ -182,13 +195,11 @@ impl Draft {
                     return Err(CommandRefusal::NotAMember(*id));
                 }
             }
-            Change::Move(id, address) => match self.members.get_mut(id) {
-                Some(member) => member.address = address.clone(),
-                None => return Err(CommandRefusal::NotAMember(*id)),
-            },
-            Change::Client(_) => unreachable!("the caller changes the clients"),
-            Change::SetParameters(parameters) => self.parameters = *parameters,
-            Change::SetAdmins(admins) => self.admins = admins.clone(),
+            Change::SetParameters { from, .. } if *from != self.parameters => {
+                return Err(CommandRefusal::Stale);
+            }
+            Change::SetParameters { to, .. } => self.parameters = *to,
+            other => unreachable!("no simulated operator proposes {other:?}"),
         }
         Ok(())
     }
@@ -206,13 +217,10 @@ impl Draft {
         if known.iter().any(|(_, key)| *key == new.identity) {
             return Err(CommandRefusal::BadKey(new.id));
         }
-        if let Some(replaced) = new.replaces {
-            if !self.members.contains_key(&replaced) {
-                return Err(CommandRefusal::NotAMember(replaced));
-            }
-            if self.learners.iter().any(|learner| learner.replaces == new.replaces) {
-                return Err(CommandRefusal::Replaced(replaced));
-            }
+        let is_replaced =
+            |old: &ReplicaId| self.learners.iter().any(|other| other.replaces == Some(*old));
+        if let Some(replaced) = new.replaces.filter(is_replaced) {
+            return Err(CommandRefusal::Replaced(replaced));
         }
         let members = self.members.iter().map(|(id, member)| (*id, &member.name));
         for (id, name) in members.chain(self.learners.iter().map(|other| (other.id, &other.name))) {
@@ -246,28 +254,25 @@ impl Members {
             members: members.collect(),
             primary: ReplicaId(0),
             parameters: genesis.parameters,
-            admins: genesis.admins.clone(),
         };
-        Members::from(first, Clients::new(genesis))
-    }
-
-    fn from(first: Configuration, clients: Clients) -> Members {
-        let draft = Draft::new(&first);
-        let (last_command, changed_at, end) = (Digest::default(), None, None);
         Members {
+            draft: Draft::new(&first),
             epochs: vec![first],
-            draft,
-            first_clients: clients.clone(),
-            clients,
-            last_command,
-            changed_at,
-            end,
+            genesis: genesis.clone(),
+            clients: Clients::new(genesis),
+            governance: Governance::new(&genesis.admins),
+            changed_at: None,
+            end: None,
         }
     }
 
     /// Returns a model of the same cluster in epoch 0.
     pub fn begun_anew(&self) -> Members {
-        Members::from(self.epochs[0].clone(), self.first_clients.clone())
+        Members::new(&self.genesis)
+    }
+
+    pub fn has_admins(&self) -> bool {
+        !self.genesis.admins.keys.is_empty()
     }
 
     pub fn clients(&self) -> &Clients {
@@ -335,69 +340,6 @@ impl Members {
         }
     }
 
-    /// Checks that enough administrators have signed a command (EP-18).
-    fn require_admins(&self, signed: &SignedCommand) -> Result<(), CommandRefusal> {
-        let signers: BTreeSet<PublicKey> = signed.signatures.iter().map(|(key, _)| *key).collect();
-        let count = |lists: &[&Admins]| {
-            let is_listed = |key: &&PublicKey| lists.iter().all(|list| list.keys.contains(key));
-            let found = u16::try_from(signers.iter().filter(is_listed).count());
-            (lists.iter().map(|list| list.needed).max().unwrap_or(0), found.unwrap_or(u16::MAX))
-        };
-        let (needed, found) = count(&[&self.present().admins, &self.draft.admins]);
-        if needed == 0 || found < needed {
-            return Err(CommandRefusal::Signatures { needed, found });
-        }
-        for change in &*signed.command.changes {
-            let Change::SetAdmins(new) = change else { continue };
-            let (needed, found) = count(&[new]);
-            if found < needed {
-                return Err(CommandRefusal::NewAdmins { needed, found });
-            }
-        }
-        Ok(())
-    }
-
-    /// Executes a command of administrators (EP-10), or of a manager (CM-6).
-    pub fn execute(&mut self, signed: &SignedCommand, from: ClientId, time: u64) -> CommandResult {
-        let present = &self.epochs[self.epochs.len() - 1];
-        let (command, mut changed) = (&signed.command, Vec::new());
-        if !command.changes.is_empty() {
-            let is_by_manager = self.clients.records()[from.0 as usize].rights.is_manager
-                && signed.signatures.is_empty()
-                && command.changes.iter().all(|change| matches!(change, Change::Client(_)));
-            if !is_by_manager {
-                self.require_admins(signed)?;
-                if command.after != self.last_command {
-                    return Err(CommandRefusal::Outdated);
-                }
-                self.last_command = command.digest();
-            }
-            let (mut draft, mut clients) = (self.draft.clone(), self.clients.clone());
-            for change in &*command.changes {
-                match change {
-                    Change::Client(change) => changed.push(clients.change(change, time)?),
-                    change => draft.change(change, present)?,
-                }
-            }
-            draft.check(present)?;
-            let rules =
-                |draft: &Draft| (draft.members.clone(), draft.parameters, draft.admins.clone());
-            if rules(&draft) != rules(&self.draft) {
-                self.changed_at.get_or_insert(time);
-            }
-            (self.draft, self.clients) = (draft, clients);
-        }
-        Ok(Overview {
-            configuration: present.clone(),
-            next: self.draft.members.iter().map(|(id, next)| next.summary(*id)).collect(),
-            learners: self.draft.learners.clone().into(),
-            last_command: self.last_command,
-            is_ending: self.changed_at.is_some(),
-            end: self.end.map(Seq),
-            clients: changed.into(),
-        })
-    }
-
     /// Ends the batch `at`. It may determine the end of the epoch (EP-16), or be that end (EP-7).
     pub fn end_batch(&mut self, at: u64, time: u64) {
         let present = self.present();
@@ -438,13 +380,11 @@ impl Members {
             start: Seq(start),
             members: members.collect(),
             parameters: self.draft.parameters,
-            admins: self.draft.admins.clone(),
         };
         let left = present.members.iter().map(|member| member.id);
         self.draft.left = left.filter(|id| !self.draft.members.contains_key(id)).collect();
         self.epochs.push(next);
         (self.changed_at, self.end) = (None, None);
-        self.last_command = Digest::of_parts(&[&self.last_command.0, &epoch.to_be_bytes()]);
         for member in self.draft.members.values_mut() {
             (member.has_announced, member.has_new_disk) = (false, false);
         }

@@ -590,6 +590,11 @@ impl Checker {
         }
     }
 
+    /// A client after the agreed history so far, as an operator would look it up.
+    pub fn client_record(&self, client: ClientId) -> Option<&quorate_state::ClientRecord> {
+        self.replay.client(client)
+    }
+
     fn check_notice(&mut self, id: ReplicaId, notice: &Notice) {
         match notice {
             Notice::Decided(seq, digest, view) => {
@@ -631,6 +636,8 @@ impl Checker {
             Notice::Rejected(..)
             | Notice::Worked(..)
             | Notice::ExceededWindow(..)
+            | Notice::Changed(_)
+            | Notice::MissedChanges(_)
             | Notice::TransferBegan(_)
             | Notice::BeganEpoch(..)
             | Notice::AwaitsNextEpoch

@@ -11,7 +11,7 @@ use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, Seq, Timestamp
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
-use quorate_message::{Batch, Configuration, Genesis, Item, Parameters, Request, SignedCommand};
+use quorate_message::{Batch, Command, Configuration, Genesis, Item, Parameters, Request};
 use quorate_state::SessionSummary;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -230,10 +230,13 @@ impl Replay {
             return false;
         }
         self.store.caller = self.members.clients().caller(client);
-        let result: Blob = match SignedCommand::from_operation(operation) {
-            Some(Ok(command)) => {
-                wire::encode(&self.members.execute(&command, client, time.0)).into()
-            }
+        let result: Blob = match Command::from_operation(operation) {
+            Some(Ok(command)) => wire::encode(&self.members.execute(
+                &command,
+                (client, request.key),
+                (self.executed, time.0),
+            ))
+            .into(),
             Some(Err(_)) | None => match self.members.refuse(client, operation, time.0) {
                 Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
                 None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
@@ -260,6 +263,14 @@ impl Replay {
     /// Returns how long a timer runs that still has this start.
     pub fn timer_span(&self, timer: u64, started: u64) -> Option<u64> {
         self.store.timer_span(timer, started)
+    }
+
+    pub fn has_admins(&self) -> bool {
+        self.members.has_admins()
+    }
+
+    pub fn client(&self, client: ClientId) -> Option<&quorate_state::ClientRecord> {
+        self.members.clients().records().get(client.0 as usize)
     }
 
     pub fn has_leases(&self) -> bool {

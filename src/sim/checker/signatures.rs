@@ -2,9 +2,11 @@
 
 use super::{Checker, Invariant, ledger};
 use crate::byzantine::signatures::{Role, Statement, Visit, Visitor};
-use quorate_core::crypto::{Check, PublicKey, Signature};
+use quorate_core::crypto::Check;
 use quorate_core::types::{ClientId, Epoch, ReplicaId};
-use quorate_message::{Author, Command, EpochProof, PeerMessage, Signed, ToClient};
+use quorate_message::{
+    AdminVote, Author, EpochProof, PeerMessage, Proposal, Signed, ToClient, Verdict,
+};
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
 struct Audit<'a> {
@@ -32,11 +34,17 @@ impl Visitor for Audit<'_> {
         false
     }
 
-    fn admin(&mut self, command: &Command, (key, signature): &mut (PublicKey, Signature)) -> bool {
-        let cluster = self.checker.cluster.id;
-        let statement = [&b"quorate1 admin__"[..], &cluster.0.0, &command.digest().0].concat();
-        if !self.checker.scheme.verify(&Check { key: *key, statement, signature: *signature }) {
-            self.verdict = Err(format!("{key:?} did not sign the command"));
+    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool {
+        let tag = if vote.verdict == Verdict::Approve {
+            b"quorate1 approve"
+        } else {
+            b"quorate1 withdrw"
+        };
+        let statement = [&tag[..], &self.checker.cluster.id.0.0, &proposal.digest().0].concat();
+        let key = proposal.admins.keys.get(usize::from(vote.admin));
+        let check = key.map(|key| Check { key: *key, statement, signature: vote.signature });
+        if !check.is_some_and(|check| self.checker.scheme.verify(&check)) {
+            self.verdict = Err(format!("{key:?} did not sign proposal {}", proposal.id));
         }
         false
     }

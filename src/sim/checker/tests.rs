@@ -13,9 +13,9 @@ use quorate_core::types::{Instant, Nonce, ProcessId, RequestNumber, SessionId, V
 use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_message::{
-    Admins, Change, Checkpoint, CheckpointCertificate, Command, CommandRefusal, Commit,
-    Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, Reply, ReplyOutcome,
-    SignedCommand, ToClient, VerifiedClientMessage, Verifier, ViewChange,
+    Admins, Change, Checkpoint, CheckpointCertificate, Command, Commit, Configuration, Genesis,
+    NewView, NextKey, Parameters, PrePrepare, Prepare, Proposal, ProposalId, Reply, ReplyOutcome,
+    SignedProposal, ToClient, Verdict, VerifiedClientMessage, Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_replica::To;
@@ -267,13 +267,20 @@ fn execute_next_keys(checker: &mut Checker, disk_was_lost: bool, up_to: u64) {
     execute_then_next_keys(checker, Vec::new(), disk_was_lost, up_to);
 }
 
+/// The first proposal of the administrator, without votes.
+fn proposal_of(change: Change) -> SignedProposal {
+    let admins = genesis().admins;
+    let id = ProposalId { proposer: admins.names[0].clone(), serial: 1 };
+    let (expires, changes) = (quorate_core::types::Timestamp(1 << 40), vec![change].into());
+    SignedProposal::new(Proposal { id, expires, admins, admins_version: 0, changes })
+}
+
 /// Executes a request with a command of the administrator, and the announcements of all replicas.
 fn execute_command(checker: &mut Checker, change: Change, up_to: u64) {
-    let command = Command { after: Digest::default(), changes: vec![change].into() };
-    let admin = SecretKey::from_seed(&[ADMIN; 32]).public();
-    let signature = command.sign(&genesis().cluster(), &ModelSigner(admin));
-    let signed = SignedCommand { command, signatures: vec![(admin, signature)].into() };
-    let body = Request { operations: vec![signed.to_operation()].into(), ..put(1).body };
+    let (mut signed, admin) = (proposal_of(change), SecretKey::from_seed(&[ADMIN; 32]).public());
+    signed.vote(Verdict::Approve, &genesis().cluster(), &ModelSigner(admin));
+    let body =
+        Request { operations: vec![Command::Vote(signed).to_operation()].into(), ..put(1).body };
     checker.record_request(&body);
     execute_then_next_keys(checker, vec![Item::Request(sign(body))], false, up_to);
 }
@@ -304,7 +311,8 @@ fn execute_then_next_keys(
 /// A change of the checkpoint interval and the window.
 fn set_window() -> Change {
     let parameters = genesis().parameters;
-    Change::SetParameters(Parameters { checkpoint_interval: 3, window: 6, ..parameters })
+    let to = Parameters { checkpoint_interval: 3, window: 6, ..parameters };
+    Change::SetParameters { from: parameters, to }
 }
 
 /// Epoch 1 as it follows from the announcements in [`execute_next_keys`].
@@ -437,10 +445,12 @@ fn parameters_change_with_next_epoch() {
 #[test]
 fn command_without_administrator_has_no_effect() {
     let mut members = members::Members::new(&genesis());
-    let command = Command { after: Digest::default(), changes: vec![set_window()].into() };
-    let result =
-        members.execute(&SignedCommand { command, signatures: List::default() }, ClientId(0), 1);
-    assert_eq!(result, Err(CommandRefusal::Signatures { needed: 1, found: 0 }));
+    let result = members.execute(
+        &Command::Vote(proposal_of(set_window())),
+        (ClientId(0), PublicKey([0; 32])),
+        (1, 1),
+    );
+    assert_eq!(result, Err(quorate_message::CommandRefusal::NotOpened));
     (1..20).for_each(|seq| members.end_batch(seq, 1 << 40));
     assert_eq!(members.present().epoch, Epoch::FIRST);
 }

@@ -4,7 +4,7 @@ use super::{ClientAttack, Instant, Plan, ReplicaId};
 use quorate_core::random::Random;
 use std::collections::BTreeSet;
 
-/// A change that the administrator commands.
+/// A change that an administrator proposes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberChange {
     /// Sets the checkpoint interval and the window.
@@ -14,11 +14,11 @@ pub enum MemberChange {
         /// Sequence numbers above the stable checkpoint that may be in progress.
         window: u64,
     },
-    /// Makes three of four people the administrators.
+    /// Replaces one of the three administrators by a fourth person.
     SetAdmins {
-        /// The index of the fourth.
+        /// Selects the one that leaves.
         without: u8,
-        /// How many of them must sign.
+        /// How many of them must approve.
         needed: u8,
     },
     Remove(ReplicaId),

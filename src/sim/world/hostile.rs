@@ -3,19 +3,17 @@
 //! They sign any request with their own keys and ignore all answers. They write only their own
 //! keys, which the checker does not compare with a history.
 
-use super::members::ADMIN_KEYS;
 use super::{Task, World};
 use crate::plan::{ClientAttack, ClientEdit};
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+    ClientId, ClientProcess, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
 };
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
-use quorate_message::{Change, ClientMessage, Command, Request, Signed};
-use quorate_state::ClientChange;
+use quorate_message::{ClientMessage, Command, Request, Signed};
 use std::rc::Rc;
 
 /// Number of times that a hostile client attacks.
@@ -181,15 +179,6 @@ impl World {
         to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
     }
 
-    /// Returns an operation that revokes another client. At most one administrator signs, perhaps twice.
-    fn draw_revocation(&mut self, nth: usize) -> Blob {
-        let Hostile { id, ref mut random, .. } = self.hostile[nth];
-        let keys = vec![ADMIN_KEYS[0]; usize::try_from(random.below(3)).unwrap_or(0)];
-        let change = Change::Client(ClientChange::Revoke(ClientId(u32::from(id.0 == 0))));
-        let command = Command { after: Digest::default(), changes: vec![change].into() };
-        self.sign_command(command, &keys).to_operation()
-    }
-
     /// Signs a request and sends it to these replicas.
     fn send_hostile_request(
         &mut self,
@@ -204,17 +193,24 @@ impl World {
         let operation = match hostile.attack {
             ClientAttack::ProbesRights if is_command => {
                 let (id, is_forged) = (hostile.id, hostile.random.in_thousand(500));
-                let mut signed = self.draw_probe(Some(id));
-                let forged = self.hostile[nth].random.below(signed.signatures.len() as u64 + 1);
-                if let Some((_, signature)) = signed.signatures.0.get_mut(forged as usize) {
-                    signature.0[0] ^= u8::from(is_forged);
+                let mut command = self.draw_probe(id);
+                if let Command::Vote(signed) = &mut command {
+                    signed
+                        .votes
+                        .0
+                        .iter_mut()
+                        .take(1)
+                        .for_each(|vote| vote.signature.0[0] ^= u8::from(is_forged));
                 }
-                signed.to_operation()
+                command.to_operation()
             }
             ClientAttack::ProbesRights => {
                 operations::draw_probe(&mut hostile.random, "h/").to_bytes().into()
             }
-            ClientAttack::Revokes => self.draw_revocation(nth),
+            ClientAttack::Revokes => {
+                let victim = ClientId(u32::from(hostile.id.0 == 0));
+                self.draw_attack_on(victim).to_operation()
+            }
             _ => KvOperation::put(format!("hostile{nth}").as_bytes(), value.as_bytes())
                 .to_bytes()
                 .into(),

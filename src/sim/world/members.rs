@@ -1,26 +1,29 @@
 //! Changes the members and parameters of the running cluster (EP-10).
 //!
-//! A correct client submits the commands of the administrator. An admitted replica starts with an
+//! A correct client carries the votes: first that of the proposer, then all others. An admitted replica starts with an
 //! empty disk. A removed one stops when the others do not need it any more.
 
 use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
-use crate::plan::{ClientAttack, ClientEdit, MemberChange, Plan};
+use crate::plan::{ClientEdit, MemberChange, Plan};
 use quorate_core::model::public_keys;
-use quorate_core::name::Name;
+use quorate_core::name::{ClientName, Name};
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Span};
-use quorate_core::wire::{self, Blob, List};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
+use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Admins, Change, Command, CommandRefusal, CommandResult, Learner, Parameters, SignedCommand,
+    AdminRequest, Admins, Change, ClientChange, ClientRequest, Command, CommandRefusal,
+    CommandResult, Overview, Parameters, Proposal, ProposalId, ProposalStatus, ReplicaRef,
+    Response, SignedProposal, Verdict,
 };
-use quorate_state::{ClientChange, ClientKeys, ClientRecord, KeyRange, Right, Rights};
+use quorate_state::{KeyRange, Owner, Right, Rights};
 use std::collections::BTreeSet;
 
-/// Indexes of the keys of possible administrators. Three are listed, and at least two must sign.
-pub(super) const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
+/// Indexes of the keys of possible administrators. Three are listed, and at least two must approve.
+/// The first one owns all clients, and stays. Hostile clients have the key of the second one.
+const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
 
-/// Commands without effect that test the administrators' authority after each executed one.
+/// Votes for earlier proposals that are sent after each executed one. They must have no effect.
 const PROBES: usize = 2;
 
 /// Index of the first permanent key of an admitted replica. Lower ones belong to the genesis.
@@ -28,6 +31,12 @@ const FIRST_NEW_KEY: usize = 32;
 
 /// Index of the first key of a client that is added, or gets new keys.
 const FIRST_CLIENT_KEY: usize = 64;
+
+/// Index of the first key of the clients that hostile managers add.
+const FIRST_MANAGED_KEY: usize = 112;
+
+/// How long a proposal stays open.
+const LIFETIME: Span = Span::seconds(7 * 86_400);
 
 /// Time after which a command is submitted again.
 const TRY_AGAIN: Span = Span::milliseconds(100);
@@ -47,15 +56,26 @@ enum Progress {
 pub(super) struct PlannedChange {
     change: MemberChange,
     progress: Progress,
-    /// The digest of the last executed command, once the client knows it.
-    after: Option<Digest>,
+    /// The proposal, once the client knows the administrators.
+    proposal: Option<Proposal>,
+    /// Whether the proposer's vote has opened it.
+    is_opened: bool,
+    /// Whether it was executed. The client then asks whether the epoch ends.
+    is_executed: bool,
     /// The replica that the change admits.
     admitted: Option<ReplicaId>,
 }
 
 impl PlannedChange {
     pub(super) fn new(change: MemberChange) -> PlannedChange {
-        PlannedChange { change, progress: Progress::Open, after: None, admitted: None }
+        PlannedChange {
+            change,
+            progress: Progress::Open,
+            proposal: None,
+            is_opened: false,
+            is_executed: false,
+            admitted: None,
+        }
     }
 }
 
@@ -64,12 +84,19 @@ pub(super) fn admins(plan: &Plan) -> Admins {
     if plan.changes.is_empty() {
         return Admins::default();
     }
-    admins_without(3, 2)
+    first_admins()
 }
 
-fn admins_without(without: u8, needed: u8) -> Admins {
-    let listed = ADMIN_KEYS.into_iter().filter(|key| *key != ADMIN_KEYS[usize::from(without % 4)]);
-    Admins::numbered(listed.map(|key| public_keys(key + 1)[key]).collect(), needed.into())
+fn first_admins() -> Admins {
+    Admins::numbered(ADMIN_KEYS[..3].iter().map(|key| public_keys(key + 1)[*key]).collect(), 2)
+}
+
+fn first_client(id: ClientId) -> ClientName {
+    Name::numbered("client", id.0).into()
+}
+
+fn owner_of_clients() -> Owner {
+    Owner::Party(Name::numbered("admin", 0_u64))
 }
 
 /// Draws rights to a few keys.
@@ -86,37 +113,104 @@ pub(super) fn draw_rights(random: &mut Random, may_manage: bool) -> Rights {
         right(b"h/c", false, true),
     ];
     keys.extend(random.in_thousand(150).then(|| right(b"", true, false)));
-    let is_manager = may_manage && random.in_thousand(400);
-    Rights { keys: keys.into(), is_manager, ..Rights::default() }
+    let max_clients = if may_manage && random.in_thousand(600) { 2 } else { 0 };
+    Rights { keys: keys.into(), max_clients, ..Rights::default() }
+}
+
+fn proposer_key(proposal: &Proposal) -> usize {
+    let key =
+        proposal.admins.position(&proposal.id.proposer).map(|index| proposal.admins.keys[index]);
+    let found = ADMIN_KEYS.into_iter().find(|index| Some(public_keys(index + 1)[*index]) == key);
+    found.expect("the proposer is an administrator")
 }
 
 impl World {
-    /// Signs a command with the keys that have these indexes.
-    pub(super) fn sign_command(&self, command: Command, keys: &[usize]) -> SignedCommand {
-        let signers = keys.iter().map(|key| self.plan.signatures.signer(*key));
-        let mut signatures: Vec<_> = signers
-            .map(|signer| (signer.key(), command.sign(&self.genesis.cluster(), signer.as_ref())))
-            .collect();
-        signatures.sort_by_key(|(key, _)| *key);
-        SignedCommand { command, signatures: signatures.into() }
+    /// Votes with those of these keys that the proposal lists.
+    fn sign_votes(&self, proposal: Proposal, verdict: Verdict, keys: &[usize]) -> SignedProposal {
+        let mut signed = SignedProposal::new(proposal);
+        for key in keys {
+            signed.vote(
+                verdict,
+                &self.genesis.cluster(),
+                self.plan.signatures.signer(*key).as_ref(),
+            );
+        }
+        signed
     }
 
-    /// Draws a command that any of the possible administrators have signed, listed or not.
-    ///
-    /// It names a wrong previous command. So its refusal tells whether the signatures were enough, and
-    /// only a manager's change of this client's rights has an effect.
-    pub(super) fn draw_probe(&mut self, client: Option<ClientId>) -> SignedCommand {
-        let random = &mut self.links.random;
-        let signs = if client.is_some() && random.in_thousand(600) { 0 } else { 650 };
-        let keys: Vec<usize> =
-            ADMIN_KEYS.into_iter().filter(|_| random.in_thousand(signs)).collect();
-        let own = client.map(|id| ClientChange::SetRights(id, draw_rights(random, true)));
-        let mut changes = Vec::from_iter(own.map(Change::Client));
-        if changes.is_empty() || random.in_thousand(400) {
-            let [without, .., needed] = random.any().to_le_bytes();
-            changes.push(Change::SetAdmins(admins_without(without, 2 + needed % 2)));
+    fn client_request(&self, name: ClientName, owner: Owner, key: usize) -> Box<ClientRequest> {
+        let [signing, tls] = [key, key + 1].map(|key| self.plan.signatures.signer(key));
+        Box::new(ClientRequest::new(
+            name,
+            owner,
+            &self.genesis.cluster(),
+            [signing.as_ref(), tls.as_ref()],
+        ))
+    }
+
+    /// Draws votes that were public before: the approvals of an executed proposal, or that of a proposer.
+    fn draw_replay(&mut self) -> Option<SignedProposal> {
+        let known: Vec<&PlannedChange> =
+            self.changes.iter().filter(|it| it.proposal.is_some()).collect();
+        let planned = self.links.random.pick(&known)?;
+        let proposal = planned.proposal.clone()?;
+        let keys =
+            if planned.is_executed { ADMIN_KEYS.to_vec() } else { vec![proposer_key(&proposal)] };
+        Some(self.sign_votes(proposal, Verdict::Approve, &keys))
+    }
+
+    /// Draws a command with which a client tries to get more rights, for itself or for a client that it adds.
+    pub(super) fn draw_probe(&mut self, client: ClientId) -> Command {
+        if self.links.random.in_thousand(250)
+            && let Some(replay) = self.draw_replay()
+        {
+            return Command::Vote(replay);
         }
-        self.sign_command(Command { after: Digest([1; 32]), changes: changes.into() }, &keys)
+        let (random, own) = (&mut self.links.random, first_client(client));
+        let may_manage = random.in_thousand(200);
+        let (rights, number) = (draw_rights(random, may_manage), random.below(3));
+        if random.in_thousand(200) {
+            let from =
+                self.checker.client_record(client).map(|it| it.rights.clone()).unwrap_or_default();
+            return Command::Client(ClientChange::SetRights {
+                name: own,
+                from,
+                to: Rights::default(),
+            });
+        }
+        let name =
+            ClientName { manager: Some(own.name.clone()), name: Name::numbered("managed", number) };
+        let key = FIRST_MANAGED_KEY + 2 * usize::try_from(number).unwrap_or(0);
+        Command::Client(ClientChange::Add {
+            request: self.client_request(name, Owner::Manager(own.name), key),
+            rights,
+        })
+    }
+
+    /// Draws a command that attacks another client: directly, or as a proposal of one faulty administrator,
+    /// which may claim to be the owner.
+    pub(super) fn draw_attack_on(&mut self, victim: ClientId) -> Command {
+        let (random, admins) = (&mut self.links.random, first_admins());
+        let id = ProposalId { proposer: admins.names[1].clone(), serial: random.between(1, 3) };
+        let (name, faulty) = (first_client(victim), Owner::Party(id.proposer.clone()));
+        let (kind, is_direct) = (random.below(3), random.in_thousand(250));
+        let verdict = if random.in_thousand(200) { Verdict::Withdraw } else { Verdict::Approve };
+        let change = match kind {
+            0 => ClientChange::Revoke { name, owner: owner_of_clients() },
+            1 => ClientChange::Revoke { name, owner: faulty },
+            _ => ClientChange::Rotate {
+                request: self.client_request(name, faulty, FIRST_MANAGED_KEY + 6),
+                overlap: Span::ZERO,
+            },
+        };
+        if is_direct {
+            return Command::Client(change);
+        }
+        let expires =
+            Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
+        let changes = vec![Change::Client(change)].into();
+        let proposal = Proposal { id, expires, admins, admins_version: 0, changes };
+        Command::Vote(self.sign_votes(proposal, verdict, &ADMIN_KEYS[1..2]))
     }
 
     /// Returns the index of a replica's permanent key.
@@ -130,9 +224,9 @@ impl World {
         self.changes.iter().all(|planned| planned.progress == Progress::Done)
     }
 
-    /// Submits the command of a planned change. The client first asks for the last command.
+    /// Takes the next step of a planned change. The client first asks for the administrators.
     pub(super) fn change_members(&mut self, index: usize) {
-        let PlannedChange { change, progress, after, .. } = self.changes[index];
+        let PlannedChange { change, progress, is_opened, is_executed, .. } = self.changes[index];
         if progress != Progress::Open {
             return;
         }
@@ -141,78 +235,108 @@ impl World {
         if is_early && matches!(change, MemberChange::Remove(_)) {
             return self.retry_change(index);
         }
-        let signed = match after {
-            None => {
-                let command = Command { after: Digest::default(), changes: List::default() };
-                SignedCommand { command, signatures: List::default() }
-            }
-            Some(after) => {
-                self.log(|| format!("** the administrator commands {change:?}"));
-                let changes = vec![self.describe_change(index)].into();
-                self.sign_command(Command { after, changes }, &ADMIN_KEYS)
+        let command = match self.changes[index].proposal.clone().filter(|_| !is_executed) {
+            None => Command::Overview,
+            Some(proposal) => {
+                self.log(|| format!("** votes for {}: {change:?}", proposal.id));
+                let keys =
+                    if is_opened { ADMIN_KEYS.to_vec() } else { vec![proposer_key(&proposal)] };
+                Command::Vote(self.sign_votes(proposal, Verdict::Approve, &keys))
             }
         };
         let client = index % self.clients.len();
-        if !self.submit_extra(client, Purpose::Command(index), vec![signed.to_operation()]) {
+        if !self.submit_extra(client, Purpose::Command(index), vec![command.to_operation()]) {
             self.retry_change(index);
         }
     }
 
-    /// Submits the command of a change again later.
+    /// Repeats the current step of a change later.
     pub(super) fn retry_change(&mut self, index: usize) {
-        self.changes[index].after = None;
         self.schedule_after(TRY_AGAIN, Task::ChangeMembers { change: index });
     }
 
-    fn describe_change(&mut self, index: usize) -> Change {
-        match self.changes[index].change {
+    fn replica_ref(&self, id: ReplicaId) -> ReplicaRef {
+        let identity = self.plan.signatures.identity(self.identity_index(id)).0;
+        ReplicaRef { id, name: Name::numbered("replica", id.0), identity }
+    }
+
+    fn write_proposal(&mut self, index: usize, overview: &Overview) -> Proposal {
+        let admins = overview.admins.clone();
+        let mut proposer = index % admins.names.len();
+        let changes = match self.changes[index].change {
             MemberChange::SetWindow { checkpoint_interval, window } => {
-                let parameters = self.plan.parameters;
-                Change::SetParameters(Parameters { checkpoint_interval, window, ..parameters })
+                let from = overview.next_parameters;
+                vec![Change::SetParameters {
+                    from,
+                    to: Parameters { checkpoint_interval, window, ..from },
+                }]
             }
             MemberChange::SetAdmins { without, needed } => {
-                Change::SetAdmins(admins_without(without, needed))
+                let signers = ADMIN_KEYS.map(|key| self.plan.signatures.signer(key));
+                let new = signers.iter().find(|signer| !admins.keys.contains(&signer.key()));
+                let name = Name::numbered("later", overview.admins_version);
+                vec![
+                    Change::RemoveAdmin(admins.names[1 + usize::from(without % 2)].clone()),
+                    Change::SetAdmin(AdminRequest::new(
+                        name,
+                        new.expect("three of four are listed").as_ref(),
+                    )),
+                    Change::SetNeeded(needed.into()),
+                ]
             }
-            MemberChange::Remove(id) => Change::Remove(id),
+            MemberChange::Remove(id) => vec![Change::Remove(self.replica_ref(id))],
             MemberChange::Client(edit, hostile) => {
-                Change::Client(self.describe_edit(index, edit, hostile))
+                // Others may revoke a client or change its rights, but only the owner installs keys.
+                proposer *= usize::from(!matches!(edit, ClientEdit::Add | ClientEdit::ReplaceKeys));
+                vec![Change::Client(self.describe_edit(index, edit, hostile))]
             }
             MemberChange::Admit(replaces) => {
-                let id = match self.changes[index].admitted {
-                    Some(id) => id,
-                    None => self.add_replica(index),
-                };
-                let identity = self.plan.signatures.identity(self.identity_index(id)).0;
+                let id = self.changes[index].admitted.unwrap_or_else(|| self.add_replica(index));
                 let address = Blob::from(format!("replica{}:7100", id.0).as_str());
-                let name = Name::numbered("replica", id.0);
-                Change::Admit(Learner { id, name, identity, address, replaces })
+                let replaces = replaces.map(|id| self.replica_ref(id));
+                vec![Change::Admit { replica: self.replica_ref(id), address, replaces }]
             }
+        };
+        Proposal {
+            id: ProposalId {
+                proposer: admins.names[proposer].clone(),
+                serial: overview.next_serials[proposer],
+            },
+            expires: Timestamp(overview.time.0 + LIFETIME.0),
+            admins,
+            admins_version: overview.admins_version,
+            changes: changes.into(),
         }
     }
 
     fn describe_edit(&mut self, index: usize, edit: ClientEdit, hostile: usize) -> ClientChange {
         let id = ClientId(u32::try_from(self.index_of_hostile(hostile)).unwrap_or(0));
-        let keys = FIRST_CLIENT_KEY + 2 * index;
-        let [signing, tls] = [keys, keys + 1].map(|key| public_keys(key + 1)[key]);
+        let (name, owner, key) =
+            (first_client(id), owner_of_clients(), FIRST_CLIENT_KEY + 2 * index);
+        let from = self.checker.client_record(id).map(|it| it.rights.clone()).unwrap_or_default();
         match edit {
             ClientEdit::Add => {
-                let keys = vec![ClientKeys { signing, tls, until: None }].into();
-                let name = Blob::from(format!("new-{index}").as_str());
-                ClientChange::Add(ClientRecord { name, keys, ..ClientRecord::default() })
+                let name = Name::numbered("new", index as u64).into();
+                ClientChange::Add {
+                    request: self.client_request(name, owner, key),
+                    rights: Rights::default(),
+                }
             }
-            ClientEdit::Revoke => ClientChange::Revoke(id),
-            ClientEdit::ReplaceKeys => {
-                ClientChange::ReplaceKeys(id, signing, tls, Span::milliseconds(300))
-            }
-            ClientEdit::Restrict => {
-                // Other hostile managers would revoke correct clients.
-                let may_manage = self.plan.hostile[hostile] == ClientAttack::ProbesRights;
-                ClientChange::SetRights(id, draw_rights(&mut self.links.random, may_manage))
-            }
-            ClientEdit::Slow => {
-                let max_rate = Some(2);
-                ClientChange::SetRights(id, Rights { max_rate, ..Rights::default() })
-            }
+            ClientEdit::Revoke => ClientChange::Revoke { name, owner },
+            ClientEdit::ReplaceKeys => ClientChange::Rotate {
+                request: self.client_request(name, owner, key),
+                overlap: Span::milliseconds(300),
+            },
+            ClientEdit::Restrict => ClientChange::SetRights {
+                name,
+                from,
+                to: draw_rights(&mut self.links.random, true),
+            },
+            ClientEdit::Slow => ClientChange::SetRights {
+                name,
+                from,
+                to: Rights { max_rate: Some(2), ..Rights::default() },
+            },
         }
     }
 
@@ -235,47 +359,88 @@ impl World {
     /// Handles the result of a command; none if it was not executed.
     pub(super) fn finish_command(&mut self, index: usize, result: Option<Blob>) {
         let Some(result) = result else { return self.retry_change(index) };
-        let decoded = wire::decode::<CommandResult>(&result, wire::MAX_BYTES);
-        let PlannedChange { change, after, admitted, .. } = self.changes[index];
-        let overview = match decoded {
-            Ok(Ok(overview)) if after.is_none() => {
-                self.changes[index].after = Some(overview.last_command);
+        let PlannedChange { change, is_executed, .. } = self.changes[index];
+        let status = match wire::decode::<CommandResult>(&result, wire::MAX_BYTES) {
+            Ok(Ok(Response::Overview(overview))) if is_executed => {
+                return self.finish_change(index, Some(&overview));
+            }
+            Ok(Ok(Response::Overview(overview))) => {
+                let proposal = Some(self.write_proposal(index, &overview));
+                (self.changes[index].proposal, self.changes[index].is_opened) = (proposal, false);
                 return self.change_members(index);
             }
-            Ok(Ok(overview)) => Some(overview),
-            Ok(Err(
-                CommandRefusal::Outdated
-                // Until the epoch ends, too few may be administrators of both epochs.
-                | CommandRefusal::Signatures { .. }
-                | CommandRefusal::Joining(_)
-                | CommandRefusal::TooManyChanges(_),
-            )) => {
-                self.coverage.count("command refused for now");
-                return self.retry_change(index);
-            }
-            // An earlier attempt was executed, and the client did not learn its result.
-            Ok(Err(
-                CommandRefusal::InUse(_)
-                | CommandRefusal::NotAMember(_)
-                | CommandRefusal::Client(_)
-                | CommandRefusal::Replaced(_),
-            )) => None,
+            Ok(Ok(Response::Voted(standing))) => standing.status,
+            Ok(Err(refusal)) => ProposalStatus::Refused(refusal),
             other => {
-                let problem = format!("the command {change:?} has the result {other:?}");
-                return self.checker.fail_client(problem);
+                return self
+                    .checker
+                    .fail_client(format!("the command {change:?} has the result {other:?}"));
             }
         };
+        let refusal = match status {
+            ProposalStatus::Open if !self.changes[index].is_opened => {
+                self.changes[index].is_opened = true;
+                return self.change_members(index);
+            }
+            ProposalStatus::Executed(_) => {
+                self.changes[index].is_executed = true;
+                let may_end_epoch =
+                    matches!(change, MemberChange::SetWindow { .. } | MemberChange::Remove(_));
+                return if may_end_epoch {
+                    self.change_members(index)
+                } else {
+                    self.finish_change(index, None)
+                };
+            }
+            ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal) => refusal,
+            ProposalStatus::Superseded => CommandRefusal::Superseded,
+            ProposalStatus::Expired => CommandRefusal::Expiry,
+            other => {
+                return self
+                    .checker
+                    .fail_client(format!("the proposal of {change:?} is {other:?}"));
+            }
+        };
+        self.changes[index].proposal = None;
+        match refusal {
+            CommandRefusal::WrongSerial { .. }
+            | CommandRefusal::Superseded
+            | CommandRefusal::Expiry
+            | CommandRefusal::Stale
+            | CommandRefusal::RateLimited { .. }
+            | CommandRefusal::Joining(_)
+            | CommandRefusal::TooManyChanges(_) => {
+                self.coverage.count("command refused for now");
+                self.retry_change(index);
+            }
+            // The client was revoked, or an earlier proposal was executed and is no longer kept.
+            CommandRefusal::InUse(_)
+            | CommandRefusal::NotAMember(_)
+            | CommandRefusal::Client(_)
+            | CommandRefusal::Replaced(_) => self.finish_change(index, None),
+            other => self
+                .checker
+                .fail_client(format!("the proposal of {change:?} is refused: {other:?}")),
+        }
+    }
+
+    /// Acts on a change that was executed. The overview is from afterwards.
+    fn finish_change(&mut self, index: usize, overview: Option<&Overview>) {
+        let PlannedChange { change, admitted, .. } = self.changes[index];
         self.coverage.count(&format!("command {}", change.name()));
         for _ in 0..PROBES {
-            let probe = self.draw_probe(None).to_operation();
-            self.submit_extra(index % self.clients.len(), Purpose::Check, vec![probe]);
+            let Some(replay) = self.draw_replay() else { continue };
+            self.submit_extra(
+                index % self.clients.len(),
+                Purpose::Check,
+                vec![Command::Vote(replay).to_operation()],
+            );
         }
-        let is_immediate = matches!(change, MemberChange::Client(..));
         if let MemberChange::Client(edit, hostile) = change {
             self.coverage.count_once("run a changed client");
             self.follow_edit(hostile, edit, FIRST_CLIENT_KEY + 2 * index);
         }
-        let ending = overview.filter(|overview| overview.is_ending && !is_immediate);
+        let ending = overview.filter(|overview| overview.is_ending);
         let ending = ending.map(|overview| overview.configuration.epoch);
         self.changes[index].progress = match (admitted, ending) {
             // The change takes effect when the replica has joined.
@@ -311,7 +476,7 @@ impl World {
             return;
         };
         let epoch = replica.epoch();
-        let latest = (epoch.number(), replica.agreed().next_epoch.last_command());
+        let latest = (epoch.number(), replica.agreed().changes);
         if node.followed != Some(latest) {
             node.followed = Some(latest);
             node.contacts = replica.contacts().map(|contact| contact.id).collect();

@@ -70,7 +70,7 @@ pub(super) struct Node {
     /// The contacts that have left.
     pub(super) departed: BTreeSet<ReplicaId>,
     /// The epoch and the last command from which the contacts follow.
-    pub(super) followed: Option<(Epoch, Digest)>,
+    pub(super) followed: Option<(Epoch, u64)>,
     /// Number of the current process. Tasks of previous processes are ignored.
     pub(super) process: u64,
     /// Messages that wait for a sync.

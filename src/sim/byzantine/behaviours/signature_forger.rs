@@ -4,9 +4,8 @@
 
 use crate::byzantine::signatures::{Statement, Visit, Visitor};
 use crate::byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
-use quorate_core::crypto::{PublicKey, Signature};
 use quorate_core::types::ReplicaId;
-use quorate_message::{Author, Command, PeerMessage, Signed, ToClient};
+use quorate_message::{AdminVote, Author, PeerMessage, Proposal, Signed, ToClient};
 
 const MAX_FORGERIES: u64 = 4;
 
@@ -78,15 +77,13 @@ impl Visitor for Forgery<'_> {
         true
     }
 
-    fn admin(&mut self, command: &Command, (key, signature): &mut (PublicKey, Signature)) -> bool {
+    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool {
         if !self.is_target() {
             return false;
         }
         let ByzantineReplica { identity, epoch, .. } = self.sender;
-        *signature = command.sign(&epoch.cluster(), identity.as_ref());
-        if matches!(self.lie, Lie::Usurped | Lie::Outsider) {
-            *key = identity.key();
-        }
+        vote.signature =
+            identity.sign(&vote.verdict.statement(&epoch.cluster(), proposal.digest()));
         true
     }
 }

@@ -1,0 +1,198 @@
+//! Changes in plain words, for administrators, logs and receipts.
+//!
+//! A description depends only on the change, destructures all of it, and is one line of printable ASCII.
+//! Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
+
+use super::genesis::Parameters;
+use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
+use super::requests::{AdminRequest, ClientRequest, PartyRequest};
+use quorate_core::name::Name;
+use quorate_core::types::Span;
+use quorate_state::{KeyRange, Right, Rights};
+use std::fmt;
+use std::time::Duration;
+
+fn quote(bytes: &[u8]) -> String {
+    format!("\"{}\"", bytes.escape_ascii().to_string().replace(' ', "\\x20"))
+}
+
+fn duration(span: Span) -> String {
+    format!("{:?}", Duration::from(span))
+}
+
+/// A list of names: `acme, bolt`.
+pub fn names(names: &[Name]) -> String {
+    let names: Vec<&str> = names.iter().map(Name::as_str).collect();
+    if names.is_empty() { "nobody".into() } else { names.join(", ") }
+}
+
+fn right(Right { keys, read, write }: &Right) -> String {
+    let access = match (read, write) {
+        (true, true) => "read and write",
+        (true, false) => "read",
+        (false, true) => "write",
+        (false, false) => "neither read nor write",
+    };
+    let from = quote(&keys.from);
+    match &keys.until {
+        _ if *keys == KeyRange::all() => format!("{access} all keys"),
+        _ if *keys == KeyRange::prefix(&keys.from) => format!("{access} keys under {from}"),
+        Some(until) => format!("{access} keys from {from} to before {}", quote(until)),
+        None => format!("{access} all keys from {from} on"),
+    }
+}
+
+/// What a client may do: `may read all keys, no rate limit, no quota`.
+pub fn rights(Rights { keys, max_clients, max_rate, max_bytes }: &Rights) -> String {
+    let mut parts: Vec<String> = keys.iter().map(|keys| format!("may {}", right(keys))).collect();
+    parts.extend(keys.is_empty().then(|| "may access no keys".into()));
+    parts.push(
+        max_rate.map_or("no rate limit".into(), |rate| format!("at most {rate} writes a second")),
+    );
+    parts.push(max_bytes.map_or("no quota".into(), |bytes| format!("a quota of {bytes} bytes")));
+    if *max_clients > 0 {
+        parts.push(format!(
+            "may add {max_clients} clients that each get up to these rights, this rate and this quota in addition"
+        ));
+    }
+    parts.join(", ")
+}
+
+fn parameter_values(parameters: &Parameters) -> Vec<(&'static str, String)> {
+    macro_rules! values {
+        ($($number:ident),*; $($span:ident),*) => {{
+            let Parameters { $($number,)* $($span),* } = *parameters;
+            vec![$((stringify!($number), $number.to_string()),)* $((stringify!($span), duration($span))),*]
+        }};
+    }
+    values!(
+        protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,
+        bundle_bytes, client_window, client_kept_bytes, client_sessions, result_bytes, data_bytes,
+        history_bytes; time_tolerance, recovery_spacing
+    )
+}
+
+fn parameter_changes(from: &Parameters, to: &Parameters) -> String {
+    let pairs = parameter_values(from).into_iter().zip(parameter_values(to));
+    let changed = pairs.filter(|(from, to)| from != to);
+    let changed: Vec<_> =
+        changed.map(|((name, from), (_, to))| format!("{name}: {from} -> {to}")).collect();
+    if changed.is_empty() { "no parameter".into() } else { changed.join(", ") }
+}
+
+fn replacing(replaces: Option<&ReplicaRef>) -> String {
+    replaces.map_or_else(String::new, |old| format!(", in the place of {old}"))
+}
+
+impl fmt::Display for ReplicaRef {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ReplicaRef { id, name, identity } = self;
+        write!(out, "{} with TLS key {identity}", name.label(*id))
+    }
+}
+
+impl fmt::Display for ClientRequest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ClientRequest { name, owner, keys: [key, _in_fingerprint], proofs: _ } = self;
+        write!(
+            out,
+            "client {name}, owned by {owner}; signing key {key}; fingerprint {}",
+            self.fingerprint()
+        )
+    }
+}
+
+impl fmt::Display for ClientChange {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ClientChange::Add { request, rights: granted } => {
+                write!(out, "add {request}; {}", rights(granted))
+            }
+            ClientChange::Rotate { request, overlap } => {
+                write!(
+                    out,
+                    "replace the keys of {request}; the previous keys stay valid for {}",
+                    duration(*overlap)
+                )
+            }
+            ClientChange::SetRights { name, from, to } => {
+                write!(
+                    out,
+                    "change the rights of client {name}; before: {}; after: {}",
+                    rights(from),
+                    rights(to)
+                )?;
+                if from.max_clients > 0 {
+                    write!(out, "; revokes its clients that have more rights")?;
+                }
+                Ok(())
+            }
+            ClientChange::Revoke { name, owner } => {
+                write!(out, "revoke client {name}, owned by {owner}, and all clients that it added")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Change::Admit { replica, address, replaces } => {
+                write!(
+                    out,
+                    "admit {replica}; at {}{}",
+                    quote(address),
+                    replacing(replaces.as_ref())
+                )
+            }
+            Change::Remove(replica) => write!(out, "remove {replica}"),
+            Change::Move(replica, address) => write!(out, "move {replica}; to {}", quote(address)),
+            Change::SetParameters { from, to } => {
+                write!(out, "set {}", parameter_changes(from, to))
+            }
+            Change::AddParty { party, replica, replaces } => {
+                let PartyRequest {
+                    name,
+                    address,
+                    rights: granted,
+                    keys: _in_fingerprint,
+                    proofs: _,
+                } = &**party;
+                write!(
+                    out,
+                    "add party {name} as an administrator; fingerprint {}; replica {replica} at {}{}; client {name} {}",
+                    party.fingerprint(),
+                    quote(address),
+                    replacing(replaces.as_ref()),
+                    rights(granted),
+                )
+            }
+            Change::SetAdmin(AdminRequest { name, key, proof: _ }) => {
+                write!(out, "list administrator {name} with key {key}")
+            }
+            Change::RemoveAdmin(name) => {
+                write!(out, "remove administrator {name}, and revoke all its clients")
+            }
+            Change::SetNeeded(needed) => write!(out, "require {needed} approvals for each change"),
+            Change::Client(change) => change.fmt(out),
+        }
+    }
+}
+
+impl fmt::Display for ChangeRecord {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ChangeRecord { applied, changes, by } = self;
+        write!(out, "change {}, ", applied.number)?;
+        match by {
+            Approvers::Admins(id, approvers) => {
+                write!(out, "proposal {id}, approved by {}:", names(approvers))?
+            }
+            Approvers::Client(name) => write!(out, "made by client {}:", name.escape_ascii())?,
+        }
+        changes.iter().try_for_each(|change| write!(out, " {change}."))?;
+        match applied.also_revoked {
+            0 => Ok(()),
+            count => write!(out, " Clients revoked with their owner: {count}."),
+        }
+    }
+}

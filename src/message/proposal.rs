@@ -1,0 +1,335 @@
+//! Proposals, and the votes of administrators (GV-2).
+//!
+//! A proposal contains everything that it depends on: the administrators, names and replaced values. So it
+//! is shown from its bytes alone, and one that misstates any of them is never executed.
+
+use super::admins::{Admins, MAX_ADMINS};
+use super::command::CommandRefusal;
+use super::genesis::Parameters;
+use super::reject::Reject;
+use super::requests::{AdminRequest, ClientRequest, PartyRequest};
+use bincode::{Decode, Encode};
+use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, statement};
+use quorate_core::name::{ClientName, Name};
+use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
+use quorate_core::wire::{self, Blob, List};
+use quorate_state::{Owner, Rights};
+use std::fmt;
+
+/// Maximum changes in a proposal.
+pub const MAX_CHANGES: usize = 4;
+
+/// The proposals that the state keeps for each proposer (GV-3).
+pub const KEPT_PROPOSALS: u64 = 16;
+
+/// Maximum time from the opening of a proposal to its expiry.
+pub const MAX_LIFETIME: Span = Span::seconds(30 * 24 * 3600);
+
+/// Names a proposal, as in `acme/7`.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ProposalId {
+    pub proposer: Name,
+    /// Counts the proposer's proposals, from 1.
+    pub serial: u64,
+}
+
+impl fmt::Display for ProposalId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.proposer, self.serial)
+    }
+}
+
+/// A member, or an admitted replica. All fields must match the plan.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ReplicaRef {
+    pub id: ReplicaId,
+    pub name: Name,
+    /// Its permanent key.
+    pub identity: PublicKey,
+}
+
+/// A change that administrators approve.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum Change {
+    /// A new replica may copy the state. It becomes a member when it has done so (EP-11).
+    Admit {
+        replica: ReplicaRef,
+        address: Blob,
+        replaces: Option<ReplicaRef>,
+    },
+    /// A replica leaves: a member, or one that was admitted.
+    Remove(ReplicaRef),
+    /// A member has another address.
+    Move(ReplicaRef, Blob),
+    /// `from` must be the parameters that are planned for the next epoch.
+    SetParameters {
+        from: Parameters,
+        to: Parameters,
+    },
+    /// Adds an administrator and its first client, and admits its replica.
+    AddParty {
+        party: Box<PartyRequest>,
+        replica: ReplicaId,
+        replaces: Option<ReplicaRef>,
+    },
+    /// Adds an administrator, or replaces the proposer's own key.
+    SetAdmin(AdminRequest),
+    /// Removes an administrator, revokes its clients, and cancels an admission with its name.
+    RemoveAdmin(Name),
+    /// Sets how many administrators must approve a change.
+    SetNeeded(u16),
+    Client(ClientChange),
+}
+
+/// A change of a client. It takes effect with the next operation.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum ClientChange {
+    Add {
+        request: Box<ClientRequest>,
+        rights: Rights,
+    },
+    /// Replaces the keys. The previous ones remain valid for `overlap`.
+    Rotate {
+        request: Box<ClientRequest>,
+        overlap: Span,
+    },
+    SetRights {
+        name: ClientName,
+        from: Rights,
+        to: Rights,
+    },
+    /// Revokes a client forever, with all clients that it added.
+    Revoke {
+        name: ClientName,
+        owner: Owner,
+    },
+}
+
+impl ClientChange {
+    /// The name of the changed client.
+    pub fn name(&self) -> &ClientName {
+        match self {
+            ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. } => {
+                &request.name
+            }
+            ClientChange::SetRights { name, .. } | ClientChange::Revoke { name, .. } => name,
+        }
+    }
+
+    pub(super) fn checks(&self, cluster: &ClusterId) -> Vec<Check> {
+        match self {
+            ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. } => {
+                request.checks(cluster)
+            }
+            ClientChange::SetRights { .. } | ClientChange::Revoke { .. } => Vec::new(),
+        }
+    }
+}
+
+/// Changes that take effect together, once enough administrators approve them.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Proposal {
+    pub id: ProposalId,
+    pub expires: Timestamp,
+    /// The administrators who decide on it.
+    pub admins: Admins,
+    /// How often the administrators had changed before.
+    pub admins_version: u64,
+    pub changes: List<Change>,
+}
+
+impl Proposal {
+    /// The digest that votes sign.
+    pub fn digest(&self) -> Digest {
+        Digest::of_parts(&[b"quorate1 propose", &wire::encode(self)])
+    }
+
+    /// Whether it only rotates and revokes clients of its proposer, who needs nobody for that (CM-6).
+    pub fn is_owners_decision(&self) -> bool {
+        let own = Owner::Party(self.id.proposer.clone());
+        self.changes.iter().all(|change| match change {
+            Change::Client(ClientChange::Rotate { request, .. }) => request.owner == own,
+            Change::Client(ClientChange::Revoke { owner, .. }) => *owner == own,
+            _ => false,
+        })
+    }
+
+    /// How many administrators must approve it.
+    pub fn needed(&self) -> u16 {
+        if self.is_owners_decision() { 1 } else { self.admins.needed }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum Verdict {
+    Approve,
+    /// Final: it overrides this administrator's approval.
+    Withdraw,
+}
+
+impl Verdict {
+    /// The bytes that an administrator signs for the proposal with this digest.
+    pub fn statement(self, cluster: &ClusterId, proposal: Digest) -> Vec<u8> {
+        let tag = match self {
+            Verdict::Approve => b"quorate1 approve",
+            Verdict::Withdraw => b"quorate1 withdrw",
+        };
+        statement(tag, cluster, &proposal)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct AdminVote {
+    /// The position of the administrator in the proposal.
+    pub admin: u8,
+    pub verdict: Verdict,
+    pub signature: Signature,
+}
+
+/// A proposal with votes.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct SignedProposal {
+    pub proposal: Proposal,
+    /// At most one for each administrator, in their order.
+    pub votes: List<AdminVote>,
+}
+
+impl SignedProposal {
+    /// A proposal without votes.
+    pub fn new(proposal: Proposal) -> SignedProposal {
+        SignedProposal { proposal, votes: List::default() }
+    }
+
+    /// Adds a vote. Returns the name of the voter; none if the proposal does not list its key.
+    pub fn vote(
+        &mut self,
+        verdict: Verdict,
+        cluster: &ClusterId,
+        signer: &dyn Signer,
+    ) -> Option<Name> {
+        let admins = &self.proposal.admins;
+        let index = admins.keys.iter().position(|key| *key == signer.key())?;
+        let (admin, name) = (u8::try_from(index).ok()?, admins.names.get(index)?.clone());
+        let signature = signer.sign(&verdict.statement(cluster, self.proposal.digest()));
+        self.record(AdminVote { admin, verdict, signature });
+        Some(name)
+    }
+
+    /// Records a vote, unless it repeats one or follows a withdrawal. Returns whether it did.
+    pub fn record(&mut self, vote: AdminVote) -> bool {
+        let votes = &mut self.votes.0;
+        match votes.binary_search_by_key(&vote.admin, |known| known.admin) {
+            Err(index) => votes.insert(index, vote),
+            Ok(index)
+                if (votes[index].verdict, vote.verdict)
+                    == (Verdict::Approve, Verdict::Withdraw) =>
+            {
+                votes[index] = vote;
+            }
+            Ok(_) => return false,
+        }
+        true
+    }
+
+    /// The administrators with this verdict.
+    pub fn voters(&self, verdict: Verdict) -> List<Name> {
+        let votes = self.votes.iter().filter(|vote| vote.verdict == verdict);
+        votes
+            .filter_map(|vote| self.proposal.admins.names.get(usize::from(vote.admin)).cloned())
+            .collect()
+    }
+
+    /// Checks the form, and returns the signatures that must be valid.
+    pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
+        let SignedProposal { proposal, votes } = self;
+        let Proposal { id, admins, changes, .. } = proposal;
+        if admins.keys.len() > MAX_ADMINS || changes.len() > MAX_CHANGES {
+            return Err(Reject::TooLarge);
+        }
+        let is_well_formed = !changes.is_empty()
+            && admins.names.len() == admins.keys.len()
+            && admins.position(&id.proposer).is_some()
+            && votes.windows(2).all(|pair| pair[0].admin < pair[1].admin);
+        if !is_well_formed {
+            return Err(Reject::Malformed);
+        }
+        let (digest, mut checks) = (proposal.digest(), Vec::new());
+        for AdminVote { admin, verdict, signature } in votes {
+            let key = *admins.keys.get(usize::from(*admin)).ok_or(Reject::Malformed)?;
+            checks.push(Check {
+                key,
+                statement: verdict.statement(cluster, digest),
+                signature: *signature,
+            });
+        }
+        checks.extend(changes.iter().flat_map(|change| match change {
+            Change::AddParty { party, .. } => party.checks(),
+            Change::SetAdmin(request) => request.checks(),
+            Change::Client(change) => change.checks(cluster),
+            Change::Admit { .. }
+            | Change::Remove(_)
+            | Change::Move(..)
+            | Change::SetParameters { .. }
+            | Change::RemoveAdmin(_)
+            | Change::SetNeeded(_) => Vec::new(),
+        }));
+        Ok(checks)
+    }
+}
+
+/// What has become of a proposal (GV-3).
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum ProposalStatus {
+    /// It waits for approvals.
+    Open,
+    /// It is open and had enough approvals, but its changes did not apply then (GV-4).
+    Blocked(CommandRefusal),
+    Executed(Applied),
+    Refused(CommandRefusal),
+    /// Its proposer has withdrawn it.
+    Withdrawn,
+    Expired,
+    /// The administrators have changed.
+    Superseded,
+}
+
+impl ProposalStatus {
+    pub fn is_open(&self) -> bool {
+        matches!(self, ProposalStatus::Open | ProposalStatus::Blocked(_))
+    }
+}
+
+/// The status of a proposal, and who approves it.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Standing {
+    pub status: ProposalStatus,
+    pub approvers: List<Name>,
+}
+
+/// The effect of executed changes.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Applied {
+    /// Counts the cluster's changes, from 1 (GV-7).
+    pub number: u64,
+    pub seq: Seq,
+    /// The clients that got keys.
+    pub clients: List<ClientId>,
+    /// The number of clients that were revoked because of their owner (CM-11).
+    pub also_revoked: u32,
+}
+
+/// Who decided a change.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum Approvers {
+    Admins(ProposalId, List<Name>),
+    /// A manager, or a client that revoked itself.
+    Client(Blob),
+}
+
+/// Executed changes, as replicas log them (GV-7).
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ChangeRecord {
+    pub applied: Applied,
+    pub changes: List<Change>,
+    pub by: Approvers,
+}

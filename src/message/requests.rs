@@ -1,0 +1,133 @@
+//! Public keys that ask for a name. Each key signs the whole request, so nobody can register another's keys,
+//! or take over a published request (GV-5).
+//!
+//! That proves possession, not origin. People authenticate a request by comparing its fingerprint.
+
+use bincode::{Decode, Encode};
+use quorate_core::crypto::{
+    Check, ClusterId, PublicKey, Signature, Signer, SigningDomain, statement,
+};
+use quorate_core::name::{ClientName, Name};
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, Blob};
+use quorate_state::{Owner, Rights};
+
+/// The domain of requests that are written before their cluster exists, or without its file.
+const NO_CLUSTER: SigningDomain = SigningDomain(Digest([0; 32]));
+
+const UNSIGNED: Signature = Signature([0; 64]);
+
+fn checks(statement: &[u8], keys: &[PublicKey], proofs: &[Signature]) -> Vec<Check> {
+    let check = |(key, signature): (&PublicKey, &Signature)| Check {
+        key: *key,
+        statement: statement.to_vec(),
+        signature: *signature,
+    };
+    keys.iter().zip(proofs).map(check).collect()
+}
+
+/// The keys of a new client, or the next keys of an existing one.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ClientRequest {
+    pub name: ClientName,
+    pub owner: Owner,
+    /// The signing key and the TLS key.
+    pub keys: [PublicKey; 2],
+    pub proofs: [Signature; 2],
+}
+
+impl ClientRequest {
+    /// Signs a request with the signing key and the TLS key.
+    pub fn new(
+        name: ClientName,
+        owner: Owner,
+        cluster: &ClusterId,
+        signers: [&dyn Signer; 2],
+    ) -> Self {
+        let keys = signers.map(Signer::key);
+        let request = ClientRequest { name, owner, keys, proofs: [UNSIGNED; 2] };
+        let statement = request.statement(cluster);
+        ClientRequest { proofs: signers.map(|signer| signer.sign(&statement)), ..request }
+    }
+
+    fn statement(&self, cluster: &ClusterId) -> Vec<u8> {
+        statement(b"quorate1 newclnt", cluster, &(&self.name, &self.owner, self.keys))
+    }
+
+    /// The signatures that must be valid.
+    pub fn checks(&self, cluster: &ClusterId) -> Vec<Check> {
+        checks(&self.statement(cluster), &self.keys, &self.proofs)
+    }
+
+    pub fn fingerprint(&self) -> Digest {
+        Digest::of_parts(&[
+            b"quorate1 newclnt",
+            &wire::encode(&(&self.name, &self.owner, self.keys)),
+        ])
+    }
+}
+
+/// The key of a new administrator, or the next key of an existing one. The key is its fingerprint.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct AdminRequest {
+    pub name: Name,
+    pub key: PublicKey,
+    pub proof: Signature,
+}
+
+impl AdminRequest {
+    pub fn new(name: Name, signer: &dyn Signer) -> AdminRequest {
+        let request = AdminRequest { name, key: signer.key(), proof: UNSIGNED };
+        AdminRequest { proof: signer.sign(&request.statement()), ..request }
+    }
+
+    fn statement(&self) -> Vec<u8> {
+        statement(b"quorate1 newadmn", NO_CLUSTER, &(&self.name, self.key))
+    }
+
+    /// The signatures that must be valid.
+    pub fn checks(&self) -> Vec<Check> {
+        checks(&self.statement(), &[self.key], &[self.proof])
+    }
+}
+
+/// The content of a party file (ID-7).
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct PartyRequest {
+    /// The name of its administrator, its replica and its first client.
+    pub name: Name,
+    /// The address of its replica.
+    pub address: Blob,
+    /// The rights of its first client.
+    pub rights: Rights,
+    /// The replica's first voting key and TLS key, the admin key, and the client's signing key and TLS key.
+    pub keys: [PublicKey; 5],
+    pub proofs: [Signature; 5],
+}
+
+impl PartyRequest {
+    /// A request whose keys have not signed yet.
+    pub fn unsigned(
+        name: Name,
+        address: Blob,
+        rights: Rights,
+        keys: [PublicKey; 5],
+    ) -> PartyRequest {
+        PartyRequest { name, address, rights, keys, proofs: [UNSIGNED; 5] }
+    }
+
+    /// The bytes that each key signs.
+    pub fn statement(&self) -> Vec<u8> {
+        statement(b"quorate1 party__", NO_CLUSTER, &self.fingerprint())
+    }
+
+    /// The signatures that must be valid.
+    pub fn checks(&self) -> Vec<Check> {
+        checks(&self.statement(), &self.keys, &self.proofs)
+    }
+
+    pub fn fingerprint(&self) -> Digest {
+        let content = wire::encode(&(&self.name, &self.address, &self.rights, self.keys));
+        Digest::of_parts(&[b"quorate1 party__", &content])
+    }
+}

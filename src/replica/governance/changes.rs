@@ -1,0 +1,257 @@
+//! Who may make each change, and its effect (GV-5, CM-6, CM-10, CM-11).
+
+use super::entries::{self, Author};
+use crate::epoch::next_epoch::NextEpoch;
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::{ClientName, Name};
+use quorate_core::types::{ClientId, ReplicaId};
+use quorate_message::{
+    Admins, Applied, Change, ClientChange, ClientRequest, CommandRefusal, Configuration,
+    PartyRequest, Proposal, ReplicaRef,
+};
+use quorate_state::{ClientRecord, ClientRefusal, Owner, Registry, Rights};
+
+type Outcome = Result<(), CommandRefusal>;
+
+fn ensure(holds: bool, refusal: impl Into<CommandRefusal>) -> Outcome {
+    if holds { Ok(()) } else { Err(refusal.into()) }
+}
+
+/// What allows a change.
+#[derive(Clone, Copy)]
+pub(super) enum Authority<'a> {
+    /// A proposal with enough approvals.
+    Proposal(&'a Proposal),
+    /// A manager that changes a client under its name, or a client that revokes itself.
+    Client(&'a ClientRecord),
+}
+
+/// The state as some changes leave it. It is dropped if one of them is refused.
+pub(super) struct Draft<'a, 'tree> {
+    registry: Registry<'tree>,
+    plan: NextEpoch,
+    admins: Admins,
+    current: &'a Configuration,
+    authority: Authority<'a>,
+    /// The clients that got keys.
+    keyed: Vec<ClientId>,
+    /// The owners that were removed or revoked, or whose rights changed.
+    weakened: Vec<Owner>,
+}
+
+impl<'a, 'tree> Draft<'a, 'tree> {
+    pub(super) fn new(
+        registry: Registry<'tree>,
+        plan: NextEpoch,
+        current: &'a Configuration,
+        authority: Authority<'a>,
+    ) -> Self {
+        let (admins, _) = entries::admins(&registry);
+        Draft {
+            registry,
+            plan,
+            admins,
+            current,
+            authority,
+            keyed: Vec::new(),
+            weakened: Vec::new(),
+        }
+    }
+
+    fn is_proposer(&self, name: &Name) -> bool {
+        matches!(self.authority, Authority::Proposal(proposal) if proposal.id.proposer == *name)
+    }
+
+    /// Requires that the name is no party's, or the proposer's own (GV-5). That includes removed parties.
+    fn require_own_name(&self, name: &Name, refusal: impl Into<CommandRefusal>) -> Outcome {
+        ensure(self.is_proposer(name) || !entries::was_admin(&self.registry, name), refusal)
+    }
+
+    pub(super) fn apply(&mut self, change: &Change) -> Outcome {
+        match change {
+            Change::Admit { replica, address, replaces } => {
+                self.require_own_name(&replica.name, CommandRefusal::NotOwner)?;
+                self.plan.admit(replica, address, replaces.as_ref(), self.current)
+            }
+            Change::Remove(replica) => self.plan.remove(replica, self.current),
+            Change::Move(replica, address) => self.plan.move_member(replica, address),
+            Change::SetParameters { from, to } => self.plan.set_parameters(from, to),
+            Change::AddParty { party, replica, replaces } => {
+                self.add_party(party, *replica, replaces.as_ref())
+            }
+            Change::SetAdmin(request) => match self.admins.position(&request.name) {
+                None => self.add_admin(&request.name, request.key),
+                Some(index) => {
+                    self.admins.keys.0[index] = request.key;
+                    ensure(self.is_proposer(&request.name), CommandRefusal::NotOwner)
+                }
+            },
+            Change::RemoveAdmin(name) => {
+                let index = self.admins.position(name).ok_or(CommandRefusal::NotAnAdmin)?;
+                self.admins.names.0.remove(index);
+                self.admins.keys.0.remove(index);
+                self.weakened.push(Owner::Party(name.clone()));
+                self.plan.cancel_admission(name);
+                Ok(())
+            }
+            Change::SetNeeded(needed) => {
+                self.admins.needed = *needed;
+                Ok(())
+            }
+            Change::Client(change) => self.change_client(change),
+        }
+    }
+
+    fn add_admin(&mut self, name: &Name, key: PublicKey) -> Outcome {
+        let is_used = entries::was_admin(&self.registry, name)
+            || self.registry.find(name.as_str().as_bytes()).is_some();
+        ensure(!is_used, ClientRefusal::NameUsed)?;
+        Author::NEW.store(&mut self.registry, name);
+        self.admins.names.0.push(name.clone());
+        self.admins.keys.0.push(key);
+        Ok(())
+    }
+
+    fn add_party(
+        &mut self,
+        party: &PartyRequest,
+        id: ReplicaId,
+        replaces: Option<&ReplicaRef>,
+    ) -> Outcome {
+        let PartyRequest { name, address, rights, keys, .. } = party;
+        let [_, identity, admin_key, signing, tls] = *keys;
+        self.add_admin(name, admin_key)?;
+        let owner = Owner::Party(name.clone());
+        self.keyed.push(self.registry.add(
+            name.as_str().into(),
+            owner,
+            [signing, tls],
+            rights.clone(),
+        )?);
+        self.plan.admit(
+            &ReplicaRef { id, name: name.clone(), identity },
+            address,
+            replaces,
+            self.current,
+        )
+    }
+
+    fn find(&self, name: &ClientName) -> Result<(ClientId, ClientRecord), ClientRefusal> {
+        self.registry.find(&name.to_blob()).ok_or(ClientRefusal::Unknown)
+    }
+
+    /// Requires that the owner installs these keys. A manager's name is part of its clients' names.
+    fn require_owner(&self, ClientRequest { name, owner, .. }: &ClientRequest) -> Outcome {
+        let is_owner = match (self.authority, owner, &name.manager) {
+            (Authority::Proposal(_), Owner::Party(party), None) => self.is_proposer(party),
+            (Authority::Client(_), Owner::Manager(owner), Some(manager)) => owner == manager,
+            _ => false,
+        };
+        ensure(is_owner, CommandRefusal::NotOwner)
+    }
+
+    /// Requires that these rights may be given to the client with this name.
+    fn require_grant(&self, name: &ClientName, rights: &Rights) -> Outcome {
+        // Comparing invalid rights could take long.
+        ensure(rights.are_valid(), ClientRefusal::Rights)?;
+        match self.authority {
+            Authority::Proposal(_) => ensure(name.manager.is_none(), CommandRefusal::NotOwner),
+            Authority::Client(manager) => {
+                ensure(manager.rights.cover(rights), CommandRefusal::NotCovered)
+            }
+        }
+    }
+
+    fn change_client(&mut self, change: &ClientChange) -> Outcome {
+        match change {
+            ClientChange::Add { request, rights } => return self.add_client(request, rights),
+            ClientChange::Rotate { request, overlap } => {
+                self.require_owner(request)?;
+                let (client, record) = self.find(&request.name)?;
+                // A rotation that waits for approvals could undo a later one.
+                let waits =
+                    matches!(self.authority, Authority::Proposal(it) if !it.is_owners_decision());
+                ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
+                self.keyed.push(client);
+                return Ok(self.registry.replace_keys(client, request.keys, *overlap)?);
+            }
+            ClientChange::SetRights { name, from, to } => {
+                self.require_grant(name, to)?;
+                let (client, record) = self.find(name)?;
+                ensure(!record.is_revoked, ClientRefusal::Unknown)?;
+                ensure(record.rights == *from, CommandRefusal::Stale)?;
+                self.registry.set_rights(client, to.clone())?;
+            }
+            ClientChange::Revoke { name, owner } => {
+                let (client, record) = self.find(name)?;
+                // The stated owner decides how many must approve.
+                ensure(record.owner == *owner, CommandRefusal::Stale)?;
+                ensure(!record.is_party_client(), CommandRefusal::PartyClient)?;
+                self.registry.revoke(client);
+            }
+        }
+        let ClientName { manager, name } = change.name();
+        self.weakened.extend(manager.is_none().then(|| Owner::Manager(name.clone())));
+        Ok(())
+    }
+
+    fn add_client(&mut self, request: &ClientRequest, rights: &Rights) -> Outcome {
+        self.require_owner(request)?;
+        let ClientRequest { name, owner, keys, .. } = request;
+        self.require_grant(name, rights)?;
+        match self.authority {
+            Authority::Proposal(_) => self.require_own_name(&name.name, ClientRefusal::NameUsed)?,
+            Authority::Client(manager) => {
+                let (added, max) =
+                    (self.registry.owned_by(owner).len(), manager.rights.max_clients);
+                ensure(added < usize::from(max), CommandRefusal::TooManyClients(max))?;
+            }
+        }
+        self.keyed.push(self.registry.add(name.to_blob(), owner.clone(), *keys, rights.clone())?);
+        Ok(())
+    }
+
+    /// Checks the result of all changes, and completes them. `plan` is the plan before them.
+    pub(super) fn finish(
+        mut self,
+        mut plan: NextEpoch,
+        number: u64,
+    ) -> Result<(Registry<'tree>, NextEpoch, Applied), CommandRefusal> {
+        let (before, version) = entries::admins(&self.registry);
+        if self.admins != before {
+            ensure(self.admins.are_valid() && self.admins.needed > 0, CommandRefusal::Admins)?;
+            entries::set_admins(&mut self.registry, &self.admins, version + 1);
+        }
+        let at = self.registry.moment();
+        plan.adopt(self.plan.clone(), self.current, at.time)?;
+        // This comes last: it covers clients that the same changes added, and it is the expensive part.
+        let also_revoked = self.revoke_orphans();
+        ensure(self.registry.has_clients(), CommandRefusal::LastClient)?;
+        let applied = Applied { number, seq: at.seq, clients: self.keyed.into(), also_revoked };
+        Ok((self.registry, plan, applied))
+    }
+
+    /// Revokes the clients whose owner is gone, or no longer has their rights (CM-11). Returns their number.
+    fn revoke_orphans(&mut self) -> u32 {
+        let mut count = 0;
+        while let Some(owner) = self.weakened.pop() {
+            let manager = match &owner {
+                Owner::Manager(name) => self.registry.find(name.as_str().as_bytes()),
+                Owner::Party(_) | Owner::Nobody => None,
+            };
+            let manager = manager.map(|(_, record)| record).filter(|record| !record.is_revoked);
+            for client in self.registry.owned_by(&owner) {
+                let Ok(record) = self.registry.client(client) else { continue };
+                if manager.as_ref().is_some_and(|manager| manager.rights.cover(&record.rights)) {
+                    continue;
+                }
+                self.registry.revoke(client);
+                count += 1;
+                let name =
+                    std::str::from_utf8(&record.name).ok().and_then(|name| name.parse().ok());
+                self.weakened.extend(name.map(Owner::Manager));
+            }
+        }
+        count
+    }
+}

@@ -1,0 +1,155 @@
+//! The entries of governance in the replicated state.
+//!
+//! | name | value |
+//! | --- | --- |
+//! | `governance/admins` | the administrators, and their version |
+//! | `governance/author/NAME` | the [`Author`] of an administrator; it stays, so the name is not used again |
+//! | `governance/manager/NAME` | the same for a manager |
+//! | `governance/proposal/NAME/SLOT` | one of a proposer's last proposals |
+//! | `governance/changes` | the number of changes that needed enough administrators |
+//! | `governance/change/SLOT` | one of the last of these |
+
+use bincode::{Decode, Encode};
+use quorate_core::name::Name;
+use quorate_core::types::{Seq, Span, Timestamp};
+use quorate_core::wire::{self, Blob, Wire};
+use quorate_message::proposal::KEPT_PROPOSALS;
+use quorate_message::{
+    Admins, ChangeRecord, CommandRefusal, ProposalId, ProposalStatus, SignedProposal,
+};
+use quorate_state::{Registry, State};
+
+const ADMINS: &str = "governance/admins";
+
+const CHANGES: &str = "governance/changes";
+
+/// The changes that the state keeps for replicas that skip them (GV-7).
+const KEPT_CHANGES: u64 = 64;
+
+/// The agreed time that one proposal, or one command of a manager, uses up (GV-6).
+const COST: Span = Span::seconds(1);
+
+/// How many of them an author may make together.
+const BURST: u64 = 100;
+
+fn decode<T: Wire>(value: &Blob) -> T {
+    wire::decode(value, wire::MAX_BYTES).expect("only this module writes these entries")
+}
+
+fn load<T: Wire>(registry: &Registry<'_>, name: &str) -> Option<T> {
+    registry.system(name.as_bytes()).map(decode)
+}
+
+fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode) {
+    registry.set_system(name.as_bytes(), wire::encode(value).into());
+}
+
+/// Writes the first administrators.
+pub(crate) fn begin(state: &mut State, admins: &Admins) {
+    let mut set =
+        |name: &str, value: Vec<u8>| state.set_system(name.as_bytes(), value.into(), Seq::GENESIS);
+    set(ADMINS, wire::encode(&(admins, 0_u64)));
+    admins.names.iter().for_each(|name| set(&author_entry(name), wire::encode(&Author::NEW)));
+}
+
+/// The administrators, and how often they have changed.
+pub(super) fn admins(registry: &Registry<'_>) -> (Admins, u64) {
+    load(registry, ADMINS).unwrap_or_default()
+}
+
+pub(super) fn set_admins(registry: &mut Registry<'_>, admins: &Admins, version: u64) {
+    store(registry, ADMINS, &(admins, version));
+}
+
+/// Whether an administrator has or had this name.
+pub(super) fn was_admin(registry: &Registry<'_>, name: &Name) -> bool {
+    registry.system(author_entry(name).as_bytes()).is_some()
+}
+
+fn author_entry(name: &Name) -> String {
+    format!("governance/author/{name}")
+}
+
+/// Someone who starts changes.
+#[derive(Encode, Decode)]
+pub(super) struct Author {
+    pub(super) next_serial: u64,
+    /// The agreed time that its changes have used up.
+    paid_until: Timestamp,
+}
+
+impl Author {
+    pub(super) const NEW: Author = Author { next_serial: 1, paid_until: Timestamp(0) };
+
+    pub(super) fn load(registry: &Registry<'_>, admin: &Name) -> Author {
+        load(registry, &author_entry(admin)).unwrap_or(Author::NEW)
+    }
+
+    pub(super) fn store(&self, registry: &mut Registry<'_>, admin: &Name) {
+        store(registry, &author_entry(admin), self);
+    }
+
+    /// Counts one change against the rate limit (GV-6).
+    pub(super) fn pay(&mut self, time: Timestamp) -> Result<(), CommandRefusal> {
+        let paid_until = Timestamp(self.paid_until.max(time).0.saturating_add(COST.0));
+        match paid_until.distance(time).0.saturating_sub(COST.times(BURST).0) {
+            0 => self.paid_until = paid_until,
+            excess => return Err(CommandRefusal::RateLimited { retry_after: Span(excess) }),
+        }
+        Ok(())
+    }
+
+    /// Counts one command of a manager, whether or not it then succeeds.
+    pub(super) fn charge_manager(
+        registry: &mut Registry<'_>,
+        manager: &Name,
+    ) -> Result<(), CommandRefusal> {
+        let entry = format!("governance/manager/{manager}");
+        let mut author = load(registry, &entry).unwrap_or(Author::NEW);
+        author.pay(registry.moment().time)?;
+        store(registry, &entry, &author);
+        Ok(())
+    }
+}
+
+/// A proposal with its recorded votes, and its status after the last of them.
+#[derive(Encode, Decode)]
+pub(super) struct StoredProposal {
+    pub(super) signed: SignedProposal,
+    pub(super) status: ProposalStatus,
+}
+
+fn proposal_entry(id: &ProposalId) -> String {
+    format!("governance/proposal/{}/{}", id.proposer, id.serial % KEPT_PROPOSALS)
+}
+
+impl StoredProposal {
+    pub(super) fn load(registry: &Registry<'_>, id: &ProposalId) -> Option<StoredProposal> {
+        let stored: StoredProposal = load(registry, &proposal_entry(id))?;
+        (stored.signed.proposal.id == *id).then_some(stored)
+    }
+
+    pub(super) fn store(&self, registry: &mut Registry<'_>) {
+        store(registry, &proposal_entry(&self.signed.proposal.id), self);
+    }
+}
+
+fn change_entry(index: u64) -> String {
+    format!("governance/change/{}", index % KEPT_CHANGES)
+}
+
+/// Keeps a change in the place of the oldest one.
+pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
+    let kept: u64 = load(registry, CHANGES).unwrap_or(0);
+    store(registry, &change_entry(kept), record);
+    store(registry, CHANGES, &(kept + 1));
+}
+
+/// The kept changes with a higher number, in order.
+pub(crate) fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
+    let kept = (0..KEPT_CHANGES).filter_map(|slot| state.system(change_entry(slot).as_bytes()));
+    let mut kept: Vec<ChangeRecord> = kept.map(decode).collect();
+    kept.retain(|record| record.applied.number > number);
+    kept.sort_by_key(|record| record.applied.number);
+    kept
+}

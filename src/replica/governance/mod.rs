@@ -1,0 +1,220 @@
+//! Executes commands: who may change replicas, clients, parameters and administrators (GV, CM-6).
+//!
+//! # Invariants
+//!
+//! - A proposal is executed at most once, and only with approvals of the current administrators.
+//! - Only its owner installs keys under a name, and no name is used twice.
+//! - Each client that is not revoked has an owner that is neither removed nor revoked.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `mod` | commands, and the life of a proposal |
+//! | `changes` | who may make each change, and its effect |
+//! | `entries` | the entries in the replicated state |
+
+mod changes;
+pub(crate) mod entries;
+
+use crate::epoch::next_epoch::NextEpoch;
+use changes::{Authority, Draft};
+use entries::{Author, StoredProposal};
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
+use quorate_core::types::ClientId;
+use quorate_core::wire::List;
+use quorate_message::proposal::MAX_LIFETIME;
+use quorate_message::{
+    Applied, Approvers, Change, ChangeRecord, ClientChange, Command, CommandRefusal, CommandResult,
+    Configuration, Overview, ProposalId, ProposalStatus, Response, SignedProposal, Standing,
+    Verdict,
+};
+use quorate_state::{ClientRecord, Owner, Registry};
+
+/// Everything that a command reads and changes.
+pub(crate) struct Governance<'a, 'tree> {
+    pub(crate) registry: &'a mut Registry<'tree>,
+    pub(crate) plan: &'a mut NextEpoch,
+    pub(crate) current: &'a Configuration,
+    /// The number of changes that were ever executed.
+    pub(crate) count: &'a mut u64,
+    /// Receives the executed changes.
+    pub(crate) log: &'a mut Vec<ChangeRecord>,
+}
+
+impl Governance<'_, '_> {
+    /// Executes a verified command in a request that this client signed with this key.
+    pub(crate) fn execute(
+        &mut self,
+        command: Command,
+        from: ClientId,
+        key: PublicKey,
+    ) -> CommandResult {
+        let sender = self.registry.client(from)?;
+        Ok(match command {
+            Command::Vote(signed) => Response::Voted(self.vote(signed, &sender)?),
+            Command::Client(change) => Response::Changed(self.change_client(change, &sender, key)?),
+            Command::Overview => Response::Overview(Box::new(self.overview())),
+            Command::Show(id) => {
+                let StoredProposal { signed, status } =
+                    self.find(&id).ok_or(CommandRefusal::NoProposal)?;
+                Response::Proposal(signed, status)
+            }
+        })
+    }
+
+    fn overview(&self) -> Overview {
+        let (admins, admins_version) = entries::admins(self.registry);
+        let next_serial = |name| Author::load(self.registry, name).next_serial;
+        Overview {
+            configuration: self.current.clone(),
+            next: self.plan.members(),
+            learners: self.plan.learners().to_vec().into(),
+            next_parameters: self.plan.parameters(),
+            is_ending: self.plan.is_ending(),
+            end: self.plan.end(),
+            time: self.registry.moment().time,
+            next_serials: admins.names.iter().map(next_serial).collect(),
+            admins,
+            admins_version,
+        }
+    }
+
+    /// A stored proposal with its current status (GV-3).
+    fn find(&self, id: &ProposalId) -> Option<StoredProposal> {
+        let mut stored = StoredProposal::load(self.registry, id)?;
+        let proposal = &stored.signed.proposal;
+        if stored.status.is_open() {
+            if proposal.admins_version != entries::admins(self.registry).1 {
+                stored.status = ProposalStatus::Superseded;
+            } else if proposal.expires <= self.registry.moment().time {
+                stored.status = ProposalStatus::Expired;
+            }
+        }
+        Some(stored)
+    }
+
+    /// Uses up the proposer's next serial number (GV-3).
+    fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
+        let (proposal, time) = (&signed.proposal, self.registry.moment().time);
+        let (admins, version) = entries::admins(self.registry);
+        if (&proposal.admins, proposal.admins_version) != (&admins, version) {
+            return Err(CommandRefusal::Superseded);
+        }
+        let ProposalId { proposer, serial } = &proposal.id;
+        let mut author = Author::load(self.registry, proposer);
+        if *serial != author.next_serial {
+            return Err(CommandRefusal::WrongSerial { next: author.next_serial });
+        }
+        if !signed
+            .votes
+            .iter()
+            .any(|vote| Some(usize::from(vote.admin)) == admins.position(proposer))
+        {
+            return Err(CommandRefusal::NotOpened);
+        }
+        author.pay(time)?;
+        author.next_serial += 1;
+        author.store(self.registry, proposer);
+        let status = if proposal.expires > time && proposal.expires.distance(time) <= MAX_LIFETIME {
+            ProposalStatus::Open
+        } else {
+            ProposalStatus::Refused(CommandRefusal::Expiry)
+        };
+        let stored = StoredProposal { signed: SignedProposal::new(proposal.clone()), status };
+        stored.store(self.registry);
+        Ok(stored)
+    }
+
+    /// Records votes, and executes their proposal if it has enough approvals (GV-4).
+    fn vote(
+        &mut self,
+        signed: SignedProposal,
+        carrier: &ClientRecord,
+    ) -> Result<Standing, CommandRefusal> {
+        // Votes for other bytes under a used id fail at the serial number.
+        let known =
+            self.find(&signed.proposal.id).filter(|known| known.signed.proposal == signed.proposal);
+        let mut stored = known.map_or_else(|| self.open(&signed), Ok)?;
+        if stored.status.is_open() {
+            let recorded: Vec<_> =
+                signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
+            let approvers = stored.signed.voters(Verdict::Approve);
+            // Votes are public. Others must not choose the moment at which a blocked proposal is executed.
+            let is_retry = carrier.is_party_client()
+                && approvers.iter().any(|name| carrier.owner == Owner::Party(name.clone()));
+            let may_execute =
+                is_retry || recorded.iter().any(|vote| vote.verdict == Verdict::Approve);
+            let proposal = &stored.signed.proposal;
+            if !approvers.contains(&proposal.id.proposer) {
+                stored.status = ProposalStatus::Withdrawn;
+            } else if approvers.len() < usize::from(proposal.needed()) {
+                stored.status = ProposalStatus::Open;
+            } else if may_execute {
+                stored.status = self.decide(&stored.signed, approvers);
+            }
+            if may_execute || !recorded.is_empty() {
+                stored.store(self.registry);
+            }
+        }
+        Ok(Standing { status: stored.status, approvers: stored.signed.voters(Verdict::Approve) })
+    }
+
+    /// Tries to execute a proposal that has enough approvals.
+    fn decide(&mut self, signed: &SignedProposal, approvers: List<Name>) -> ProposalStatus {
+        let proposal = &signed.proposal;
+        let by = Approvers::Admins(proposal.id.clone(), approvers);
+        match self.apply(proposal.changes.clone(), Authority::Proposal(proposal), by) {
+            Ok(record) => {
+                // No single party can push these out of the state (GV-7).
+                if !proposal.is_owners_decision() {
+                    entries::keep_change(self.registry, &record);
+                }
+                ProposalStatus::Executed(record.applied)
+            }
+            Err(refusal) if proposal.needed() == 1 => ProposalStatus::Refused(refusal),
+            Err(refusal) => ProposalStatus::Blocked(refusal),
+        }
+    }
+
+    /// Executes the change of a manager, or of a client that revokes itself (CM-6).
+    fn change_client(
+        &mut self,
+        change: ClientChange,
+        sender: &ClientRecord,
+        key: PublicKey,
+    ) -> Result<Applied, CommandRefusal> {
+        if sender.keys.first().is_none_or(|current| current.signing != key) {
+            return Err(CommandRefusal::PreviousKey);
+        }
+        let revokes_itself =
+            matches!(&change, ClientChange::Revoke { name, .. } if name.to_blob() == sender.name);
+        if !revokes_itself {
+            let is_sender = |manager: &&Name| manager.as_str().as_bytes() == &*sender.name;
+            let manager = change.name().manager.as_ref().filter(is_sender);
+            let manager = manager
+                .filter(|_| sender.rights.max_clients > 0)
+                .ok_or(CommandRefusal::NotOwner)?;
+            Author::charge_manager(self.registry, manager)?;
+        }
+        let (changes, by) =
+            (vec![Change::Client(change)].into(), Approvers::Client(sender.name.clone()));
+        Ok(self.apply(changes, Authority::Client(sender), by)?.applied)
+    }
+
+    /// Executes all changes or none.
+    fn apply(
+        &mut self,
+        changes: List<Change>,
+        authority: Authority<'_>,
+        by: Approvers,
+    ) -> Result<ChangeRecord, CommandRefusal> {
+        let mut draft =
+            Draft::new(self.registry.clone(), self.plan.clone(), self.current, authority);
+        changes.iter().try_for_each(|change| draft.apply(change))?;
+        let (registry, plan, applied) = draft.finish(self.plan.clone(), *self.count + 1)?;
+        (*self.registry, *self.plan, *self.count) = (registry, plan, applied.number);
+        let record = ChangeRecord { applied, changes, by };
+        self.log.push(record.clone());
+        Ok(record)
+    }
+}

@@ -1,0 +1,274 @@
+//! Model of proposals and of the commands of clients (GV). It predicts the result of each command.
+//!
+//! It keeps every proposal that was ever opened, so a replica that executes one twice, or counts a vote that
+//! it should not, gives another result.
+
+use super::Members;
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Seq, Span, Timestamp};
+use quorate_message::{
+    Admins, Applied, Change, ClientChange, Command, CommandRefusal, CommandResult, Overview,
+    Proposal, ProposalStatus, Response, SignedProposal, Standing, Verdict,
+};
+use quorate_state::{ClientRefusal, Owner};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SECOND: u64 = 1_000_000;
+
+/// The number and the agreed time of a batch.
+type At = (u64, u64);
+
+#[derive(Clone, Debug)]
+struct Opened {
+    proposal: Proposal,
+    approved: BTreeSet<u8>,
+    withdrawn: BTreeSet<u8>,
+    status: ProposalStatus,
+}
+
+impl Opened {
+    fn approvers(&self) -> Vec<Name> {
+        let names = &self.proposal.admins.names;
+        self.approved
+            .difference(&self.withdrawn)
+            .map(|index| names[usize::from(*index)].clone())
+            .collect()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Governance {
+    admins: Admins,
+    version: u64,
+    /// The proposals of each administrator, in order.
+    opened: BTreeMap<Name, Vec<Opened>>,
+    /// The time that the changes of each administrator and manager have used up (GV-6).
+    paid: BTreeMap<Name, u64>,
+    executed: u64,
+}
+
+impl Governance {
+    pub(super) fn new(admins: &Admins) -> Governance {
+        let (opened, paid) = (BTreeMap::new(), BTreeMap::new());
+        Governance { admins: admins.clone(), version: 0, opened, paid, executed: 0 }
+    }
+
+    fn next_serial(&self, name: &Name) -> u64 {
+        self.opened.get(name).map_or(0, Vec::len) as u64 + 1
+    }
+
+    fn pay(&mut self, author: &Name, time: u64) -> Result<(), CommandRefusal> {
+        let paid = self.paid.entry(author.clone()).or_default();
+        if *paid > time + 99 * SECOND {
+            return Err(CommandRefusal::RateLimited {
+                retry_after: Span(*paid - time - 99 * SECOND),
+            });
+        }
+        *paid = time.max(*paid) + SECOND;
+        Ok(())
+    }
+
+    /// Finds the proposal among the last 16 of its proposer, or opens it (GV-3). Returns its index.
+    fn find_or_open(
+        &mut self,
+        signed: &SignedProposal,
+        time: u64,
+    ) -> Result<usize, CommandRefusal> {
+        let (proposal, name) = (&signed.proposal, &signed.proposal.id.proposer);
+        let next = self.next_serial(name);
+        let known = self
+            .opened
+            .get(name)
+            .and_then(|all| all.iter().position(|it| it.proposal == *proposal));
+        if let Some(index) = known.filter(|_| proposal.id.serial + 16 >= next) {
+            return Ok(index);
+        }
+        if proposal.admins != self.admins || proposal.admins_version != self.version {
+            return Err(CommandRefusal::Superseded);
+        } else if proposal.id.serial != next {
+            return Err(CommandRefusal::WrongSerial { next });
+        } else if signed
+            .votes
+            .iter()
+            .all(|vote| self.admins.names[usize::from(vote.admin)] != *name)
+        {
+            return Err(CommandRefusal::NotOpened);
+        }
+        self.pay(name, time)?;
+        let is_timely = (time + 1..=time + 30 * 86_400 * SECOND).contains(&proposal.expires.0);
+        let status = if is_timely {
+            ProposalStatus::Open
+        } else {
+            ProposalStatus::Refused(CommandRefusal::Expiry)
+        };
+        let (approved, withdrawn) = (BTreeSet::new(), BTreeSet::new());
+        let all = self.opened.entry(name.clone()).or_default();
+        all.push(Opened { proposal: proposal.clone(), approved, withdrawn, status });
+        Ok(all.len() - 1)
+    }
+}
+
+impl Members {
+    /// Executes a command in a request that this client signed with this key.
+    pub fn execute(
+        &mut self,
+        command: &Command,
+        from: (ClientId, PublicKey),
+        at: At,
+    ) -> CommandResult {
+        match command {
+            Command::Vote(signed) => self.vote(signed, at).map(Response::Voted),
+            Command::Client(change) => self.act_as_client(change, from, at).map(Response::Changed),
+            Command::Overview => Ok(Response::Overview(Box::new(self.overview(at.1)))),
+            Command::Show(_) => unreachable!("no simulated operator asks for a proposal"),
+        }
+    }
+
+    fn overview(&self, time: u64) -> Overview {
+        let Governance { admins, version, .. } = &self.governance;
+        Overview {
+            configuration: self.present().clone(),
+            next: self.draft.members.iter().map(|(id, next)| next.summary(*id)).collect(),
+            learners: self.draft.learners.clone().into(),
+            next_parameters: self.draft.parameters,
+            is_ending: self.changed_at.is_some(),
+            end: self.end.map(Seq),
+            time: Timestamp(time),
+            admins: admins.clone(),
+            admins_version: *version,
+            next_serials: admins
+                .names
+                .iter()
+                .map(|name| self.governance.next_serial(name))
+                .collect(),
+        }
+    }
+
+    /// GV-4. No simulated client has the name of a party, so only a new approval executes a proposal.
+    fn vote(&mut self, signed: &SignedProposal, at: At) -> Result<Standing, CommandRefusal> {
+        let (proposal, proposer) = (&signed.proposal, &signed.proposal.id.proposer);
+        let index = self.governance.find_or_open(signed, at.1)?;
+        let mut opened = self.governance.opened[proposer][index].clone();
+        if matches!(opened.status, ProposalStatus::Open | ProposalStatus::Blocked(_)) {
+            if proposal.admins_version != self.governance.version {
+                opened.status = ProposalStatus::Superseded;
+            } else if proposal.expires.0 <= at.1 {
+                opened.status = ProposalStatus::Expired;
+            } else {
+                self.count_votes(&mut opened, signed, at);
+            }
+        }
+        let standing =
+            Standing { status: opened.status.clone(), approvers: opened.approvers().into() };
+        self.governance.opened.entry(proposer.clone()).or_default()[index] = opened;
+        Ok(standing)
+    }
+
+    fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: At) {
+        let (Proposal { id, admins, changes, .. }, mut has_new_approval) =
+            (&signed.proposal, false);
+        for vote in &signed.votes {
+            if vote.verdict == Verdict::Withdraw {
+                opened.withdrawn.insert(vote.admin);
+            } else if !opened.withdrawn.contains(&vote.admin) {
+                has_new_approval |= opened.approved.insert(vote.admin);
+            }
+        }
+        let (approvers, party) = (opened.approvers(), Owner::Party(id.proposer.clone()));
+        let is_own = |change: &Change| match change {
+            Change::Client(ClientChange::Revoke { owner, .. }) => *owner == party,
+            Change::Client(ClientChange::Rotate { request, .. }) => request.owner == party,
+            _ => false,
+        };
+        let needed = if changes.iter().all(is_own) { 1 } else { usize::from(admins.needed) };
+        if !approvers.contains(&id.proposer) {
+            opened.status = ProposalStatus::Withdrawn;
+        } else if approvers.len() < needed {
+            opened.status = ProposalStatus::Open;
+        } else if has_new_approval {
+            opened.status = match self.apply(changes, &party, at) {
+                Ok(applied) => ProposalStatus::Executed(applied),
+                Err(refusal) if needed == 1 => ProposalStatus::Refused(refusal),
+                Err(refusal) => ProposalStatus::Blocked(refusal),
+            };
+        }
+    }
+
+    /// CM-6
+    fn act_as_client(
+        &mut self,
+        change: &ClientChange,
+        (client, key): (ClientId, PublicKey),
+        at: At,
+    ) -> Result<Applied, CommandRefusal> {
+        let sender = &self.clients.records()[client.0 as usize];
+        if sender.keys[0].signing != key {
+            return Err(CommandRefusal::PreviousKey);
+        }
+        let name = change.name();
+        let by = match &name.manager {
+            _ if matches!(change, ClientChange::Revoke { .. }) && name.to_blob() == sender.name => {
+                Owner::Nobody
+            }
+            Some(manager)
+                if *sender.name == *manager.as_str().as_bytes()
+                    && sender.rights.max_clients > 0 =>
+            {
+                self.governance.pay(manager, at.1)?;
+                Owner::Manager(manager.clone())
+            }
+            _ => return Err(CommandRefusal::NotOwner),
+        };
+        self.apply(&[Change::Client(change.clone())], &by, at)
+    }
+
+    /// Makes all changes or none.
+    fn apply(
+        &mut self,
+        changes: &[Change],
+        by: &Owner,
+        (seq, time): At,
+    ) -> Result<Applied, CommandRefusal> {
+        let (mut draft, mut clients) = (self.draft.clone(), self.clients.clone());
+        let (mut admins, mut keyed) = (self.governance.admins.clone(), Vec::new());
+        for change in changes {
+            match change {
+                Change::Client(change) => keyed.extend(clients.change(change, by, time)?),
+                Change::SetNeeded(needed) => admins.needed = *needed,
+                Change::RemoveAdmin(name) => {
+                    let index = admins
+                        .names
+                        .iter()
+                        .position(|it| it == name)
+                        .ok_or(CommandRefusal::NotAnAdmin)?;
+                    admins.names.0.remove(index);
+                    admins.keys.0.remove(index);
+                }
+                Change::SetAdmin(new) if admins.names.contains(&new.name) => {
+                    return Err(ClientRefusal::NameUsed.into());
+                }
+                Change::SetAdmin(new) => {
+                    admins.names.0.push(new.name.clone());
+                    admins.keys.0.push(new.key);
+                }
+                change => draft.change(change, self.present())?,
+            }
+        }
+        draft.check(self.present())?;
+        let also_revoked = clients.revoke_orphans(&admins.names);
+        if (&draft.members, draft.parameters) != (&self.draft.members, self.draft.parameters) {
+            self.changed_at.get_or_insert(time);
+        }
+        let governance = &mut self.governance;
+        governance.version += u64::from(admins != governance.admins);
+        governance.executed += 1;
+        (self.draft, self.clients, governance.admins) = (draft, clients, admins);
+        Ok(Applied {
+            number: governance.executed,
+            seq: Seq(seq),
+            clients: keyed.into(),
+            also_revoked,
+        })
+    }
+}

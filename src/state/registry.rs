@@ -1,0 +1,191 @@
+//! A draft of the clients and of the protocol's own entries, which a command changes.
+
+use super::clients::{self, ClientKeys, ClientRecord, Owner, client_in, id_in, put_client};
+use super::rights::{MAX_MANAGED_CLIENTS, MAX_RANGES, Rights};
+use super::state::{Moment, protocol_key, system_key};
+use super::tree::{KeyRange, Tree};
+use bincode::{Decode, Encode};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ClientId, MAX_CLIENTS, Span, Timestamp};
+use quorate_core::wire::{Blob, List};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// Maximum keys of a client: the current ones, and previous ones that are still valid.
+const MAX_KEYS: usize = 4;
+
+/// Why the clients cannot be changed, whoever asks.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
+pub enum ClientRefusal {
+    #[error("this client does not exist, or was revoked: see 'quorate client list'")]
+    Unknown,
+    #[error(
+        "a client or an administrator has or had this name, and names are never reused: choose another"
+    )]
+    NameUsed,
+    #[error(
+        "the keys are invalid, or a client already has them: create others with 'quorate client new'"
+    )]
+    Key,
+    #[error(
+        "the rights of a client have at most {MAX_RANGES} ranges of keys and 16 KiB, a rate above 0, \
+         and at most {MAX_MANAGED_CLIENTS} clients"
+    )]
+    Rights,
+    #[error("the cluster has had {MAX_CLIENTS} clients, which is the maximum")]
+    Full,
+}
+
+/// The clients and the protocol's entries as a command leaves them. To undo changes, keep a clone.
+///
+/// It enforces what holds for all clients. The caller decides who may make a change.
+#[derive(Clone)]
+pub struct Registry<'a> {
+    tree: Cow<'a, Tree>,
+    at: Moment,
+    changed: BTreeSet<ClientId>,
+}
+
+impl<'a> Registry<'a> {
+    pub(super) fn new(tree: &'a Tree, at: Moment) -> Registry<'a> {
+        Registry { tree: Cow::Borrowed(tree), at, changed: BTreeSet::new() }
+    }
+
+    /// The new tree and the changed clients. None if nothing was written.
+    pub(super) fn finish(self) -> Option<(Tree, BTreeSet<ClientId>)> {
+        let Cow::Owned(tree) = self.tree else { return None };
+        Some((tree, self.changed))
+    }
+
+    /// The batch that executes the command.
+    pub fn moment(&self) -> Moment {
+        self.at
+    }
+
+    /// Like [`State::system`](crate::State::system).
+    pub fn system(&self, name: &[u8]) -> Option<&Blob> {
+        self.tree.get(&system_key(name)).map(|entry| &entry.value)
+    }
+
+    /// Like [`State::set_system`](crate::State::set_system).
+    pub fn set_system(&mut self, name: &[u8], value: Blob) {
+        self.tree.to_mut().put(&protocol_key(name), value, self.at.seq);
+    }
+
+    /// The record of a client that was not revoked.
+    pub fn client(&self, client: ClientId) -> Result<ClientRecord, ClientRefusal> {
+        let record = client_in(&self.tree, client).filter(|record| !record.is_revoked);
+        record.ok_or(ClientRefusal::Unknown)
+    }
+
+    /// The client with this name, even if it was revoked.
+    pub fn find(&self, name: &[u8]) -> Option<(ClientId, ClientRecord)> {
+        let client = id_in(&self.tree.get(&clients::by_name(name))?.value);
+        Some((client, client_in(&self.tree, client)?))
+    }
+
+    /// The clients of an owner, revoked ones included.
+    pub fn owned_by(&self, owner: &Owner) -> Vec<ClientId> {
+        let entries = self.tree.range(&KeyRange::prefix(&clients::by_owner(owner)));
+        entries.map(|(_, entry)| id_in(&entry.value)).collect()
+    }
+
+    /// Whether any client has a key, and so is not revoked.
+    pub fn has_clients(&self) -> bool {
+        self.tree.range(&KeyRange::prefix(&clients::by_key(b""))).next().is_some()
+    }
+
+    /// Adds a client with a signing key and a TLS key. Its number is the lowest that no client ever had.
+    pub fn add(
+        &mut self,
+        name: Blob,
+        owner: Owner,
+        keys: [PublicKey; 2],
+        rights: Rights,
+    ) -> Result<ClientId, ClientRefusal> {
+        let client = clients::next_client(&self.tree);
+        if client.0 as usize >= MAX_CLIENTS {
+            return Err(ClientRefusal::Full);
+        }
+        if self.find(&name).is_some() {
+            return Err(ClientRefusal::NameUsed);
+        }
+        let (keys, rights) = (vec![self.require_free(keys)?].into(), require_valid(rights)?);
+        self.put(client, &ClientRecord { name, owner, keys, rights, is_revoked: false });
+        Ok(client)
+    }
+
+    /// Replaces the keys of a client. The previous ones remain valid for `overlap` (CM-3).
+    pub fn replace_keys(
+        &mut self,
+        client: ClientId,
+        keys: [PublicKey; 2],
+        overlap: Span,
+    ) -> Result<(), ClientRefusal> {
+        let (mut record, keys) = (self.client(client)?, self.require_free(keys)?);
+        // The agreed time may lag. So keys that must not remain valid are removed.
+        let until = Timestamp(self.at.time.0.saturating_add(overlap.0));
+        let previous = |keys: &ClientKeys| ClientKeys {
+            until: Some(keys.until.map_or(until, |earlier| earlier.min(until))),
+            ..*keys
+        };
+        let previous = record.keys.iter().map(previous);
+        let previous = previous.filter(|keys| overlap.0 > 0 && keys.are_valid(self.at.time));
+        record.keys = std::iter::once(keys).chain(previous).take(MAX_KEYS).collect();
+        self.put(client, &record);
+        Ok(())
+    }
+
+    pub fn set_rights(&mut self, client: ClientId, rights: Rights) -> Result<(), ClientRefusal> {
+        let record = ClientRecord { rights: require_valid(rights)?, ..self.client(client)? };
+        self.put(client, &record);
+        Ok(())
+    }
+
+    /// Revokes a client forever, unless it is revoked already.
+    pub fn revoke(&mut self, client: ClientId) {
+        let Ok(record) = self.client(client) else { return };
+        // The quota still slows down the expiry of its leases (WK-3).
+        let rights = Rights { max_bytes: record.rights.max_bytes, ..Rights::default() };
+        self.put(
+            client,
+            &ClientRecord { keys: List::default(), rights, is_revoked: true, ..record },
+        );
+    }
+
+    fn put(&mut self, client: ClientId, record: &ClientRecord) {
+        put_client(self.tree.to_mut(), client, record, self.at.seq);
+        self.changed.insert(client);
+    }
+
+    /// Requires valid keys that no client has.
+    fn require_free(&self, [signing, tls]: [PublicKey; 2]) -> Result<ClientKeys, ClientRefusal> {
+        let is_free = |key: PublicKey| {
+            key.listed().is_ok() && self.tree.get(&clients::by_key(&key.0)).is_none()
+        };
+        let are_free = signing != tls && is_free(signing) && is_free(tls);
+        are_free.then_some(ClientKeys { signing, tls, until: None }).ok_or(ClientRefusal::Key)
+    }
+}
+
+fn require_valid(rights: Rights) -> Result<Rights, ClientRefusal> {
+    rights.are_valid().then_some(rights).ok_or(ClientRefusal::Rights)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::Seq;
+
+    /// WK-3
+    #[test]
+    fn revoked_client_keeps_only_its_quota() {
+        let (mut tree, client) = (Tree::new(), ClientId(0));
+        let quota = Rights { max_bytes: Some(9), ..Rights::default() };
+        let rights = Rights { max_clients: 1, ..quota.clone() };
+        put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
+        let mut registry = Registry::new(&tree, Moment { seq: Seq(1), time: Timestamp(0) });
+        registry.revoke(client);
+        assert_eq!(client_in(&registry.tree, client).map(|record| record.rights), Some(quota));
+    }
+}

@@ -1,0 +1,481 @@
+//! Attacks of a faulty party, a faulty manager and a thief on proposals and ownership (GV, CM-6, CM-10, CM-11).
+
+use crate::commands::{
+    self, administer, key, keys_for, name, overview, party, revoke, send, send_as, set_rights,
+    signed,
+};
+use quorate_core::crypto::{SecretKey, Signer};
+use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
+use quorate_message::{
+    AdminRequest, Change, ClientChange, Command, CommandRefusal, CommandResult, Parameters,
+    PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef, Response, Verdict,
+};
+use quorate_replica::Notice;
+use quorate_state::{ClientRefusal, KeyRange, Owner, Right, Rights};
+use world::solo::Solo;
+use world::{R3, World, client_key, replica_key};
+
+/// `admin-0` owns the first clients.
+const ALL: [&str; 4] = ["admin-0", "bolt", "cora", "dune"];
+const HONEST: &[&str] = &["admin-0", "bolt", "cora"];
+
+fn admin_key(admin: &str) -> SecretKey {
+    match ALL.iter().position(|known| *known == admin).expect("an administrator") {
+        0 => client_key(99),
+        index => key(200 + u8::try_from(index).expect("a small number")),
+    }
+}
+
+fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> Proposal {
+    let overview = overview(solo);
+    let serial =
+        overview.next_serials[overview.admins.position(&name(proposer)).expect("an administrator")];
+    Proposal {
+        id: ProposalId { proposer: name(proposer), serial },
+        expires: Timestamp(overview.time.0 + Span::seconds(60).0),
+        admins: overview.admins,
+        admins_version: overview.admins_version,
+        changes: changes.into(),
+    }
+}
+
+type Status = Result<ProposalStatus, CommandRefusal>;
+
+fn vote(solo: &mut Solo, proposal: &Proposal, verdict: Verdict, by: &[&str]) -> Status {
+    let keys: Vec<SecretKey> = by.iter().copied().map(admin_key).collect();
+    let command = signed(solo, proposal, verdict, &keys.iter().collect::<Vec<_>>());
+    match send(solo, &command)? {
+        Response::Voted(standing) => Ok(standing.status),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn approve(solo: &mut Solo, proposal: &Proposal, by: &[&str]) -> Status {
+    vote(solo, proposal, Verdict::Approve, by)
+}
+
+/// The first of these administrators proposes, and all of them approve.
+fn pass(solo: &mut Solo, by: &[&str], changes: Vec<Change>) -> Result<(), CommandRefusal> {
+    let proposal = write(solo, by[0], changes);
+    match approve(solo, &proposal, by)? {
+        ProposalStatus::Executed(_) => Ok(()),
+        ProposalStatus::Refused(refusal) | ProposalStatus::Blocked(refusal) => Err(refusal),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Four administrators, of which three must approve.
+fn consortium() -> Solo {
+    let mut solo = Solo::new(1);
+    let new = ALL[1..]
+        .iter()
+        .map(|admin| Change::SetAdmin(AdminRequest::new(name(admin), &admin_key(admin))));
+    pass(&mut solo, &["admin-0"], new.chain([Change::SetNeeded(3)]).collect()).expect("allowed");
+    solo
+}
+
+fn add(solo: &Solo, client: &str, owner: Owner, seed: u8, rights: Rights) -> ClientChange {
+    ClientChange::Add { request: keys_for(solo, client, owner, seed), rights }
+}
+
+fn rotate(solo: &Solo, client: &str, owner: Owner, seed: u8) -> ClientChange {
+    ClientChange::Rotate {
+        request: keys_for(solo, client, owner, seed),
+        overlap: Span::seconds(60),
+    }
+}
+
+fn is_listed(solo: &Solo, client: u32) -> bool {
+    solo.replica().state().client(ClientId(client)).is_some()
+}
+
+fn revoke_three() -> Vec<Change> {
+    vec![Change::Client(revoke("client-3", party("admin-0")))]
+}
+
+fn replica(id: u16, label: &str) -> ReplicaRef {
+    ReplicaRef { id: ReplicaId(id), name: name(label), identity: replica_key(id).public() }
+}
+
+fn admit(id: u16, label: &str) -> Change {
+    Change::Admit { replica: replica(id, label), address: "host:1".into(), replaces: None }
+}
+
+#[test]
+fn proposal_is_executed_once_with_the_third_approval() {
+    let mut solo = consortium();
+    let proposal = write(&mut solo, "bolt", revoke_three());
+    assert_eq!(approve(&mut solo, &proposal, &["cora", "dune"]), Err(CommandRefusal::NotOpened));
+    for admin in ["bolt", "bolt", "cora", "cora"] {
+        assert_eq!(approve(&mut solo, &proposal, &[admin]), Ok(ProposalStatus::Open));
+    }
+    assert!(is_listed(&solo, 3));
+    let executed = approve(&mut solo, &proposal, &["dune"]);
+    assert!(matches!(executed, Ok(ProposalStatus::Executed(_))) && !is_listed(&solo, 3));
+    assert_eq!(approve(&mut solo, &proposal, &ALL), executed);
+    assert_eq!(solo.replica().agreed().changes, 2);
+}
+
+#[test]
+fn votes_do_not_count_for_another_proposal_with_the_same_id() {
+    let mut solo = consortium();
+    let harmless = write(&mut solo, "dune", vec![Change::SetNeeded(4)]);
+    let harmful = Proposal { changes: revoke_three().into(), ..harmless.clone() };
+    assert_eq!(approve(&mut solo, &harmful, &["dune"]), Ok(ProposalStatus::Open));
+    assert_eq!(approve(&mut solo, &harmless, &ALL), Err(CommandRefusal::WrongSerial { next: 2 }));
+    assert!(is_listed(&solo, 3));
+}
+
+#[test]
+fn withdrawn_expired_and_superseded_proposals_are_never_executed() {
+    let mut solo = consortium();
+    let open = |solo: &mut Solo| {
+        let proposal = write(solo, "bolt", revoke_three());
+        assert_eq!(approve(solo, &proposal, &["bolt", "cora"]), Ok(ProposalStatus::Open));
+        proposal
+    };
+    let first = open(&mut solo);
+    assert_eq!(vote(&mut solo, &first, Verdict::Withdraw, &["cora"]), Ok(ProposalStatus::Open));
+    assert_eq!(approve(&mut solo, &first, &["cora", "dune"]), Ok(ProposalStatus::Open), "a replay");
+    assert_eq!(
+        vote(&mut solo, &first, Verdict::Withdraw, &["bolt"]),
+        Ok(ProposalStatus::Withdrawn)
+    );
+    assert_eq!(approve(&mut solo, &first, &ALL), Ok(ProposalStatus::Withdrawn));
+
+    let second = open(&mut solo);
+    solo.now = solo.now.plus(Span::seconds(61));
+    assert_eq!(approve(&mut solo, &second, &ALL), Ok(ProposalStatus::Expired));
+    let endless =
+        Proposal { expires: Timestamp(u64::MAX), ..write(&mut solo, "bolt", revoke_three()) };
+    assert_eq!(
+        approve(&mut solo, &endless, &ALL),
+        Ok(ProposalStatus::Refused(CommandRefusal::Expiry))
+    );
+
+    // The same administrators return, with another version.
+    let (third, unopened) = (open(&mut solo), write(&mut solo, "dune", revoke_three()));
+    pass(&mut solo, HONEST, vec![Change::SetNeeded(2)]).expect("allowed");
+    pass(&mut solo, HONEST, vec![Change::SetNeeded(3)]).expect("allowed");
+    assert_eq!(approve(&mut solo, &third, &ALL), Ok(ProposalStatus::Superseded));
+    assert_eq!(approve(&mut solo, &unopened, &ALL), Err(CommandRefusal::Superseded));
+    assert!(is_listed(&solo, 3));
+}
+
+#[test]
+fn flood_of_one_party_is_limited_and_displaces_only_its_own_proposals() {
+    let mut solo = consortium();
+    let waiting = write(&mut solo, "bolt", revoke_three());
+    approve(&mut solo, &waiting, &["bolt"]).expect("opened");
+    let first = write(&mut solo, "dune", vec![Change::SetNeeded(1)]);
+    let mut flood = (1..200).map(|serial| {
+        let proposal = Proposal { id: ProposalId { serial, ..first.id.clone() }, ..first.clone() };
+        approve(&mut solo, &proposal, &["dune"])
+    });
+    assert_eq!(
+        flood.position(|status| matches!(status, Err(CommandRefusal::RateLimited { .. }))),
+        Some(100)
+    );
+    assert_eq!(send(&mut solo, &Command::Show(first.id.clone())), Err(CommandRefusal::NoProposal));
+    assert_eq!(approve(&mut solo, &first, &ALL), Err(CommandRefusal::WrongSerial { next: 101 }));
+    assert!(matches!(approve(&mut solo, &waiting, HONEST), Ok(ProposalStatus::Executed(_))));
+}
+
+#[test]
+fn proposal_that_misstates_anything_is_not_executed() {
+    let mut solo = consortium();
+    let mut alone = write(&mut solo, "dune", revoke_three());
+    alone.admins.needed = 1;
+    assert_eq!(approve(&mut solo, &alone, &["dune"]), Err(CommandRefusal::Superseded));
+    let as_owner = vec![Change::Client(revoke("client-3", party("dune")))];
+    assert_eq!(pass(&mut solo, &["dune"], as_owner), Err(CommandRefusal::Stale));
+    // This would be shown as a change of nothing.
+    let (to, none) = (Parameters { data_bytes: 1, ..solo.genesis.parameters }, rights("x", 0));
+    for lie in [
+        Change::SetParameters { from: to, to },
+        Change::Remove(replica(2, "dune")),
+        Change::Client(ClientChange::SetRights {
+            name: name("client-3").into(),
+            from: none.clone(),
+            to: none,
+        }),
+    ] {
+        assert_eq!(pass(&mut solo, HONEST, vec![lie]), Err(CommandRefusal::Stale));
+    }
+}
+
+/// GV-4
+#[test]
+fn blocked_proposal_changes_nothing_and_only_a_new_approval_retries_it() {
+    let mut solo = consortium();
+    let changes = [revoke_three(), vec![Change::Remove(replica(7, "new"))]].concat();
+    let proposal = write(&mut solo, "bolt", changes);
+    let blocked = Ok(ProposalStatus::Blocked(CommandRefusal::NotAMember(ReplicaId(7))));
+    assert_eq!(approve(&mut solo, &proposal, HONEST), blocked);
+    pass(&mut solo, HONEST, vec![admit(7, "new")]).expect("allowed");
+    assert_eq!(approve(&mut solo, &proposal, HONEST), blocked, "any client can copy these votes");
+    assert!(is_listed(&solo, 3));
+    assert!(matches!(approve(&mut solo, &proposal, &["dune"]), Ok(ProposalStatus::Executed(_))));
+}
+
+#[test]
+fn enough_parties_cannot_install_keys_under_the_name_of_another() {
+    let mut solo = consortium();
+    let others = &["dune", "bolt", "cora"];
+    for change in [
+        Change::Client(rotate(&solo, "client-3", party("admin-0"), 60)),
+        Change::Client(rotate(&solo, "client-3", party("dune"), 60)),
+        Change::Client(add(&solo, "new", party("admin-0"), 60, Rights::default())),
+        Change::Client(add(&solo, "client-3.new", party("dune"), 60, Rights::default())),
+        Change::SetAdmin(AdminRequest::new(name("admin-0"), &key(60))),
+        admit(7, "admin-0"),
+    ] {
+        assert_eq!(
+            pass(&mut solo, others, vec![change.clone()]),
+            Err(CommandRefusal::NotOwner),
+            "{change}"
+        );
+    }
+    pass(&mut solo, others, revoke_three()).expect("allowed");
+    pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("dune"))]).expect("allowed");
+    let used = Err(ClientRefusal::NameUsed.into());
+    for taken in ["client-3", "dune"] {
+        let client = Change::Client(add(&solo, taken, party("admin-0"), 60, Rights::default()));
+        assert_eq!(pass(&mut solo, HONEST, vec![client]), used);
+        assert_eq!(
+            pass(
+                &mut solo,
+                HONEST,
+                vec![Change::SetAdmin(AdminRequest::new(name(taken), &key(60)))]
+            ),
+            used
+        );
+    }
+    assert_eq!(pass(&mut solo, HONEST, vec![admit(7, "dune")]), Err(CommandRefusal::NotOwner));
+}
+
+#[test]
+fn published_request_cannot_be_used_for_another_name_or_owner() {
+    let solo = Solo::new(1);
+    let mut request = keys_for(&solo, "billing", party("acme"), 60);
+    request.owner = party("dune");
+    let command = Command::Client(ClientChange::Add { request, rights: Rights::default() });
+    let request = solo.request(1, 1, 0, &[&command.to_operation()]);
+    assert_eq!(solo.verifier.request(request).err(), Some(Reject::BadSignature));
+}
+
+#[test]
+fn owner_rotates_and_revokes_alone_but_grants_nothing_alone() {
+    let mut solo = consortium();
+    let rotation = Change::Client(rotate(&solo, "client-3", party("admin-0"), 60));
+    let grant = set_rights(&solo, 3, rights("", 5));
+    let both = write(&mut solo, "admin-0", vec![rotation.clone(), grant]);
+    assert_eq!(approve(&mut solo, &both, &["admin-0"]), Ok(ProposalStatus::Open));
+    assert_eq!(
+        approve(&mut solo, &both, HONEST),
+        Ok(ProposalStatus::Blocked(CommandRefusal::NotOwner))
+    );
+    pass(&mut solo, &["admin-0"], vec![rotation]).expect("the owner");
+    pass(&mut solo, &["admin-0"], revoke_three()).expect("the owner");
+    assert!(!is_listed(&solo, 3));
+}
+
+#[test]
+fn removed_party_keeps_no_client_and_no_admitted_replica() {
+    let mut solo = consortium();
+    let with_dune = &["dune", "bolt", "cora"];
+    let manager = Change::Client(add(&solo, "ops", party("dune"), 60, rights("", 1)));
+    pass(&mut solo, with_dune, vec![manager, admit(7, "dune")]).expect("allowed");
+    let managed = add(&solo, "ops.worker", Owner::Manager(name("ops")), 70, rights("", 0));
+    send_as(&mut solo, 4, &key(60), &Command::Client(managed)).expect("a manager");
+    let late = Change::Client(add(&solo, "late", party("dune"), 80, Rights::default()));
+    pass(&mut solo, with_dune, vec![Change::RemoveAdmin(name("dune")), late]).expect("allowed");
+    assert_eq!([3, 4, 5, 6].map(|client| is_listed(&solo, client)), [true, false, false, false]);
+    assert_eq!(solo.replica().agreed().next_epoch.learners(), []);
+}
+
+#[test]
+fn cluster_keeps_an_administrator_and_a_carrier() {
+    let mut solo = consortium();
+    assert_eq!(pass(&mut solo, HONEST, vec![Change::SetNeeded(5)]), Err(CommandRefusal::Admins));
+    assert_eq!(pass(&mut solo, HONEST, vec![Change::SetNeeded(0)]), Err(CommandRefusal::Admins));
+    assert_eq!(
+        pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("admin-0"))]),
+        Err(CommandRefusal::LastClient)
+    );
+    let keys = [60, 61, 62, 63, 64].map(key);
+    let public = keys.each_ref().map(SecretKey::public);
+    let mut echo = PartyRequest::unsigned(name("echo"), "host:1".into(), Rights::default(), public);
+    echo.proofs = keys.each_ref().map(|key| key.sign(&echo.statement()));
+    let add = Change::AddParty { party: Box::new(echo), replica: ReplicaId(4), replaces: None };
+    pass(&mut solo, HONEST, vec![add]).expect("allowed");
+    let by_thief = send_as(&mut solo, 4, &key(63), &Command::Client(revoke("echo", party("echo"))));
+    assert_eq!(by_thief, Err(CommandRefusal::PartyClient));
+}
+
+/// Rights to the keys with a prefix.
+fn rights(prefix: &str, max_clients: u16) -> Rights {
+    let keys =
+        vec![Right { keys: KeyRange::prefix(prefix.as_bytes()), read: true, write: true }].into();
+    Rights { keys, max_clients, max_rate: Some(10), max_bytes: Some(1_000) }
+}
+
+fn managed() -> Owner {
+    Owner::Manager(name("client-3"))
+}
+
+/// Client 3 may add two clients with keys under `a/`.
+fn with_manager() -> Solo {
+    let mut solo = Solo::new(1);
+    let change = set_rights(&solo, 3, rights("a/", 2));
+    administer(&mut solo, change).expect("allowed");
+    solo
+}
+
+fn manage(solo: &mut Solo, change: impl Fn(&Solo) -> ClientChange) -> CommandResult {
+    let command = Command::Client(change(solo));
+    send_as(solo, 3, &client_key(3), &command)
+}
+
+#[test]
+fn manager_grants_only_what_it_has() {
+    let mut solo = with_manager();
+    let allowed = rights("a/x", 0);
+    for more in [
+        rights("a", 0),
+        rights("a/x", 1),
+        Rights { max_rate: None, ..allowed.clone() },
+        Rights { max_rate: Some(11), ..allowed.clone() },
+        Rights { max_bytes: Some(1_001), ..allowed.clone() },
+    ] {
+        let result = manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, more.clone()));
+        assert_eq!(result, Err(CommandRefusal::NotCovered), "{more:?}");
+    }
+    let add_as = |solo: &mut Solo, name, seed| {
+        manage(solo, |solo| add(solo, name, managed(), seed, allowed.clone()))
+    };
+    add_as(&mut solo, "client-3.x", 60).expect("covered");
+    let name = || "client-3.x".parse().expect("a name");
+    let raise = |_: &Solo| ClientChange::SetRights {
+        name: name(),
+        from: allowed.clone(),
+        to: rights("", 0),
+    };
+    assert_eq!(manage(&mut solo, raise), Err(CommandRefusal::NotCovered));
+    add_as(&mut solo, "client-3.y", 70).expect("covered");
+    manage(&mut solo, |_| revoke("client-3.y", managed())).expect("its own client");
+    assert_eq!(add_as(&mut solo, "client-3.z", 80), Err(CommandRefusal::TooManyClients(2)));
+
+    let one_way = |read| Right { keys: KeyRange::all(), read, write: !read };
+    let split = Rights {
+        keys: vec![one_way(true), one_way(false)].into(),
+        max_clients: 1,
+        ..Rights::default()
+    };
+    assert!(!split.cover(&Rights::default()), "that would show the leases of others");
+}
+
+#[test]
+fn manager_changes_only_its_own_clients() {
+    let mut solo = with_manager();
+    for change in [
+        rotate(&solo, "client-2", party("admin-0"), 60),
+        rotate(&solo, "client-3", party("admin-0"), 60),
+        revoke("client-2", party("admin-0")),
+        add(&solo, "billing", managed(), 60, rights("a/", 0)),
+        add(&solo, "client-2.x", managed(), 60, rights("a/", 0)),
+        add(&solo, "client-3.x", party("admin-0"), 60, rights("a/", 0)),
+        ClientChange::SetRights {
+            name: name("client-3").into(),
+            from: rights("a/", 2),
+            to: rights("a/", 0),
+        },
+    ] {
+        assert_eq!(
+            manage(&mut solo, |_| change.clone()),
+            Err(CommandRefusal::NotOwner),
+            "{change}"
+        );
+    }
+    // Refused commands count, too.
+    let mut flood = (0..100).map(|_| manage(&mut solo, |_| revoke("client-3.x", managed())));
+    assert!(flood.any(|result| matches!(result, Err(CommandRefusal::RateLimited { .. }))));
+}
+
+#[test]
+fn manager_keeps_no_copy_of_rights_that_it_loses() {
+    let mut solo = with_manager();
+    manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, rights("a/x", 0)))
+        .expect("covered");
+    manage(&mut solo, |solo| add(solo, "client-3.y", managed(), 70, rights("a/y", 0)))
+        .expect("covered");
+    let change = set_rights(&solo, 3, rights("a/y", 2));
+    assert_eq!(administer(&mut solo, change).map(|applied| applied.also_revoked), Ok(1));
+    assert_eq!([4, 5].map(|client| is_listed(&solo, client)), [false, true]);
+    administer(&mut solo, revoke_three().remove(0)).expect("allowed");
+    assert!(!is_listed(&solo, 5));
+}
+
+#[test]
+fn stolen_key_can_only_revoke_itself_and_only_until_it_is_replaced() {
+    let mut solo = Solo::new(1);
+    assert_eq!(
+        manage(&mut solo, |solo| rotate(solo, "client-3", party("admin-0"), 60)),
+        Err(CommandRefusal::NotOwner)
+    );
+    let rotation = Change::Client(rotate(&solo, "client-3", party("admin-0"), 70));
+    administer(&mut solo, rotation).expect("the owner");
+    let own = revoke("client-3", party("admin-0"));
+    assert_eq!(manage(&mut solo, |_| own.clone()), Err(CommandRefusal::PreviousKey));
+    send_as(&mut solo, 3, &key(70), &Command::Client(own)).expect("its current key");
+    assert!(!is_listed(&solo, 3));
+}
+
+/// GV-7
+#[test]
+fn replica_reports_the_changes_that_a_state_transfer_skips() {
+    let mut world = World::new(4);
+    world.isolate(R3);
+    let own = Change::Client(revoke("client-2", party("admin-0")));
+    for (serial, change) in [(1, admit(7, "new")), (2, own)] {
+        let command = commands::approved(&world, serial, world::START_TIME, change);
+        world.submit_to_all(&world.request(3, serial, serial - 1, &[&command.to_operation()]));
+        world.pass(Span::seconds(1));
+    }
+    world.order(1..=80);
+    world.heal();
+    world.wait("the transfer", |world| {
+        world.notices_of(R3).any(|it| matches!(it, Notice::TransferDone(_)))
+    });
+    let log = |id| -> Vec<String> {
+        let line = |notice: &Notice| match notice {
+            Notice::Changed(record) => Some(record.to_string()),
+            Notice::MissedChanges(count) => Some(format!("missed {count}")),
+            _ => None,
+        };
+        world.notices_of(id).filter_map(line).collect()
+    };
+    let complete = log(ReplicaId(0));
+    assert!(
+        complete[1].starts_with(
+            "change 2, proposal admin-0/2, approved by admin-0: revoke client client-2"
+        )
+    );
+    assert_eq!(log(R3), [&complete[0], "missed 1"]);
+}
+
+#[test]
+fn description_shows_each_bound_and_lets_no_bytes_pose_as_words() {
+    let describe = |keys| {
+        let keys = vec![Right { keys, read: true, write: false }].into();
+        quorate_message::describe::rights(&Rights { keys, ..Rights::default() })
+    };
+    assert!(
+        describe(KeyRange::between(b"a/", b"z"))
+            .starts_with(r#"may read keys from "a/" to before "z","#)
+    );
+    assert!(
+        describe(KeyRange::prefix(b"\", no\n\x1b"))
+            .starts_with(r#"may read keys under "\",\x20no\n\x1b","#)
+    );
+}
