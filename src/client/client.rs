@@ -6,7 +6,7 @@ use super::task::Command;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{ActiveEpoch, CommandResult};
+use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WrongAnswers,
@@ -127,12 +127,25 @@ impl Client {
     }
 
     /// Executes a command (GV-1). A request holds only one, so wait for each before sending the next.
-    pub async fn command(
-        &self,
-        command: &quorate_message::Command,
-    ) -> Result<CommandResult, Error> {
-        let done = self.submit_one(command.to_operation()).await?;
-        wire::decode(&done.result, wire::MAX_BYTES).map_err(|_| Error::Unreadable)
+    pub async fn command(&self, command: &ClusterCommand) -> Result<CommandResult, Error> {
+        /// How long a query for a proposal waits in all for the client's debt (WK-2).
+        const MAX_WAIT: Duration = Duration::from_secs(10);
+        let deadline = tokio::time::Instant::now() + MAX_WAIT;
+        loop {
+            let done = self.submit_one(command.to_operation()).await?;
+            let result =
+                wire::decode(&done.result, wire::MAX_BYTES).map_err(|_| Error::Unreadable)?;
+            let (ClusterCommand::Show(_), Err(CommandRefusal::RateLimited { retry_after })) =
+                (command, &result)
+            else {
+                return Ok(result);
+            };
+            let wait = Duration::from_micros(retry_after.0);
+            if wait >= deadline.saturating_duration_since(tokio::time::Instant::now()) {
+                return Ok(result);
+            }
+            tokio::time::sleep(wait).await;
+        }
     }
 
     /// All clients of the cluster, also revoked ones.

@@ -7,13 +7,12 @@ use quorate_core::crypto::{ClusterId, PublicKey};
 use quorate_core::name::Name;
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_message::Admins;
-use quorate_message::command::MAX_ADDRESS_BYTES;
+use quorate_message::address::is_address;
 use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
 use quorate_net::{Directory, Listed};
 use quorate_state::Rights;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::net::Ipv6Addr;
 use std::path::Path;
 
 /// The configuration of a cluster. The lists are ordered by number.
@@ -361,22 +360,8 @@ pub(super) fn key(owner: &str, field: &str, text: &str) -> Result<PublicKey, Str
 
 /// Checks that an address has the form `host:port`. Does not resolve the host.
 pub(super) fn require_address(address: &str) -> Result<(), String> {
-    let parts = address.rsplit_once(':');
-    let is_valid = parts.is_some_and(|(host, port)| {
-        is_host(host) && port.parse::<u16>().is_ok_and(|port| port != 0)
-    });
-    if !is_valid || address.len() > MAX_ADDRESS_BYTES {
+    if !is_address(address) {
         return Err(format!("{address:?} is not an address: write \"host:port\""));
     }
     Ok(())
-}
-
-/// Whether a text can be a host name or an IP address. Only IPv6 addresses contain colons.
-pub(super) fn is_host(host: &str) -> bool {
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let bare = in_brackets.unwrap_or(host);
-    let (address, zone) = bare.split_once('%').unwrap_or((bare, ""));
-    (address.parse::<Ipv6Addr>().is_ok() && zone.chars().all(is_in_name))
-        || (!host.is_empty() && host.chars().all(is_in_name))
 }

@@ -1,12 +1,13 @@
 //! Writes the files of a trial cluster, and of later replicas and clients, with new keys.
 
-use super::cluster::{ClientEntry, ReplicaEntry, is_host};
+use super::cluster::{ClientEntry, ReplicaEntry};
 use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
 use quorate_core::types::{Epoch, MAX_REPLICAS, MIN_REPLICAS};
 use quorate_message::Admins;
+use quorate_message::address::is_host;
 use quorate_message::genesis::Parameters;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

@@ -6,7 +6,7 @@
 //! | `01 key` | the [`Record`] of a key |
 //! | `02 key` | the record of a deleted key, while the history has its deletion |
 //! | `03 revision(8) index(4) key` | a change: the record that it replaced; empty if there was none |
-//! | `04`, `05` | leases: see `lease` |
+//! | `04`, `05`, `08` | leases: see `lease` |
 //! | `06 client(4)` | the [`Usage`](super::records::Usage) of a client |
 //! | `07` | the [`Marks`] of the history |
 //!

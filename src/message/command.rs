@@ -27,9 +27,6 @@ pub const MAX_COMMAND_BYTES: usize = 44 << 10;
 /// Maximum signatures in a command: all votes, and those of a party file in each change.
 pub(super) const MAX_COMMAND_SIGNATURES: usize = MAX_ADMINS + 5 * MAX_CHANGES;
 
-/// Maximum bytes of a replica's address.
-pub const MAX_ADDRESS_BYTES: usize = 255;
-
 /// A replica that was admitted, and is not a member yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Learner {
@@ -114,10 +111,13 @@ pub enum CommandRefusal {
         "the cluster has no such proposal, or has dropped it: see 'quorate proposal list --all'"
     )]
     NoProposal,
-    #[error("the proposal is not open: only a vote of its proposer opens it")]
+    #[error(
+        "the proposal is not open: only a vote of its proposer opens it. It is NOT withdrawn, and can \
+         still be executed later: vote on a file that its proposer has signed"
+    )]
     NotOpened,
     #[error(
-        "another proposal has this id, or the id is out of turn; the proposer's next serial number is \
+        "this id is used up, so the proposal can never be executed; the proposer's next serial number is \
          {next}: propose the change again"
     )]
     WrongSerial { next: u64 },
@@ -127,7 +127,7 @@ pub enum CommandRefusal {
     Superseded,
     #[error("the proposal has expired, or expires in more than 30 days: propose the change again")]
     Expiry,
-    #[error("rate limit for changes exceeded; retry in {} ms", retry_after.0.div_ceil(1_000))]
+    #[error("rate limit for commands exceeded; retry in {} ms", retry_after.0.div_ceil(1_000))]
     RateLimited { retry_after: Span },
     #[error("the change names a value, owner or key that is not the current one: propose it again")]
     Stale,
@@ -186,7 +186,9 @@ pub enum CommandRefusal {
     #[error("a cluster must have 4 to 100 replicas")]
     Size,
     /// An address is malformed.
-    #[error("an address needs the form host:port, and at most 255 bytes")]
+    #[error(
+        "an address needs the form host:port, with a host name or IP address, a port above 0, and at most 255 bytes"
+    )]
     Address,
     /// The parameters contradict each other, or lower a limit on which clients rely.
     #[error(

@@ -113,7 +113,11 @@ impl fmt::Display for ClientChange {
                     out,
                     "replace the keys of {request}; the previous keys stay valid for {}",
                     duration(*overlap)
-                )
+                )?;
+                if overlap.0 == 0 && request.name.manager.is_none() {
+                    write!(out, "; revokes all clients that it added")?;
+                }
+                Ok(())
             }
             ClientChange::SetRights { name, from, to } => {
                 write!(

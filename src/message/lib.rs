@@ -8,6 +8,7 @@
 //! The [`Verifier`] turns received messages into ones with [`Verified`] parts. The replica accepts no
 //! others.
 
+pub mod address;
 mod admins;
 pub mod batch;
 pub mod bodies;

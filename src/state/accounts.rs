@@ -65,13 +65,18 @@ impl Accounts {
         Accounts(entries.collect())
     }
 
+    /// How long the client must wait until its debt allows another operation.
+    pub(super) fn retry_after(&self, context: &Context) -> Span {
+        debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT)
+    }
+
     /// Requires that the client's debt allows another operation.
     pub(super) fn admit(
         &self,
         context: &Context,
         is_renewal: impl FnOnce() -> bool,
     ) -> Result<(), Denial> {
-        let retry_after = debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT);
+        let retry_after = self.retry_after(context);
         let is_admitted = retry_after == Span::ZERO || retry_after <= RENEWAL_GRACE && is_renewal();
         if is_admitted { Ok(()) } else { Err(Denial::RateLimited { retry_after }) }
     }

@@ -114,6 +114,11 @@ impl ClientRecord {
         matches!(&self.owner, Owner::Party(party) if party.as_str().as_bytes() == &*self.name)
     }
 
+    /// Whether this signing key is the client's newest one.
+    pub fn is_current_key(&self, key: &PublicKey) -> bool {
+        self.keys.first().is_some_and(|current| current.signing == *key)
+    }
+
     /// Whether a request that this key signed is the client's.
     pub fn signs_with(&self, key: &PublicKey, time: Timestamp) -> bool {
         self.keys.iter().any(|keys| keys.signing == *key && keys.are_valid(time))
@@ -123,6 +128,12 @@ impl ClientRecord {
 /// The record of a client.
 pub(super) fn client_in(tree: &Tree, client: ClientId) -> Option<ClientRecord> {
     tree.get(&client_key(client)).map(|entry| decode(&entry.value))
+}
+
+/// The manager that added a client.
+pub(super) fn manager_of(tree: &Tree, record: &ClientRecord) -> Option<ClientId> {
+    let Owner::Manager(name) = &record.owner else { return None };
+    tree.get(&by_name(name.as_str().as_bytes())).map(|entry| id_in(&entry.value))
 }
 
 /// When the record of a client last changed.

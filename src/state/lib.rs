@@ -57,6 +57,8 @@ pub struct Context {
     pub may_do_everything: bool,
     /// Whether the client may write any key.
     pub may_write: bool,
+    /// The manager that added the client (CM-10).
+    pub manager: Option<ClientId>,
 }
 
 /// How much data a service may store. It refuses operations that would need more.
@@ -123,6 +125,18 @@ pub trait RawService: Send + Sync {
     /// implement this. Return nothing for malformed operations, which the service refuses itself.
     fn touches(&self, _client: ClientId, _operation: &[u8]) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
+    }
+
+    /// Further keys that an operation touches, which only the data names, such as those of a lease (CM-4).
+    ///
+    /// A denial shows the key, so name only keys that this client may know of.
+    fn touches_stored(
+        &self,
+        _client: ClientId,
+        _operation: &[u8],
+        _data: &Snapshot<'_>,
+    ) -> Vec<Touched> {
+        Vec::new()
     }
 
     /// Whether an operation renews something that ends otherwise, such as a lease. It is then accepted

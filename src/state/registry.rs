@@ -44,17 +44,33 @@ pub struct Registry<'a> {
     tree: Cow<'a, Tree>,
     at: Moment,
     changed: BTreeSet<ClientId>,
+    /// How long the sender must wait because of its debt (WK-2).
+    retry_after: Span,
+    /// Whether the sender pays for the command.
+    pub(super) is_charged: bool,
 }
 
 impl<'a> Registry<'a> {
-    pub(super) fn new(tree: &'a Tree, at: Moment) -> Registry<'a> {
-        Registry { tree: Cow::Borrowed(tree), at, changed: BTreeSet::new() }
+    pub(super) fn new(tree: &'a Tree, at: Moment, retry_after: Span) -> Registry<'a> {
+        Registry {
+            tree: Cow::Borrowed(tree),
+            at,
+            changed: BTreeSet::new(),
+            retry_after,
+            is_charged: false,
+        }
     }
 
     /// The new tree and the changed clients. None if nothing was written.
     pub(super) fn finish(self) -> Option<(Tree, BTreeSet<ClientId>)> {
         let Cow::Owned(tree) = self.tree else { return None };
         Some((tree, self.changed))
+    }
+
+    /// Makes the sender pay for the command as for an operation (WK-2). If it is in debt, returns how long it must wait.
+    pub fn charge_sender(&mut self) -> Result<(), Span> {
+        self.is_charged = self.retry_after == Span::ZERO;
+        if self.is_charged { Ok(()) } else { Err(self.retry_after) }
     }
 
     /// The batch that executes the command.
@@ -146,7 +162,11 @@ impl<'a> Registry<'a> {
     pub fn revoke(&mut self, client: ClientId) {
         let Ok(record) = self.client(client) else { return };
         // The quota still slows down the expiry of its leases (WK-3).
-        let rights = Rights { max_bytes: record.rights.max_bytes, ..Rights::default() };
+        let rights = Rights {
+            keys: List::default(),
+            max_bytes: record.rights.max_bytes,
+            ..Rights::default()
+        };
         self.put(
             client,
             &ClientRecord { keys: List::default(), rights, is_revoked: true, ..record },
@@ -184,8 +204,12 @@ mod tests {
         let quota = Rights { max_bytes: Some(9), ..Rights::default() };
         let rights = Rights { max_clients: 1, ..quota.clone() };
         put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
-        let mut registry = Registry::new(&tree, Moment { seq: Seq(1), time: Timestamp(0) });
+        let mut registry =
+            Registry::new(&tree, Moment { seq: Seq(1), time: Timestamp(0) }, Span::ZERO);
         registry.revoke(client);
-        assert_eq!(client_in(&registry.tree, client).map(|record| record.rights), Some(quota));
+        assert_eq!(
+            client_in(&registry.tree, client).map(|record| record.rights),
+            Some(Rights { keys: List::default(), ..quota })
+        );
     }
 }

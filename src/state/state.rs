@@ -454,9 +454,10 @@ impl State {
         let record = self.client(client);
         let max_bytes = record.as_ref().and_then(|client| client.rights.max_bytes);
         let may_write = record.as_ref().is_some_and(|client| client.rights.allow_some_write());
+        let manager = record.as_ref().and_then(|client| clients::manager_of(&self.tree, client));
         let may_do_everything = record.is_some_and(|client| client.rights.are_unlimited());
         let space = Space { data: data_bytes, history: history_bytes, client: max_bytes };
-        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write }
+        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write, manager }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.
@@ -467,12 +468,16 @@ impl State {
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
-        let mut registry =
-            Registry::new(&self.tree, Moment { seq: context.seq, time: context.time });
+        let at = Moment { seq: context.seq, time: context.time };
+        let mut registry = Registry::new(&self.tree, at, self.accounts.retry_after(context));
         let result = protocol(operation, &mut registry);
+        let is_charged = registry.is_charged;
         if let Some((tree, changed)) = registry.finish() {
             self.tree = tree;
             changed.into_iter().for_each(|client| self.follow_client(client, context.seq));
+        }
+        if let Some(result) = result.as_ref().filter(|_| is_charged) {
+            self.charge_command(context, &client, operation, result);
         }
         let result = result.or_else(|| clients::answer(&self.tree, operation));
         let result = result.unwrap_or_else(|| self.apply_metered(context, &client, operation).0);

@@ -162,6 +162,87 @@ fn withdrawn_expired_and_superseded_proposals_are_never_executed() {
     assert!(is_listed(&solo, 3));
 }
 
+/// GV-3
+#[test]
+fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
+    let mut solo = consortium();
+    let early = write(&mut solo, "dune", revoke_three());
+    let with_serial =
+        |serial| Proposal { id: ProposalId { serial, ..early.id.clone() }, ..early.clone() };
+    approve(&mut solo, &early, &["dune"]).expect("opened");
+    let late = with_serial(20);
+    assert_eq!(approve(&mut solo, &late, &["dune"]), Ok(ProposalStatus::Open));
+    assert_eq!(vote(&mut solo, &late, Verdict::Withdraw, &["bolt"]), Ok(ProposalStatus::Open));
+    assert_eq!(approve(&mut solo, &late, &["dune", "bolt", "cora"]), Ok(ProposalStatus::Open));
+    // No proposal stays open without being listed.
+    for dead in [early.clone(), with_serial(19), with_serial(u64::MAX)] {
+        assert_eq!(approve(&mut solo, &dead, &ALL), Err(CommandRefusal::WrongSerial { next: 21 }));
+    }
+    assert!(is_listed(&solo, 3));
+}
+
+/// WK-2
+#[test]
+fn showing_a_proposal_counts_against_the_rate_but_debt_blocks_no_revocation() {
+    let mut solo = Solo::new(1);
+    let change = set_rights(&solo, 3, rights("a/", 0));
+    administer(&mut solo, change).expect("allowed");
+    let show = Command::Show(ProposalId { proposer: name("admin-0"), serial: 1 });
+    let mut flood = (0..20).map(|_| send_as(&mut solo, 3, &client_key(3), &show));
+    assert_eq!(
+        flood.position(|it| matches!(it, Err(CommandRefusal::RateLimited { .. }))),
+        Some(11)
+    );
+    send_as(&mut solo, 3, &client_key(3), &Command::Overview).expect("exempt");
+    manage(&mut solo, |_| revoke("client-3", party("admin-0"))).expect("exempt");
+}
+
+/// GV-4
+#[test]
+fn only_enough_approvals_under_the_current_key_of_an_approver_retry() {
+    let mut solo = consortium();
+    let own = Change::Client(add(&solo, "bolt", party("bolt"), 60, Rights::default()));
+    let by = &["bolt", "cora", "admin-0"];
+    pass(&mut solo, by, vec![own]).expect("allowed");
+    let rotation = Change::Client(rotate(&solo, "bolt", party("bolt"), 70));
+    pass(&mut solo, &["bolt"], vec![rotation]).expect("the owner");
+    let proposal = write(&mut solo, "bolt", vec![Change::Remove(replica(7, "new"))]);
+    assert!(matches!(approve(&mut solo, &proposal, by), Ok(ProposalStatus::Blocked(_))));
+    pass(&mut solo, HONEST, vec![admit(7, "new")]).expect("allowed");
+    let mut is_executed = |seed, verdict, voters: &[&str]| {
+        let keys: Vec<SecretKey> = voters.iter().copied().map(admin_key).collect();
+        let command = signed(&solo, &proposal, verdict, &keys.iter().collect::<Vec<_>>());
+        send_as(&mut solo, 4, &key(seed), &command).expect("open");
+        solo.replica().agreed().next_epoch.learners().is_empty()
+    };
+    assert!(!is_executed(70, Verdict::Withdraw, &["dune"]));
+    assert!(!is_executed(70, Verdict::Approve, &["bolt"]));
+    assert!(!is_executed(60, Verdict::Approve, by), "a previous key");
+    assert!(is_executed(70, Verdict::Approve, by));
+}
+
+/// GV-5
+#[test]
+fn order_of_changes_gives_no_replica_the_name_of_another_party() {
+    let mut solo = consortium();
+    let changes = vec![Change::RemoveAdmin(name("dune")), admit(7, "dune")];
+    pass(&mut solo, &["dune", "bolt", "cora"], changes).expect("allowed");
+    assert_eq!(solo.replica().agreed().next_epoch.learners(), []);
+    pass(&mut solo, HONEST, vec![admit(8, "echo")]).expect("allowed");
+    let echo = Change::SetAdmin(AdminRequest::new(name("echo"), &key(60)));
+    assert_eq!(pass(&mut solo, HONEST, vec![echo]), Err(CommandRefusal::NameInUse(ReplicaId(8))));
+}
+
+#[test]
+fn state_refuses_addresses_that_a_cluster_file_cannot_hold() {
+    let mut solo = Solo::new(1);
+    for address in ["x:0", "a b:1", "\x1b:1"] {
+        let change =
+            Change::Admit { replica: replica(7, "new"), address: address.into(), replaces: None };
+        assert_eq!(administer(&mut solo, change), Err(CommandRefusal::Address), "{address:?}");
+    }
+}
+
 #[test]
 fn flood_of_one_party_is_limited_and_displaces_only_its_own_proposals() {
     let mut solo = consortium();
@@ -414,6 +495,21 @@ fn manager_keeps_no_copy_of_rights_that_it_loses() {
     assert_eq!([4, 5].map(|client| is_listed(&solo, client)), [false, true]);
     administer(&mut solo, revoke_three().remove(0)).expect("allowed");
     assert!(!is_listed(&solo, 5));
+}
+
+/// CM-11
+#[test]
+fn rotation_without_overlap_revokes_the_clients_of_a_manager() {
+    let mut solo = with_manager();
+    manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, rights("a/x", 0)))
+        .expect("covered");
+    for (seed, overlap, is_kept) in [(70, Span::seconds(60), true), (80, Span::ZERO, false)] {
+        let request = keys_for(&solo, "client-3", party("admin-0"), seed);
+        let change = Change::Client(ClientChange::Rotate { request, overlap });
+        assert_eq!(change.to_string().contains("revokes all clients"), !is_kept);
+        administer(&mut solo, change).expect("the owner");
+        assert_eq!([3, 4].map(|client| is_listed(&solo, client)), [true, is_kept]);
+    }
 }
 
 #[test]

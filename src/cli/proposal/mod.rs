@@ -377,8 +377,12 @@ impl ListProposals {
                 for serial in next.saturating_sub(KEPT_PROPOSALS).max(1)..*next {
                     let show =
                         ClusterCommand::Show(ProposalId { proposer: proposer.clone(), serial });
-                    // The proposer may have replaced it meanwhile.
-                    if let Ok(Response::Proposal(signed, status)) = client.command(&show).await?
+                    let response = match client.command(&show).await? {
+                        // The proposer skipped the number, or has replaced the proposal meanwhile.
+                        Err(quorate_message::CommandRefusal::NoProposal) => continue,
+                        result => result.map_err(Failure::refused)?,
+                    };
+                    if let Response::Proposal(signed, status) = response
                         && (self.all || status.is_open())
                     {
                         views.push(View::new(&signed, Some(status)));

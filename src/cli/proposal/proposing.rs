@@ -4,7 +4,7 @@ use super::super::access::CommonArgs;
 use super::super::{Failure, files};
 use super::exchange::PublicFile;
 use super::view::View;
-use super::{checks, fetch, not_an_admin, overview, send_votes};
+use super::{checks, not_an_admin, overview, send_votes};
 use clap::Args;
 use quorate_client::Client;
 use quorate_config::{ClusterFile, keys};
@@ -122,7 +122,12 @@ impl Proposing {
     /// Refuses a proposal that would take the place of an open one (GV-3).
     async fn require_room(&self, client: &Client, new: &ProposalId) -> Result<(), Failure> {
         let old = ProposalId { serial: new.serial.saturating_sub(KEPT_PROPOSALS), ..new.clone() };
-        if !self.force && old.serial > 0 && fetch(client, &old).await?.1.is_open() {
+        if self.force || old.serial == 0 {
+            return Ok(());
+        }
+        // The number may have been skipped, and the client's debt must not block a revocation (GV-6).
+        let shown = client.command(&quorate_message::Command::Show(old.clone())).await?;
+        if matches!(shown, Ok(quorate_message::Response::Proposal(_, status)) if status.is_open()) {
             return Err(Failure::refused(format!(
                 "the cluster keeps only your last {KEPT_PROPOSALS} proposals, and {old} is still open: \
                  withdraw it, or use --force to drop it"

@@ -11,7 +11,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
-use quorate_message::command::MAX_ADDRESS_BYTES;
+use quorate_message::address::is_address;
 use quorate_message::{
     CommandRefusal, Configuration, Learner, Member, NextKey, NextMember, Parameters, ReplicaRef,
 };
@@ -349,19 +349,25 @@ impl NextEpoch {
                 return Err(CommandRefusal::Replaced(replaced));
             }
         }
-        let members = self.members.iter().map(|planned| (planned.member.id, &planned.member.name));
-        let mut named = members.chain(self.learners.iter().map(|other| (other.id, &other.name)));
-        let has_name =
-            named.find(|(id, name)| **name == learner.name && Some(*id) != learner.replaces);
-        if let Some((other, _)) = has_name {
-            return Err(CommandRefusal::NameInUse(other));
-        }
+        self.require_unused_name(&learner.name, learner.replaces)?;
         if self.learners.len() >= self.members.len() {
             return Err(CommandRefusal::TooManyChanges(0));
         }
         self.learners.0.push(learner);
         let committee = self.largest_committee().ok_or(CommandRefusal::Size)?;
         self.parameters.check_for(committee).map_err(|_| CommandRefusal::Parameters)
+    }
+
+    /// Requires that no member or admitted replica has this name, except the one that is replaced.
+    pub(crate) fn require_unused_name(
+        &self,
+        name: &Name,
+        replaced: Option<ReplicaId>,
+    ) -> Result<(), CommandRefusal> {
+        let members = self.members.iter().map(|planned| (planned.member.id, &planned.member.name));
+        let mut named = members.chain(self.learners.iter().map(|other| (other.id, &other.name)));
+        let has_name = named.find(|(id, other)| *other == name && Some(*id) != replaced);
+        has_name.map_or(Ok(()), |(other, _)| Err(CommandRefusal::NameInUse(other)))
     }
 
     /// The members if all replicas join that may.
@@ -457,8 +463,6 @@ impl NextEpoch {
 }
 
 fn require_address(address: &Blob) -> Result<(), CommandRefusal> {
-    let port = std::str::from_utf8(address).ok().and_then(|address| address.rsplit_once(':'));
-    let is_valid = address.len() <= MAX_ADDRESS_BYTES
-        && port.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    let is_valid = std::str::from_utf8(address).is_ok_and(is_address);
     if is_valid { Ok(()) } else { Err(CommandRefusal::Address) }
 }

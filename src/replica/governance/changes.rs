@@ -4,7 +4,7 @@ use super::entries::{self, Author};
 use crate::epoch::next_epoch::NextEpoch;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::{ClientName, Name};
-use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_message::{
     Admins, Applied, Change, ClientChange, ClientRequest, CommandRefusal, Configuration,
     PartyRequest, Proposal, ReplicaRef,
@@ -37,6 +37,8 @@ pub(super) struct Draft<'a, 'tree> {
     keyed: Vec<ClientId>,
     /// The owners that were removed or revoked, or whose rights changed.
     weakened: Vec<Owner>,
+    /// The managers whose keys were replaced without overlap. A thief may have the keys of their clients.
+    compromised: Vec<Name>,
 }
 
 impl<'a, 'tree> Draft<'a, 'tree> {
@@ -55,6 +57,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             authority,
             keyed: Vec::new(),
             weakened: Vec::new(),
+            compromised: Vec::new(),
         }
     }
 
@@ -80,7 +83,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 self.add_party(party, *replica, replaces.as_ref())
             }
             Change::SetAdmin(request) => match self.admins.position(&request.name) {
-                None => self.add_admin(&request.name, request.key),
+                None => {
+                    self.add_admin(&request.name, request.key)?;
+                    self.plan.require_unused_name(&request.name, None)
+                }
                 Some(index) => {
                     self.admins.keys.0[index] = request.key;
                     ensure(self.is_proposer(&request.name), CommandRefusal::NotOwner)
@@ -173,7 +179,11 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                     matches!(self.authority, Authority::Proposal(it) if !it.is_owners_decision());
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);
-                return Ok(self.registry.replace_keys(client, request.keys, *overlap)?);
+                self.registry.replace_keys(client, request.keys, *overlap)?;
+                if *overlap > Span::ZERO || request.name.manager.is_some() {
+                    return Ok(());
+                }
+                self.compromised.push(request.name.name.clone());
             }
             ClientChange::SetRights { name, from, to } => {
                 self.require_grant(name, to)?;
@@ -222,6 +232,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             ensure(self.admins.are_valid() && self.admins.needed > 0, CommandRefusal::Admins)?;
             entries::set_admins(&mut self.registry, &self.admins, version + 1);
         }
+        // A later change of the same proposal may have admitted a replica of a removed party.
+        for name in before.names.iter().filter(|name| !self.admins.names.contains(name)) {
+            self.plan.cancel_admission(name);
+        }
         let at = self.registry.moment();
         plan.adopt(self.plan.clone(), self.current, at.time)?;
         // This comes last: it covers clients that the same changes added, and it is the expensive part.
@@ -231,11 +245,12 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok((self.registry, plan, applied))
     }
 
-    /// Revokes the clients whose owner is gone, or no longer has their rights (CM-11). Returns their number.
+    /// Revokes the clients whose owner is gone, is compromised, or no longer has their rights (CM-11). Returns their number.
     fn revoke_orphans(&mut self) -> u32 {
         let mut count = 0;
         while let Some(owner) = self.weakened.pop() {
             let manager = match &owner {
+                Owner::Manager(name) if self.compromised.contains(name) => None,
                 Owner::Manager(name) => self.registry.find(name.as_str().as_bytes()),
                 Owner::Party(_) | Owner::Nobody => None,
             };

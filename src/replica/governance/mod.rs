@@ -22,7 +22,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use quorate_core::wire::List;
-use quorate_message::proposal::MAX_LIFETIME;
+use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
     Applied, Approvers, Change, ChangeRecord, ClientChange, Command, CommandRefusal, CommandResult,
     Configuration, Overview, ProposalId, ProposalStatus, Response, SignedProposal, Standing,
@@ -51,10 +51,13 @@ impl Governance<'_, '_> {
     ) -> CommandResult {
         let sender = self.registry.client(from)?;
         Ok(match command {
-            Command::Vote(signed) => Response::Voted(self.vote(signed, &sender)?),
+            Command::Vote(signed) => Response::Voted(self.vote(signed, &sender, key)?),
             Command::Client(change) => Response::Changed(self.change_client(change, &sender, key)?),
             Command::Overview => Response::Overview(Box::new(self.overview())),
             Command::Show(id) => {
+                self.registry
+                    .charge_sender()
+                    .map_err(|retry_after| CommandRefusal::RateLimited { retry_after })?;
                 let StoredProposal { signed, status } =
                     self.find(&id).ok_or(CommandRefusal::NoProposal)?;
                 Response::Proposal(signed, status)
@@ -81,6 +84,11 @@ impl Governance<'_, '_> {
 
     /// A stored proposal with its current status (GV-3).
     fn find(&self, id: &ProposalId) -> Option<StoredProposal> {
+        // After skipped serial numbers, a slot may still hold a proposal that is no longer listed.
+        let next_serial = Author::load(self.registry, &id.proposer).next_serial;
+        if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
+            return None;
+        }
         let mut stored = StoredProposal::load(self.registry, id)?;
         let proposal = &stored.signed.proposal;
         if stored.status.is_open() {
@@ -93,7 +101,7 @@ impl Governance<'_, '_> {
         Some(stored)
     }
 
-    /// Uses up the proposer's next serial number (GV-3).
+    /// Uses up the proposal's serial number, and all lower ones of its proposer (GV-3).
     fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
         let (proposal, time) = (&signed.proposal, self.registry.moment().time);
         let (admins, version) = entries::admins(self.registry);
@@ -102,9 +110,9 @@ impl Governance<'_, '_> {
         }
         let ProposalId { proposer, serial } = &proposal.id;
         let mut author = Author::load(self.registry, proposer);
-        if *serial != author.next_serial {
-            return Err(CommandRefusal::WrongSerial { next: author.next_serial });
-        }
+        let next_serial = serial.checked_add(1).filter(|next| *next > author.next_serial);
+        let next_serial =
+            next_serial.ok_or(CommandRefusal::WrongSerial { next: author.next_serial })?;
         if !signed
             .votes
             .iter()
@@ -113,7 +121,7 @@ impl Governance<'_, '_> {
             return Err(CommandRefusal::NotOpened);
         }
         author.pay(time)?;
-        author.next_serial += 1;
+        author.next_serial = next_serial;
         author.store(self.registry, proposer);
         let status = if proposal.expires > time && proposal.expires.distance(time) <= MAX_LIFETIME {
             ProposalStatus::Open
@@ -130,17 +138,22 @@ impl Governance<'_, '_> {
         &mut self,
         signed: SignedProposal,
         carrier: &ClientRecord,
+        key: PublicKey,
     ) -> Result<Standing, CommandRefusal> {
         // Votes for other bytes under a used id fail at the serial number.
         let known =
             self.find(&signed.proposal.id).filter(|known| known.signed.proposal == signed.proposal);
         let mut stored = known.map_or_else(|| self.open(&signed), Ok)?;
         if stored.status.is_open() {
+            let repeats_enough =
+                signed.voters(Verdict::Approve).len() >= usize::from(signed.proposal.needed());
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(Verdict::Approve);
             // Votes are public. Others must not choose the moment at which a blocked proposal is executed.
-            let is_retry = carrier.is_party_client()
+            let is_retry = repeats_enough
+                && carrier.is_party_client()
+                && carrier.is_current_key(&key)
                 && approvers.iter().any(|name| carrier.owner == Owner::Party(name.clone()));
             let may_execute =
                 is_retry || recorded.iter().any(|vote| vote.verdict == Verdict::Approve);
@@ -183,7 +196,7 @@ impl Governance<'_, '_> {
         sender: &ClientRecord,
         key: PublicKey,
     ) -> Result<Applied, CommandRefusal> {
-        if sender.keys.first().is_none_or(|current| current.signing != key) {
+        if !sender.is_current_key(&key) {
             return Err(CommandRefusal::PreviousKey);
         }
         let revokes_itself =

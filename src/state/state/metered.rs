@@ -43,7 +43,11 @@ impl State {
             Data::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
-            client.require(&meter, || service.touches(context.client, operation))?;
+            client.require(&meter, || {
+                let mut touched = service.touches(context.client, operation);
+                touched.extend(service.touches_stored(context.client, operation, &data.snapshot()));
+                touched
+            })?;
             Ok(service.apply(context, operation, data))
         });
         let result = result.unwrap_or(Err(Denial::TooMuchWork));
@@ -52,6 +56,20 @@ impl State {
         let (bytes, max_rate) = (operation.len(), client.rights.max_rate);
         self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
         (result, meter.spent())
+    }
+
+    /// Charges a command like an operation that reads its result from the state, and returns it.
+    pub(super) fn charge_command(
+        &mut self,
+        context: &Context,
+        client: &ClientRecord,
+        operation: &[u8],
+        result: &[u8],
+    ) {
+        let (meter, bytes, max_rate) =
+            (Meter::without_cap(), operation.len(), client.rights.max_rate);
+        meter.count_bytes(bytes + 2 * result.len());
+        self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
     }
 
     /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt (WK-3).

@@ -55,7 +55,7 @@ impl Governance {
     }
 
     fn next_serial(&self, name: &Name) -> u64 {
-        self.opened.get(name).map_or(0, Vec::len) as u64 + 1
+        self.opened.get(name).and_then(|all| all.last()).map_or(0, |it| it.proposal.id.serial) + 1
     }
 
     fn pay(&mut self, author: &Name, time: u64) -> Result<(), CommandRefusal> {
@@ -86,7 +86,7 @@ impl Governance {
         }
         if proposal.admins != self.admins || proposal.admins_version != self.version {
             return Err(CommandRefusal::Superseded);
-        } else if proposal.id.serial != next {
+        } else if proposal.id.serial < next {
             return Err(CommandRefusal::WrongSerial { next });
         } else if signed
             .votes
