@@ -17,6 +17,7 @@ use quorate_message::{
 };
 use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights, Touched};
 use serde_json::json;
+use std::cell::Cell;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,9 +63,9 @@ pub struct ListClients {
 #[derive(Args)]
 struct RightsArgs {
     /// Grant read (r), write (w) or read-write (rw) access to a key prefix, e.g. rw:billing/; may be
-    /// repeated. rw: covers all keys
+    /// repeated. rw: covers all keys, and none grants nothing
     #[arg(long = "allow", required = true, value_name = "ACCESS:PREFIX", value_parser = parse_right)]
-    allowed: Vec<Right>,
+    allowed: Vec<Allowed>,
     /// Make it a manager, which may add this many clients with at most its own rights
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=1_000))]
     max_clients: u16,
@@ -76,22 +77,35 @@ struct RightsArgs {
     max_bytes: Option<u64>,
 }
 
-fn parse_right(text: &str) -> Result<Right, String> {
+/// A value of `--allow`: a right, or `none`.
+#[derive(Clone)]
+struct Allowed(Option<Right>);
+
+fn parse_right(text: &str) -> Result<Allowed, String> {
+    if text == "none" {
+        return Ok(Allowed(None));
+    }
     let (access, prefix) =
-        text.split_once(':').ok_or("expected ACCESS:PREFIX, e.g. rw:billing/")?;
+        text.split_once(':').ok_or("expected ACCESS:PREFIX, e.g. rw:billing/, or none")?;
     let (read, write) = match access {
         "r" => (true, false),
         "w" => (false, true),
         "rw" => (true, true),
         _ => return Err("ACCESS must be r, w or rw, e.g. rw:billing/".into()),
     };
-    Ok(Right { keys: KeyRange::prefix(prefix.as_bytes()), read, write })
+    Ok(Allowed(Some(Right { keys: KeyRange::prefix(prefix.as_bytes()), read, write })))
 }
 
 impl RightsArgs {
     fn rights(&self) -> Result<Rights, Failure> {
         let RightsArgs { allowed, max_clients, max_rate, max_bytes } = self;
-        let (keys, max_rate) = (allowed.clone().into(), max_rate.map(NonZeroU32::get));
+        if allowed.len() > 1 && allowed.iter().any(|allowed| allowed.0.is_none()) {
+            return Err(Failure::usage(
+                "--allow none contradicts the other --allow: pass only one of them",
+            ));
+        }
+        let keys = allowed.iter().filter_map(|allowed| allowed.0.clone()).collect();
+        let max_rate = max_rate.map(NonZeroU32::get);
         let rights = Rights { keys, max_clients: *max_clients, max_rate, max_bytes: *max_bytes };
         warn_about_wildcard(&rights);
         rights
@@ -153,6 +167,9 @@ struct NewKeys {
     /// For a client that runs on this host: create its keys and configuration in this new directory
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// The fingerprint that 'quorate client new' printed; without it, the command asks
+    #[arg(long, conflicts_with = "dir")]
+    fingerprint: Option<String>,
     #[command(flatten)]
     proposing: Proposing,
 }
@@ -178,9 +195,6 @@ pub struct Rotate {
     /// How long the previous keys stay valid; use 0s if they were compromised
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     overlap: Duration,
-    /// The fingerprint that 'quorate client new' printed; without it, the command asks
-    #[arg(long, conflicts_with = "dir")]
-    fingerprint: Option<String>,
 }
 
 /// Revoke a client permanently
@@ -235,12 +249,13 @@ impl Command {
             Command::New(command) => command.run(),
             Command::Add(Add { keys, rights }) => {
                 let rights = rights.rights()?;
-                keys.install(|request| Ok(ClientChange::Add { request, rights }))
+                keys.install(|request| ClientChange::Add { request, rights })
             }
             Command::Join(Join { name, id, dir, output }) => {
                 join(dir, name, ClientId(*id), *output)
             }
-            Command::Rotate(command) => command.run(),
+            Command::Rotate(Rotate { keys, overlap }) => keys
+                .install(|request| ClientChange::Rotate { request, overlap: Span::from(*overlap) }),
             Command::Revoke(command) => command.run(),
             Command::Rights(SetRights { name, rights, proposing }) => {
                 let (to, clients) = (rights.rights()?, ask(&proposing.common)?);
@@ -333,6 +348,7 @@ impl New {
         files::replace(&path, request.to_text().as_bytes())?;
         say!("Wrote {}: public keys, signed by their owner.", path.display());
         say!("Fingerprint: {}", request.fingerprint());
+        say!("{}", cluster_line(&file));
         say!("The private keys are in {}, and must stay on this host.", dir.join("keys").display());
         say!(
             "\nNext steps:\n  Send the file to {}, and tell them the fingerprint over another channel:",
@@ -347,30 +363,44 @@ impl New {
     }
 }
 
+/// Whoever carried the cluster file could have swapped it for that of another cluster.
+fn cluster_line(file: &ClusterFile) -> String {
+    format!(
+        "Cluster id: {}\nCompare this id with the client's owner, over a channel that you trust.",
+        file.id().0
+    )
+}
+
 fn join(dir: &Path, name: &ClientName, id: ClientId, output: Output) -> Result<(), Failure> {
     let path = new_client::write_config(dir, name, id).map_err(Failure::local)?;
+    let file = ClusterFile::load(&path.with_file_name("cluster.toml"))?;
     let path = path.display().to_string();
     let text = format!(
-        "Wrote the configuration of {name}. To test it:\n  quorate status --config {path}\n"
+        "Wrote the configuration of {name}.\n{}\nTo test it:\n  quorate status --config {path}\n",
+        cluster_line(&file)
     );
-    output.print(&text, &json!({ "client": name.to_string(), "id": id.0, "config": path }))
+    let (name, cluster) = (name.to_string(), file.id().0.to_string());
+    output
+        .print(&text, &json!({ "client": name, "id": id.0, "config": path, "cluster_id": cluster }))
 }
 
 impl NewKeys {
     /// Makes a change that installs the keys.
     fn install(
         &self,
-        with: impl FnOnce(Box<ClientRequest>) -> Result<ClientChange, Failure>,
+        with: impl FnOnce(Box<ClientRequest>) -> ClientChange,
     ) -> Result<(), Failure> {
-        let NewKeys { request: path, dir, proposing } = self;
+        let NewKeys { request: path, dir, fingerprint: given, proposing } = self;
         let file = proposing.common.config()?.cluster;
         let Some(dir) = dir else {
             let request = ClientRequest::load(path)?;
             if !Ed25519.verify_all(&request.checks(&file.id())) {
                 return Err(exchange::forged(path));
             }
-            let owner = request.owner.clone();
-            let made = with(Box::new(request))?;
+            let (owner, fingerprint) = (request.owner.clone(), request.fingerprint());
+            let made = with(Box::new(request));
+            // Whoever swapped the file would get the client, and there may be no other approver.
+            exchange::confirm(&made.to_string(), fingerprint, "fingerprint", given.as_deref())?;
             return change(proposing, None, |party| match &owner {
                 Owner::Party(owner) if party != Some(owner) => Err(Failure::refused(format!(
                     "the request names {owner} as the owner, so only {owner} can propose it, with its --admin-key"
@@ -379,37 +409,20 @@ impl NewKeys {
             });
         };
         let name: ClientName = path.to_string_lossy().parse().map_err(Failure::usage)?;
+        let local = Local { dir, name: &name, is_awaited: Cell::new(false) };
         let mut is_created = false;
-        let result = change(proposing, Some((dir, &name)), |party| {
+        let result = change(proposing, Some(&local), |party| {
             let request = new_client::create(dir, &name, owner_of(&name, party)?, &file)
                 .map_err(Failure::local)?;
             is_created = true;
-            with(Box::new(request))
+            Ok(with(Box::new(request)))
         });
         // After any other failure, the cluster may have the keys.
-        if is_created && result.as_ref().is_err_and(|failure| failure.exit == Exit::Refused) {
+        let is_refused = result.as_ref().is_err_and(|failure| failure.exit == Exit::Refused);
+        if is_created && is_refused && !local.is_awaited.get() {
             let _ = std::fs::remove_dir_all(dir);
         }
         result
-    }
-}
-
-impl Rotate {
-    fn run(&self) -> Result<(), Failure> {
-        self.keys.install(|request| {
-            let fingerprint = request.fingerprint();
-            let change = ClientChange::Rotate { request, overlap: Span::from(self.overlap) };
-            // No other administrator reads it, and whoever swapped the file would get the client.
-            if self.keys.dir.is_none() {
-                exchange::confirm(
-                    &change.to_string(),
-                    fingerprint,
-                    "fingerprint",
-                    self.fingerprint.as_deref(),
-                )?;
-            }
-            Ok(change)
-        })
     }
 }
 
@@ -432,20 +445,32 @@ impl Revoke {
     }
 }
 
+/// A client whose keys this command has created.
+struct Local<'a> {
+    dir: &'a Path,
+    name: &'a ClientName,
+    /// Whether a proposal with its keys is open. A blocked one can still install them.
+    is_awaited: Cell<bool>,
+}
+
 /// Proposes a change, or makes it as the configured client. `make` gets the proposer, if there is one.
 ///
 /// If it is executed and `local` names the directory of the client, writes the configuration there.
 fn change(
     proposing: &Proposing,
-    local: Option<(&Path, &ClientName)>,
+    local: Option<&Local<'_>>,
     make: impl FnOnce(Option<&Name>) -> Result<ClientChange, Failure>,
 ) -> Result<(), Failure> {
     let (common, output) = (&proposing.common, proposing.common.output());
     if proposing.has_admin() {
         let view =
             proposing.propose(|context| Ok(vec![Change::Client(make(Some(context.proposer))?)]))?;
+        if let Some(local) = local {
+            local.is_awaited.set(view.status.as_ref().is_some_and(ProposalStatus::is_open));
+        }
+        let view = view.require_success()?;
         return match (&view.status, local) {
-            (Some(ProposalStatus::Executed(applied)), Some((dir, name)))
+            (Some(ProposalStatus::Executed(applied)), Some(Local { dir, name, .. }))
                 if !applied.clients.is_empty() =>
             {
                 join(dir, name, applied.clients[0], output)
@@ -458,7 +483,7 @@ fn change(
     let response = common
         .with_client(async |client| client.command(&command).await?.map_err(Failure::refused))?;
     let Response::Changed(applied) = response else { return Err(Error::Unreadable.into()) };
-    if let Some(((dir, name), id)) = local.zip(applied.clients.first()) {
+    if let Some((Local { dir, name, .. }, id)) = local.zip(applied.clients.first()) {
         return join(dir, name, *id, output);
     }
     let change = Change::Client(change);
@@ -474,16 +499,21 @@ fn describe(rights: &Rights) -> String {
     let manager = (rights.max_clients > 0).then(|| format!("manages:{}", rights.max_clients));
     let rate = rights.max_rate.map(|rate| format!("{rate}/s"));
     let bytes = rights.max_bytes.map(|bytes| format!("{bytes}B"));
-    let all = rights.keys.iter().map(describe_right).chain(manager).chain(rate).chain(bytes);
+    let none = rights.keys.is_empty().then(|| "none".into());
+    let all =
+        rights.keys.iter().map(describe_right).chain(none).chain(manager).chain(rate).chain(bytes);
     let all: Vec<String> = all.collect();
     all.join(" ")
 }
 
 fn describe_right(right: &Right) -> String {
+    let is_prefix = right.keys == KeyRange::prefix(&right.keys.from);
     let access = match (right.read, right.write) {
-        (true, true) => "rw",
-        (true, false) => "r",
-        _ => "w",
+        (true, true) if is_prefix => "rw",
+        (true, false) if is_prefix => "r",
+        (false, true) if is_prefix => "w",
+        // `--allow` cannot express it, but a proposal or a manager can.
+        _ => return format!("({})", quorate_message::describe::right(right)),
     };
     format!("{access}:{}", text(&right.keys.from))
 }
@@ -523,4 +553,17 @@ fn to_json((id, record): &(ClientId, ClientRecord)) -> serde_json::Value {
         "rights": record.rights.keys.iter().map(describe_right).collect::<Vec<_>>(),
         "keys": keys.collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_is_not_shown_as_prefix() {
+        let right = |keys| describe_right(&Right { keys, read: true, write: true });
+        assert_eq!(right(KeyRange::prefix(b"dune/")), "rw:dune/");
+        let open = KeyRange { from: "dune/".into(), until: None };
+        assert_eq!(right(open), "(read and write all keys from \"dune/\" on)");
+    }
 }

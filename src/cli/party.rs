@@ -1,8 +1,8 @@
 //! `quorate party`: founds a cluster together with other organisations, and changes its parties.
 
 use super::clients::warn_about_wildcard;
-use super::member::{planned, set_needed};
-use super::proposal::{Context, Proposing};
+use super::member::{find, planned, set_needed};
+use super::proposal::{Context, Proposing, exchange};
 use super::{Failure, files};
 use clap::{Args, Subcommand};
 use quorate_config::founding::{self, FoundingError, PartyOptions};
@@ -12,7 +12,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::command::MAX_COMMAND_BYTES;
-use quorate_message::{Change, CommandRefusal, Parameters, ReplicaRef, describe};
+use quorate_message::{Change, CommandRefusal, Overview, Parameters, ReplicaRef, describe};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
@@ -51,22 +51,47 @@ pub struct Add {
     /// ID of its replica [default: one above the highest in use]
     #[arg(long, value_name = "N")]
     replica: Option<u16>,
+    /// The fingerprint that 'quorate party new' printed; without it, the command asks
+    #[arg(long)]
+    fingerprint: Option<String>,
     #[command(flatten)]
     approval: Approval,
 }
 
 #[derive(Args)]
-pub struct Remove {
-    /// Name of the party
+struct Leaving {
+    /// Name of the party that leaves
     name: Name,
+    /// ID of its replica, or 'none' if it has no replica [default: the replica with its name]
+    #[arg(long, value_name = "N|none", value_parser = parse_old_replica)]
+    old_replica: Option<OldReplica>,
+}
+
+#[derive(Clone, Copy)]
+enum OldReplica {
+    Id(u16),
+    None,
+}
+
+fn parse_old_replica(text: &str) -> Result<OldReplica, &'static str> {
+    match text {
+        "none" => Ok(OldReplica::None),
+        _ => text.parse().map(OldReplica::Id).map_err(|_| "expected a replica ID, or 'none'"),
+    }
+}
+
+#[derive(Args)]
+pub struct Remove {
+    #[command(flatten)]
+    leaving: Leaving,
     #[command(flatten)]
     approval: Approval,
 }
 
 #[derive(Args)]
 pub struct Replace {
-    /// Name of the party that leaves
-    name: Name,
+    #[command(flatten)]
+    leaving: Leaving,
     #[command(flatten)]
     new: Add,
 }
@@ -80,24 +105,60 @@ struct Approval {
     proposing: Proposing,
 }
 
-/// The changes with which a party leaves, except that of its replica; and that replica, if it is a member.
-fn departure(
-    context: &Context<'_>,
-    name: &Name,
-) -> Result<(Vec<Change>, Option<ReplicaRef>), Failure> {
-    if !context.overview.admins.names.contains(name) {
-        return Err(Failure::refused(CommandRefusal::NotAnAdmin));
+impl Leaving {
+    /// The party's replica. Only its name ties a replica to a party, so a missing one is never ignored.
+    fn replica(&self, overview: &Overview) -> Result<Option<ReplicaRef>, Failure> {
+        let name = &self.name;
+        match (self.old_replica, planned(overview).find(|replica| replica.name == *name)) {
+            (Some(OldReplica::Id(id)), None) => find(overview, id).map(Some),
+            (Some(OldReplica::None), None) => Ok(None),
+            (None, None) => Err(Failure::refused(format!(
+                "no replica has the name {name}, so the party's replica would keep its vote: find it with \
+                 'quorate member list' and pass --old-replica N, or --old-replica none if it has no replica"
+            ))),
+            (None, Some(named)) => Ok(Some(named)),
+            (Some(OldReplica::Id(id)), Some(named)) if named.id.0 == id => Ok(Some(named)),
+            (Some(_), Some(named)) => Err(Failure::usage(format!(
+                "replica {} has the name {name}: omit --old-replica, and remove any other replica of the \
+                 party with 'quorate member remove'",
+                named.id
+            ))),
+        }
     }
-    let mut members = planned(context.overview).take(context.overview.next.len());
-    Ok((vec![Change::RemoveAdmin(name.clone())], members.find(|replica| replica.name == *name)))
+
+    /// The changes with which the party leaves, except that of its member; and that member.
+    fn departure(&self, overview: &Overview) -> Result<(Vec<Change>, Option<ReplicaRef>), Failure> {
+        if !overview.admins.names.contains(&self.name) {
+            return Err(Failure::refused(CommandRefusal::NotAnAdmin));
+        }
+        let replica = self.replica(overview)?;
+        let id = replica.as_ref().map(|replica| replica.id);
+        // An admitted successor of its replica could still join, under any name.
+        let mut changes = Vec::new();
+        for learner in &*overview.learners {
+            if id.is_some() && (Some(learner.id) == id || learner.replaces == id) {
+                changes.push(Change::Remove(find(overview, learner.id.0)?));
+            }
+        }
+        changes.push(Change::RemoveAdmin(self.name.clone()));
+        let is_member = overview.next.iter().any(|next| Some(next.member.id) == id);
+        Ok((changes, replica.filter(|_| is_member)))
+    }
 }
 
 impl Add {
-    fn run(&self, leaving: Option<&Name>) -> Result<(), Failure> {
+    fn run(&self, leaving: Option<&Leaving>) -> Result<(), Failure> {
         let party = load_complete(&self.file)?;
+        let (fingerprint, rights) = (party.fingerprint(), describe::rights(&party.rights));
+        let shown = format!(
+            "party {} at {}; its client {rights}; fingerprint {fingerprint}",
+            party.name,
+            party.address.escape_ascii()
+        );
+        exchange::confirm(&shown, fingerprint, "fingerprint", self.fingerprint.as_deref())?;
         self.approval.proposing.run(|context| {
             let Context { overview, file, .. } = context;
-            let departure = leaving.map(|name| departure(&context, name)).transpose()?;
+            let departure = leaving.map(|leaving| leaving.departure(overview)).transpose()?;
             let (mut changes, replaces) = departure.unwrap_or_default();
             let current = overview.configuration.members.iter().map(|member| member.id);
             let used =
@@ -120,7 +181,7 @@ fn load_complete(path: &Path) -> Result<quorate_message::PartyRequest, Failure> 
 impl Remove {
     fn run(&self) -> Result<(), Failure> {
         self.approval.proposing.run(|context| {
-            let (mut changes, replica) = departure(&context, &self.name)?;
+            let (mut changes, replica) = self.leaving.departure(context.overview)?;
             let admins = &context.overview.admins;
             changes.extend(replica.map(Change::Remove));
             changes.extend(set_needed(admins, admins.names.len() - 1, self.approval.needed));
@@ -191,7 +252,7 @@ impl Command {
             Command::Join(command) => command.run(),
             Command::Add(command) => command.run(None),
             Command::Remove(command) => command.run(),
-            Command::Replace(Replace { name, new }) => new.run(Some(name)),
+            Command::Replace(Replace { leaving, new }) => new.run(Some(leaving)),
         }
     }
 }

@@ -27,7 +27,7 @@ const PROBE_VALIDITY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Condition {
     Healthy,
-    /// Reads and deletes work, but writes are refused. This is etcd's alarm `NOSPACE`.
+    /// Reads and deletes work, but large writes are refused. This is etcd's alarm `NOSPACE`.
     Full,
     Unavailable,
 }

@@ -26,7 +26,8 @@ pub fn names(names: &[Name]) -> String {
     if names.is_empty() { "nobody".into() } else { names.join(", ") }
 }
 
-fn right(Right { keys, read, write }: &Right) -> String {
+/// One right: `read keys under "a/"`.
+pub fn right(Right { keys, read, write }: &Right) -> String {
     let access = match (read, write) {
         (true, true) => "read and write",
         (true, false) => "read",

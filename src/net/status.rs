@@ -377,8 +377,8 @@ pub enum NotReady {
 /// Free space in which any single write fits, with the overhead of its keys.
 const LARGEST_WRITE_BYTES: u64 = 4 << 20;
 
-/// Whether the data is so close to its limit that writes are refused. All health checks use this. With a
-/// small limit, the largest writes never fit, so the last 5% count.
+/// Whether the data is so close to its limit that large writes are refused. All health checks use this. With
+/// a small limit, the largest writes never fit, so the last 5% count.
 pub fn is_data_full(bytes: u64, limit: u64) -> bool {
     limit.saturating_sub(bytes) <= LARGEST_WRITE_BYTES.min(limit / 20)
 }

@@ -112,7 +112,8 @@ impl Sources {
             body.extend(reasons.iter().map(|reason| format!("- {reason}\n")));
             // A load balancer must still let clients read and delete.
             if status.is_data_full(epoch.parameters.data_bytes) {
-                body += "- warning: the data has reached data_bytes, and writes are refused\n";
+                body +=
+                    "- warning: the data is at or near data_bytes, and large writes are refused\n";
             }
         }
         text(code, body)

@@ -198,7 +198,7 @@ metrics! {
     time_tolerance_seconds: Gauge<f64, AtomicU64>,
     /// Size of the service's data above which writes are refused
     data_limit_bytes: Gauge,
-    /// 1 if the data has reached its limit: reads and deletes work, but writes are refused
+    /// 1 if the data is at or near its limit: reads and deletes work, but large writes are refused
     is_data_full: Gauge,
     /// 1 if someone else has announced a voting key in this replica's name since its start
     is_impersonated: Gauge,

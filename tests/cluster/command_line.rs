@@ -332,7 +332,6 @@ fn dead_machine_is_replaced_in_three_commands() {
     let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
     let taken = processes.run(&[&replace[..], &["--name", "replica-2"]].concat());
     assert!(String::from_utf8_lossy(&taken.stderr).contains("replica 2 already has this name"));
-    let replace = [&replace[..], &["--name", "replica-3"]].concat();
     assert!(processes.run(&replace).status.success());
     assert_eq!(processes.run(&replace).status.code(), Some(1), "the number is in use");
     until_found("the status names the change", || {
@@ -379,8 +378,10 @@ fn change_needs_both_of_two_administrators() {
         until_found("the next epoch", || Some(list()).filter(|listed| listed["epoch"] == epoch))
     };
     let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key keys/admin-1.key");
-    expect_exit(&cluster.layout, 0, "member key keys/admin-1.key --name admin-1");
+    let key = expect_exit(&cluster.layout, 0, "member key keys/admin-1.key --name admin-1");
     let admins = format!("member admins --set admin-1.admin --needed 2 {first}");
+    assert!(processes.expect(2, &admins).contains("nothing was signed"));
+    let admins = format!("{admins} --fingerprint {key}");
     assert!(processes.expect(1, &admins).contains("one lost key blocks all changes"));
     processes.expect(0, &format!("{admins} --force"));
     assert_eq!(list()["admin_signatures"], 2);
@@ -412,7 +413,34 @@ fn change_needs_both_of_two_administrators() {
     );
     assert!(approve(1, "admin-0/2", second).contains("was withdrawn"));
     assert_eq!(processes.json("proposal list")["proposals"], serde_json::json!([]));
-    processes.expect(0, &format!("member admins --remove admin-1 {first} {second}"));
+
+    // The name is in use, so the proposal is blocked. It stays open, and its keys must stay, too.
+    let add = format!("client add client-1 --dir kept {first} {second} --allow r:");
+    assert!(processes.expect(1, &add).contains("It stays open"));
+    assert!(cluster.layout.directory.join("kept/keys").exists());
+    let long =
+        format!("client rights client-1 --allow r:{} --save long {first}", "x".repeat(2_000));
+    let shown = processes.expect(0, &long);
+    let (_, end) = shown.split_once("in short:").expect("a repetition");
+    assert!(end.len() < 1_000 && end.contains("change the rights of client client-1"), "{end}");
+
+    // A file whose serial number is still to come cannot be withdrawn.
+    let path = cluster.layout.directory.join("long");
+    let text = std::fs::read_to_string(&path).expect("a file");
+    let bytes =
+        quorate_core::hex::unhex(text.lines().nth(1).expect("a body")).expect("hexadecimal");
+    let mut early: quorate_message::SignedProposal =
+        quorate_core::wire::decode(&bytes, 1 << 16).expect("a proposal");
+    early.proposal.id.serial += 1;
+    early.votes.0.clear();
+    let body = quorate_core::hex::hex(&quorate_core::wire::encode(&early));
+    std::fs::write(&path, format!("quorate proposal\n{body}\n")).expect("a writable disk");
+    processes.expect(0, &format!("proposal withdraw long {second}"));
+    assert!(processes.expect(1, "proposal submit long").contains("NOT withdrawn"));
+
+    let remove = format!("party remove admin-1 {first} {second}");
+    assert!(processes.expect(1, &remove).contains("no replica has the name admin-1"));
+    processes.expect(0, &format!("{remove} --old-replica none"));
     assert!(
         processes
             .expect(1, &format!("member set window=32 {second}"))
@@ -469,6 +497,8 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let check = |access, key| processes.run(&["client", "check", "billing", access, key]);
     assert_eq!(check("write", "invoice/7").status.code(), Some(1));
     assert_eq!(check("read", "invoice/7").stdout, b"allowed by the right r:\n");
+    assert_eq!(manage(&["rights", "billing", "--allow", "none"]), done);
+    assert_eq!(check("read", "invoice/7").status.code(), Some(1));
     assert_eq!(manage(&["revoke", "billing"]), done);
     wait_for_status("config/client-0.toml", "Clients: 2; this one is client-0");
     wait_for_refusal("third");
@@ -476,6 +506,16 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let listed: serde_json::Value = serde_json::from_slice(&listed.stdout).expect("one object");
     let last = listed["clients"].as_array().and_then(|clients| clients.last()).expect("a client");
     assert_eq!((&last["name"], &last["is_revoked"]), (&"billing".into(), &true.into()));
+
+    // The replicas usually close the connections of the previous keys before they reply.
+    let (code, message) = manage(&["rotate", "client-0", "--dir", &path("own"), "--overlap", "0s"]);
+    let join = "client join client-0 --id 0 --dir";
+    assert!(
+        code == Some(0) || message.contains("now invalid") && message.contains(join),
+        "{message}"
+    );
+    expect_exit(&cluster.layout, 0, &format!("{join} own"));
+    wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
 /// The commands of "Managers" in docs/operations.md.
@@ -487,17 +527,22 @@ fn manager_adds_a_client_that_revokes_itself() {
         0,
         "client rights client-0 --allow rw:ops/ --max-clients 1 --admin-key keys/admin-0.key",
     );
-    expect_exit(
+    let new = expect_exit(
         &cluster.layout,
         0,
         "client new client-0.worker --cluster config/cluster.toml --dir worker",
     );
-    let refusal = processes.expect(1, "client add client-0.worker.request --allow rw:other/*");
+    let fingerprint = new.lines().find_map(|line| line.strip_prefix("Fingerprint: "));
+    let add = format!(
+        "client add client-0.worker.request --fingerprint {}",
+        fingerprint.expect("a line")
+    );
+    let refusal = processes.expect(1, &format!("{add} --allow rw:other/*"));
     assert!(
         refusal.contains("'*' is no wildcard") && refusal.contains("can grant only what it has"),
         "{refusal}"
     );
-    let added = processes.expect(0, "client add client-0.worker.request --allow rw:ops/1/");
+    let added = processes.expect(0, &format!("{add} --allow rw:ops/1/"));
     assert!(added.contains("quorate client join client-0.worker --id 2 --dir"), "{added}");
     expect_exit(&cluster.layout, 0, "client join client-0.worker --id 2 --dir worker");
     let as_worker = "--config worker/config/client-0.worker.toml --timeout 300s";
@@ -621,6 +666,8 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     let set = |change: &str| processes.run(&["member", "set", change, "--admin-key", &admin_key]);
     let refused = set("protocol_version=9");
     assert_eq!(refused.status.code(), Some(1), "no program supports this version");
+    let forced = "member set protocol_version=9 --force --admin-key keys/admin-0.key";
+    assert!(processes.expect(1, forced).contains("a quorum is enough"));
     for epoch in 1..=EPOCHS {
         assert!(set(&format!("batch_items={}", 500 + epoch)).status.success());
         until_found("the next epoch", || {

@@ -105,6 +105,8 @@ fn add_client(hosts: &Hosts) {
     );
     hosts.send("app/billing.request", "mail/billing.request");
     let add = format!("client add ../mail/billing.request --allow rw:acme/billing/ {KEY}");
+    assert!(hosts.client("acme", 2, &add).contains("nothing was signed"));
+    let add = format!("{add} --fingerprint {}", after(&new, "Fingerprint: "));
     assert!(hosts.client("bolt", 1, &add).contains("only acme can propose it"));
     let proposed = hosts.client("acme", 0, &add);
     assert_eq!(after(&proposed, "fingerprint "), after(&new, "Fingerprint: "));
@@ -114,13 +116,18 @@ fn add_client(hosts: &Hosts) {
     let shown = hosts.run("vault", 0, &format!("proposal show {file}"));
     assert!(shown.contains("may read and write keys under \"acme/billing/\""), "{shown}");
     let digest = after(&shown, "\ndigest ");
+    let asked = hosts.run("vault", 2, &format!("proposal approve {file} --admin-key admin.key"));
+    assert!(asked.contains("withdrawn only once the proposal is open"), "{asked}");
     hosts.run(
         "vault",
         0,
         &format!("proposal approve {file} --digest {digest} --admin-key admin.key"),
     );
     let executed = hosts.client("dune", 0, "proposal submit ../mail/change");
-    hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "one"));
+    let joined =
+        hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "one"));
+    assert!(executed.contains(after(&new, "Cluster id: ")), "{new}");
+    assert_eq!(after(&joined, "Cluster id: "), after(&new, "Cluster id: "));
     hosts.run("app", 0, "put acme/billing/7 paid --config one/config/billing.toml --timeout 300s");
 }
 
@@ -162,13 +169,40 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
 fn replace_party(hosts: &Hosts) {
     let (port, admin_port) = hosts.ports[4];
     let new = hosts.run("echo", 0, &format!("party new echo --address 127.0.0.1:{port} --dir etc"));
-    let proposed = hosts.client("cora", 0, &format!("party replace dune ../echo/echo.party {KEY}"));
+    let key = keys::generate().expect("randomness").public();
+    let take_over = format!("member replace 3 --by 4 --address 127.0.0.1:1 --tls-key {key} {KEY}");
+    assert!(hosts.client("cora", 1, &take_over).contains("only dune can propose"));
+    assert!(
+        hosts.client("cora", 1, &format!("party remove dune {KEY}")).contains("3 would be left")
+    );
+    let replace = format!("party replace dune ../echo/echo.party {KEY} --fingerprint");
+    assert!(hosts.client("cora", 4, &format!("{replace} 00")).contains("nothing was signed"));
+    let proposed = hosts.client("cora", 0, &format!("{replace} {}", after(&new, "Fingerprint: ")));
     assert_eq!(after(&proposed, "fingerprint "), after(&new, "Fingerprint: "));
     approve(hosts, "acme", "cora/1");
     let executed = approve(hosts, "bolt", "cora/1");
     hosts.send("acme/etc/config/cluster.toml", "echo/cluster.toml");
     let join = after(&executed, "host of echo: quorate ").replace("DIR", "etc");
     hosts.run("echo", 0, &format!("{join} --admin-port {admin_port}"));
+}
+
+/// A fifth party is added, and removed before its replica joins. To save time, cora reads the others' keys.
+fn add_and_remove_party(hosts: &Hosts) {
+    let new = hosts.run("fern", 0, "party new fern --address 127.0.0.1:1 --dir etc");
+    let keys = ["cora", "acme", "bolt", "echo"]
+        .map(|name| format!("--admin-key ../{name}/etc/keys/admin.key"));
+    let keys = keys.join(" ");
+    let add =
+        format!("party add ../fern/fern.party --fingerprint {}", after(&new, "Fingerprint: "));
+    let refusal = hosts.client("cora", 1, &format!("{add} --needed 3 {keys}"));
+    assert!(refusal.contains("any 3 of the 5 administrators could take over"), "{refusal}");
+    // On a slow machine, not all four members may be healthy yet.
+    let added = hosts.client("cora", 0, &format!("{add} --force {keys}"));
+    assert!(added.contains("Afterwards, 4 of 5") && added.contains("Executed"), "{added}");
+    assert_eq!(hosts.client("cora", 0, "member list").matches("fern").count(), 2);
+    let removed = hosts.client("cora", 0, &format!("party remove fern {keys}"));
+    assert!(removed.contains("Afterwards, 3 of 4") && removed.contains("Executed"), "{removed}");
+    assert!(!hosts.client("cora", 0, "member list").contains("fern"));
 }
 
 /// The content of all files under a directory.
@@ -277,6 +311,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
             lines.iter().all(|line| log.contains(line)).then_some(())
         });
     }
+    add_and_remove_party(&hosts);
     // The new party is needed for a quorum.
     processes.kill(0);
     hosts.client("echo", 0, "put echo/greeting hello");

@@ -25,7 +25,7 @@ use std::path::PathBuf;
   quorate member list --config admin/config/client-0.toml
   quorate member new --dir quorate --cluster cluster.toml --id 4 --address db5:7100
   quorate member replace --config admin/config/client-0.toml --admin-key admin/keys/admin-0.key \\
-      3 --by 4 --name dune --address db5:7100 --tls-key KEY
+      3 --by 4 --address db5:7100 --tls-key KEY
   quorate node --config quorate/config/replica-4.toml")]
 pub enum Command {
     /// List the members and any pending change
@@ -80,7 +80,8 @@ pub struct New {
 /// The identity of a new replica, as `quorate member new` prints it.
 #[derive(Args)]
 struct NewReplica {
-    /// Name of the new replica; it may be that of the member it replaces [default: replica-ID]
+    /// Name of the new replica; a party's replica has the party's name [default: that of the member it
+    /// replaces, or replica-ID]
     #[arg(long)]
     name: Option<Name>,
     /// Address of the new replica, as host:port
@@ -160,6 +161,9 @@ pub struct SetAdmins {
     /// File from 'quorate member key --name': a new administrator, or the proposer's next key
     #[arg(long, value_name = "FILE", required_unless_present_any = ["remove", "needed"])]
     set: Vec<PathBuf>,
+    /// The public key that 'quorate member key' printed, one for each --set; without it, the command asks
+    #[arg(long, value_name = "KEY", requires = "set")]
+    fingerprint: Vec<String>,
     /// Remove this administrator, and revoke all its clients
     #[arg(long, value_name = "NAME")]
     remove: Vec<Name>,
@@ -212,7 +216,7 @@ pub(super) fn planned(overview: &Overview) -> impl Iterator<Item = ReplicaRef> {
     all.map(|(Contact { id, identity, .. }, name)| ReplicaRef { id, name: name.clone(), identity })
 }
 
-fn find(overview: &Overview, id: u16) -> Result<ReplicaRef, Failure> {
+pub(super) fn find(overview: &Overview, id: u16) -> Result<ReplicaRef, Failure> {
     let found = planned(overview).find(|replica| replica.id.0 == id);
     found.ok_or_else(|| Failure::refused(CommandRefusal::NotAMember(ReplicaId(id))))
 }
@@ -225,11 +229,14 @@ pub(super) fn address_of(contact: &Contact<'_>, file: &ClusterFile) -> String {
     }
 }
 
+/// The number of approvals that faulty administrators can neither give nor withhold.
+pub(super) fn admin_quorum(count: usize) -> usize {
+    u16::try_from(count).ok().and_then(Committee::new).map_or(count / 2 + 1, Committee::quorum)
+}
+
 /// Sets the number of approvals for `count` administrators, if it has to change. The default is a quorum.
 pub(super) fn set_needed(admins: &Admins, count: usize, needed: Option<u16>) -> Option<Change> {
-    let quorum =
-        u16::try_from(count).ok().and_then(Committee::new).map_or(count / 2 + 1, Committee::quorum);
-    let default = u16::try_from(quorum).ok().filter(|_| count != admins.names.len());
+    let default = u16::try_from(admin_quorum(count)).ok().filter(|_| count != admins.names.len());
     needed.or(default).filter(|needed| *needed != admins.needed).map(Change::SetNeeded)
 }
 
@@ -250,15 +257,28 @@ impl SetParameters {
 }
 
 impl SetAdmins {
+    /// Loads the requests. Whoever carried a file could have swapped it, so the user confirms each key.
+    fn confirmed_requests(&self) -> Result<Vec<AdminRequest>, Failure> {
+        let mut requests = Vec::new();
+        for (index, path) in self.set.iter().enumerate() {
+            let request = AdminRequest::load(path)?;
+            if !Ed25519.verify_all(&request.checks()) {
+                return Err(exchange::forged(path));
+            }
+            let shown = format!("administrator {}; fingerprint {}", request.name, request.key);
+            let given = self.fingerprint.get(index).map(String::as_str);
+            exchange::confirm(&shown, request.key, "fingerprint", given)?;
+            requests.push(request);
+        }
+        Ok(requests)
+    }
+
     fn run(&self) -> Result<(), Failure> {
+        let requests = self.confirmed_requests()?;
         self.proposing.run(|Context { overview: Overview { admins, .. }, .. }| {
             let mut changes: Vec<Change> = self.remove.iter().cloned().map(Change::RemoveAdmin).collect();
             let mut count = admins.names.len().saturating_sub(changes.len());
-            for path in &self.set {
-                let request = AdminRequest::load(path)?;
-                if !Ed25519.verify_all(&request.checks()) {
-                    return Err(exchange::forged(path));
-                }
+            for request in requests {
                 count += usize::from(!admins.names.contains(&request.name));
                 changes.push(Change::SetAdmin(request));
             }
@@ -298,7 +318,8 @@ impl NewKey {
 
 impl NewReplica {
     fn admission(&self, id: u16, replaces: Option<ReplicaRef>) -> Change {
-        let name = self.name.clone().unwrap_or_else(|| Name::numbered("replica", id));
+        let name = self.name.as_ref().or(replaces.as_ref().map(|replaced| &replaced.name));
+        let name = name.cloned().unwrap_or_else(|| Name::numbered("replica", id));
         let replica = ReplicaRef { id: ReplicaId(id), name, identity: self.tls_key };
         Change::Admit { replica, address: self.address.as_str().into(), replaces }
     }
@@ -312,7 +333,7 @@ impl New {
         let text = format!(
             "Created the files of replica {id}.\n\nNext steps:\n  On a host with an admin key, \
              run 'quorate member add {id}' or 'quorate member replace OLD --by {id}' with\n    \
-             --name NAME --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
+             --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
              --config {}\n",
             path.display()
         );

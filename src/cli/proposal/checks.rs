@@ -3,40 +3,66 @@
 
 use super::super::Failure;
 use super::super::access::{CommonArgs, now_us};
-use super::super::member::address_of;
+use super::super::member::{address_of, admin_quorum};
 use super::super::status::Problem;
 use quorate_client::Client;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
+use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::proposal::MAX_LIFETIME;
-use quorate_message::{Change, Learner, NextMember, Overview, Parameters, Proposal};
+use quorate_message::{
+    Change, CommandRefusal, Learner, NextMember, Overview, Parameters, Proposal,
+};
 use quorate_net::status::Status;
 use std::time::{Duration, Instant};
 
 /// Maximum time for which a command waits until enough members take part: after a change, they need a moment.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// The checks that need no connection.
-pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {
+/// The number of administrators after a proposal, and how many of them must approve.
+pub(super) fn admins_after(proposal: &Proposal) -> (usize, u16) {
     let (mut admins, mut needed) = (proposal.admins.names.len(), proposal.admins.needed);
     for change in &proposal.changes {
         match change {
-            Change::SetParameters { from, to } => require_safe_times(from, to)?,
             Change::AddParty { .. } => admins += 1,
             Change::SetAdmin(request) => {
                 admins += usize::from(!proposal.admins.names.contains(&request.name))
             }
             Change::RemoveAdmin(_) => admins = admins.saturating_sub(1),
             Change::SetNeeded(count) => needed = *count,
-            Change::Admit { .. } | Change::Remove(_) | Change::Move(..) | Change::Client(_) => {}
+            Change::Admit { .. }
+            | Change::Remove(_)
+            | Change::Move(..)
+            | Change::SetParameters { .. }
+            | Change::Client(_) => {}
         }
     }
+    (admins, needed)
+}
+
+/// The checks that need no connection.
+pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {
+    for change in &proposal.changes {
+        match change {
+            Change::SetParameters { from, to } => require_safe_times(from, to)?,
+            Change::Admit { replica, .. } => require_own_name(&replica.name, proposal)?,
+            _ => {}
+        }
+    }
+    let (admins, needed) = admins_after(proposal);
     let is_changed = (admins, needed) != (proposal.admins.names.len(), proposal.admins.needed);
     if !force && is_changed && admins > 1 && usize::from(needed) == admins {
         return Err(Failure::refused(format!(
             "all {admins} administrators would have to approve each change, so one lost key blocks all \
              changes forever: choose a lower --needed, or use --force"
+        )));
+    }
+    let quorum = admin_quorum(admins);
+    if !force && is_changed && usize::from(needed) < quorum {
+        return Err(Failure::refused(format!(
+            "any {needed} of the {admins} administrators could take over the cluster: choose --needed \
+             {quorum}, or use --force"
         )));
     }
     // Its proposer could keep the approvals, and open it much later. A day allows for wrong clocks.
@@ -46,6 +72,36 @@ pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Refuses a replica with the name of another party before it gathers approvals in vain (GV-5).
+fn require_own_name(name: &Name, proposal: &Proposal) -> Result<(), Failure> {
+    if *name == proposal.id.proposer || !proposal.admins.names.contains(name) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "only {name} can propose a replica with its name: let {name} propose it, or, if its admin key is \
+         lost, use 'quorate party replace {name}'"
+    )))
+}
+
+/// Refuses a removal that leaves too few members before it gathers approvals in vain (EP-10).
+fn require_enough_members(overview: &Overview, proposal: &Proposal) -> Result<(), Failure> {
+    let removes = |next: &&NextMember| {
+        proposal
+            .changes
+            .iter()
+            .any(|it| matches!(it, Change::Remove(old) if old.id == next.member.id))
+    };
+    let left = overview.next.len() - overview.next.iter().filter(removes).count();
+    if u16::try_from(left).ok().and_then(Committee::new).is_some() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "{}, and {left} would be left: add another one first, or use 'quorate party replace' or \
+         'quorate member replace'",
+        CommandRefusal::Size
+    )))
 }
 
 /// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
@@ -82,8 +138,11 @@ pub(super) async fn online(
     let due = Instant::now() + MAX_WAIT;
     let overview = loop {
         let overview = super::overview(client).await?;
-        let (left, quorum) =
-            if force { (0, 0) } else { count_participants(&survey, &overview, proposal).await };
+        if force {
+            break overview;
+        }
+        require_enough_members(&overview, proposal)?;
+        let (left, quorum) = count_participants(&survey, &overview, proposal).await;
         if left >= quorum {
             break overview;
         }
@@ -101,7 +160,7 @@ pub(super) async fn online(
         if let Change::SetParameters { from, to } = change
             && from.protocol_version != to.protocol_version
         {
-            require_support(&survey, to.protocol_version).await?;
+            require_support(&survey, to.protocol_version, force).await?;
         }
     }
     Ok(())
@@ -132,17 +191,20 @@ fn require_free_address(
     }
 }
 
-/// Refuses a protocol version that a member's binary does not support: the member would stop.
-async fn require_support(survey: &Survey, version: u16) -> Result<(), Failure> {
+/// Refuses a protocol version that a member's binary does not support: the member would stop. With `force`,
+/// a quorum is enough, so that a faulty member cannot prevent an upgrade.
+async fn require_support(survey: &Survey, version: u16, force: bool) -> Result<(), Failure> {
     let statuses = survey.statuses().await;
     let supports = |status: &Status| status.protocol_version >= version;
     let others = statuses.iter().filter(|(_, status)| !status.as_ref().is_ok_and(supports));
     let others: Vec<String> = others.map(|(id, _)| id.to_string()).collect();
-    if others.is_empty() {
+    let has_quorum = statuses.len() - others.len() >= survey.epoch().committee().quorum();
+    if others.is_empty() || force && has_quorum {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "not all members support protocol version {version}: upgrade and restart replica {} first",
+        "not all members support protocol version {version}: upgrade and restart replica {} first; \
+         with --force, a quorum is enough, and the others stop",
         others.join(", ")
     )))
 }
@@ -156,7 +218,9 @@ async fn count_participants(
     let (mut absent, mut size): (Vec<ReplicaId>, _) = (Vec::new(), overview.next.len());
     for change in &proposal.changes {
         match change {
-            Change::Remove(replica) => {
+            Change::Remove(replica)
+                if overview.next.iter().any(|it| it.member.id == replica.id) =>
+            {
                 absent.push(replica.id);
                 size = size.saturating_sub(1);
             }

@@ -2,7 +2,6 @@
 
 use super::super::{Failure, files};
 use quorate_core::hex::{hex, unhex};
-use quorate_core::types::Digest;
 use quorate_core::wire::{self, Wire};
 use quorate_message::command::MAX_COMMAND_BYTES;
 use quorate_message::{AdminRequest, ClientRequest, SignedProposal};
@@ -61,7 +60,7 @@ pub fn forged(path: &Path) -> Failure {
 /// answering on a terminal. Someone else may have chosen what an id or a file stands for.
 pub fn confirm(
     shown: &str,
-    digest: Digest,
+    digest: impl ToString,
     option: &str,
     given: Option<&str>,
 ) -> Result<(), Failure> {

@@ -17,9 +17,10 @@ use quorate_config::{ClusterFile, keys};
 use quorate_core::crypto::{Ed25519, Scheme};
 use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
-    Command as ClusterCommand, Overview, ProposalId, ProposalStatus, Response, SignedProposal,
-    Verdict,
+    Change, ClientChange, Command as ClusterCommand, CommandRefusal, Overview, Proposal,
+    ProposalId, ProposalStatus, Response, SignedProposal, Verdict,
 };
+use quorate_state::Owner;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -194,25 +195,69 @@ pub(super) async fn carry(
     }
 }
 
+/// Explains the missing reply, if executing the proposal invalidates the keys of the client that carries it.
+async fn own_loss(client: &Client, common: &CommonArgs, proposal: &Proposal) -> Option<String> {
+    let may_invalidate = |change: &Change| {
+        matches!(
+            change,
+            Change::RemoveAdmin(_)
+                | Change::Client(ClientChange::Revoke { .. } | ClientChange::Rotate { .. })
+        )
+    };
+    proposal.changes.iter().find(|change| may_invalidate(change))?;
+    let own = common.config().ok()?.id;
+    let (_, record) = client.clients().await.ok()?.into_iter().find(|(id, _)| *id == own)?;
+    let name = record.name.escape_ascii();
+    let revoked = || format!("client {name} is now revoked, as the proposal asks");
+    proposal.changes.iter().find_map(|change| match change {
+        Change::RemoveAdmin(party) if record.owner == Owner::Party(party.clone()) => Some(revoked()),
+        Change::Client(change) if change.name().to_blob() == record.name => match change {
+            ClientChange::Revoke { .. } => Some(revoked()),
+            ClientChange::Rotate { .. } => Some(format!(
+                "the previous keys of client {name} are now invalid, as the proposal asks (write its new \
+                 configuration with 'quorate client join {name} --id {own} --dir DIR')"
+            )),
+            ClientChange::Add { .. } | ClientChange::SetRights { .. } => None,
+        },
+        _ => None,
+    })
+}
+
 async fn send_votes(
     client: &Client,
     common: &CommonArgs,
     signed: SignedProposal,
 ) -> Result<View, Failure> {
     let proposal = signed.proposal.clone();
-    let lost = || {
-        Failure::no_quorum(
-            "the outcome is unknown: this client's keys became invalid, probably by this proposal",
-        )
-    };
-    let result = carry(client, common, ClusterCommand::Vote(signed)).await;
-    let result = result.and_then(|result| result.ok_or_else(lost)).map_err(|mut failure| {
-        failure.message += &format!("; check 'quorate proposal show {}'", proposal.id);
-        failure
-    })?;
-    match result.map_err(Failure::refused)? {
-        Response::Voted(standing) => Ok(View::after_vote(proposal, standing)),
-        _ => Err(Error::Unreadable.into()),
+    let (id, is_withdrawal) = (&proposal.id, !signed.voters(Verdict::Withdraw).is_empty());
+    let own_loss = own_loss(client, common, &proposal).await;
+    let result =
+        carry(client, common, ClusterCommand::Vote(signed)).await.map_err(|mut failure| {
+            failure.message += &format!("; check 'quorate proposal show {id}'");
+            failure
+        })?;
+    match result {
+        Some(Ok(Response::Voted(standing))) => Ok(View::after_vote(proposal, standing)),
+        Some(Ok(_)) => Err(Error::Unreadable.into()),
+        Some(Err(CommandRefusal::WrongSerial { next })) if id.serial > next => {
+            let what = if is_withdrawal { "NOT withdrawn" } else { "no vote was recorded" };
+            Err(Failure::refused(format!(
+                "{what}: {id} is not open yet, because its proposer's next serial number is {next}. It can \
+                 still be executed until {}, unless the administrators change: submit this file again as \
+                 soon as 'quorate proposal list' shows it",
+                view::date(proposal.expires)
+            )))
+        }
+        Some(Err(refusal)) => Err(Failure::refused(refusal)),
+        None => {
+            let what = own_loss.unwrap_or_else(|| {
+                "the outcome is unknown, because this client's keys became invalid".into()
+            });
+            Err(Failure::no_quorum(format!(
+                "{what}. The command used those keys, so the cluster sends it no confirmation: run \
+                 'quorate proposal show {id}' with valid keys"
+            )))
+        }
     }
 }
 
@@ -291,7 +336,7 @@ impl Approve {
             .iter()
             .find(|(_, it)| **it == key)
             .ok_or_else(|| not_an_admin(admin_key))?;
-        let view = if view.status.as_ref().is_some_and(ProposalStatus::is_open) {
+        let mut view = if view.status.as_ref().is_some_and(ProposalStatus::is_open) {
             view
         } else {
             view.require_success()?
@@ -305,6 +350,13 @@ impl Approve {
         if *voter != proposal.id.proposer && !view.approvers.contains(&proposal.id.proposer) {
             return Err(Failure::refused(
                 "its proposer has not approved this file: let the proposer sign first",
+            ));
+        }
+        if view.status.is_none() && *voter != proposal.id.proposer {
+            view.warnings.push(format!(
+                "an approval can be withdrawn only once the proposal is open in the cluster: sign only a \
+                 file that you saved yourself with 'quorate proposal show {} --save'",
+                proposal.id
             ));
         }
         checks::offline(proposal, self.force)?;

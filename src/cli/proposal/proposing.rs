@@ -33,7 +33,7 @@ pub struct Proposing {
     /// Save it unsigned, for this administrator whose key is on another machine
     #[arg(long, value_name = "NAME", requires = "save", conflicts_with = "admin_keys")]
     proposer: Option<Name>,
-    /// Propose the change even if the cluster could lose its quorum, or an open proposal
+    /// Propose the change even if the cluster could lose its quorum or an open proposal, or if --needed is unsafe
     #[arg(long)]
     force: bool,
 }
@@ -62,10 +62,12 @@ impl Proposing {
         &self,
         changes: impl FnOnce(Context<'_>) -> Result<Vec<Change>, Failure>,
     ) -> Result<(), Failure> {
-        self.propose(changes)?.print(&self.common.config()?.cluster, self.common.output())
+        self.propose(changes)?
+            .require_success()?
+            .print(&self.common.config()?.cluster, self.common.output())
     }
 
-    /// Proposes changes. They are executed immediately if the given keys are enough.
+    /// Proposes changes. They are executed immediately if the given keys are enough. The caller checks the status.
     pub fn propose(
         &self,
         changes: impl FnOnce(Context<'_>) -> Result<Vec<Change>, Failure>,
@@ -97,7 +99,7 @@ impl Proposing {
                 signed.vote(Verdict::Approve, &file.id(), key).ok_or_else(|| not_an_admin(path))?;
             }
             let Some(path) = &self.save else {
-                return send_votes(client, &self.common, signed).await?.require_success();
+                return send_votes(client, &self.common, signed).await;
             };
             files::write_new(path, signed.to_text().as_bytes())?;
             Ok(View::new(&signed, None))

@@ -2,17 +2,25 @@
 
 use super::super::Failure;
 use super::super::access::Output;
+use super::checks::admins_after;
 use quorate_config::ClusterFile;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::names;
 use quorate_message::{
     Applied, Change, ClientChange, Proposal, ProposalStatus, SignedProposal, Standing, Verdict,
 };
+use quorate_state::KeyRange;
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The start of the year 9999, in seconds. Later times have no date.
 const LAST_DATE: u64 = 253_370_764_800;
+
+/// Changes with a longer description may scroll out of sight, so they are repeated in short.
+const SCREEN_BYTES: usize = 1_000;
+
+/// Maximum length of a line in that repetition.
+const SHORT_LINE_BYTES: usize = 160;
 
 pub(super) fn date(time: Timestamp) -> String {
     match time.0 / 1_000_000 {
@@ -35,11 +43,16 @@ pub struct View {
 impl View {
     pub(super) fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> View {
         let (proposal, approvers) = (signed.proposal.clone(), signed.voters(Verdict::Approve).0);
-        View { proposal, approvers, status, warnings: Vec::new() }
+        View { warnings: warnings(&proposal), proposal, approvers, status }
     }
 
     pub(super) fn after_vote(proposal: Proposal, Standing { status, approvers }: Standing) -> View {
-        View { proposal, approvers: approvers.0, status: Some(status), warnings: Vec::new() }
+        View {
+            warnings: warnings(&proposal),
+            proposal,
+            approvers: approvers.0,
+            status: Some(status),
+        }
     }
 
     pub(super) fn status_word(&self) -> &'static str {
@@ -79,6 +92,10 @@ impl View {
                 text += "    replaces its current key\n";
             }
         }
+        if changes.iter().map(|change| change.to_string().len()).sum::<usize>() > SCREEN_BYTES {
+            text += "\nThe same changes in short:\n";
+            text.extend(changes.iter().map(|change| format!("  {}\n", shortened(change))));
+        }
         let changes_admins = |change: &Change| {
             matches!(
                 change,
@@ -90,6 +107,10 @@ impl View {
         };
         if changes.iter().any(changes_admins) {
             text += "  This changes the administrators, which closes all other proposals.\n";
+            let (count, needed) = admins_after(&self.proposal);
+            text += &format!(
+                "  Afterwards, {needed} of {count} administrators must approve a change.\n"
+            );
         }
         text.extend(self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")));
         text + &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals())
@@ -163,12 +184,51 @@ impl View {
     }
 
     /// Fails if an approval has neither executed the proposal nor left it waiting for others.
-    pub(super) fn require_success(self) -> Result<View, Failure> {
+    pub fn require_success(self) -> Result<View, Failure> {
         match self.status {
             None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)) => Ok(self),
             Some(_) => Err(Failure::refused(self.outcome())),
         }
     }
+}
+
+/// A change in a few lines, however long its rights are.
+fn shortened(change: &Change) -> String {
+    let text = change.to_string();
+    let lines = text.split("; ").map(|line| match line.split_at_checked(SHORT_LINE_BYTES) {
+        Some((start, _)) if !matches!(change, Change::SetParameters { .. }) => {
+            format!("{start} ...")
+        }
+        _ => line.to_owned(),
+    });
+    lines.collect::<Vec<_>>().join("\n    ")
+}
+
+/// Points out what an approver could easily overlook.
+fn warnings(proposal: &Proposal) -> Vec<String> {
+    let warning = |change: &Change| {
+        let (name, rights) = match change {
+            Change::Admit { replica, replaces: Some(old), .. }
+                if replica.name != old.name && proposal.admins.names.contains(&old.name) =>
+            {
+                return Some(format!(
+                    "the replica of {0} gets another name, so 'quorate party remove {0}' will not find it",
+                    old.name
+                ));
+            }
+            Change::AddParty { party, .. } => (party.name.to_string(), &party.rights),
+            Change::Client(
+                change @ (ClientChange::Add { rights, .. }
+                | ClientChange::SetRights { to: rights, .. }),
+            ) => (change.name().to_string(), rights),
+            _ => return None,
+        };
+        let has_range = rights.keys.iter().any(|it| it.keys != KeyRange::prefix(&it.keys.from));
+        has_range.then(|| {
+            format!("{name} gets a range of keys that is not a prefix: check where it ends")
+        })
+    };
+    proposal.changes.iter().filter_map(warning).collect()
 }
 
 /// What an operator does after a change was executed.

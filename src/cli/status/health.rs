@@ -214,7 +214,7 @@ impl Health {
             ),
             Verdict::Degraded => format!("degraded: {count}; {tolerates}"),
             Verdict::Full => {
-                format!("FULL: reads and deletes work, but writes are refused; {count}")
+                format!("FULL: reads and deletes work, but large writes are refused; {count}")
             }
             Verdict::Stalled => {
                 format!("STALLED: {count}, but a test request was not executed in time")
