@@ -19,6 +19,7 @@ mod envelope;
 pub mod epoch;
 mod evidence;
 pub mod genesis;
+mod ledger;
 pub mod new_view;
 pub mod proposal;
 mod reject;
@@ -49,6 +50,7 @@ pub use envelope::{
 pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, VerifiedEpochProof};
 pub use evidence::SavedEvidence;
 pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
+pub use ledger::LedgerRecord;
 pub use proposal::{
     AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,
     ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,

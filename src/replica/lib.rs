@@ -61,7 +61,7 @@ pub use epoch::next_epoch::NextEpoch;
 pub use epoch::start::{DiskContents, StartError, StartOptions};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
-pub use serve::executor::Agreed;
+pub use serve::executor::{Agreed, Executed, Executor, NotAState, OperationReply};
 pub use settings::Settings;
 pub use watchdog::MAX_EVIDENCE;
 
@@ -78,7 +78,6 @@ use quorate_message::{
     VerifiedPeerMessage, Verifier,
 };
 use serve::agreed_timers::AgreedTimers;
-use serve::executor::Executor;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use sync::fetches::Fetches;

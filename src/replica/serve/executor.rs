@@ -104,7 +104,7 @@ pub struct Executor {
 
 impl Executor {
     /// Creates the state of a new cluster.
-    pub(crate) fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
+    pub fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
         let configuration = Configuration::first(genesis);
         let parameters = genesis.parameters;
         let mut state = State::genesis(Arc::clone(&service), limits(&parameters), []);
@@ -125,7 +125,7 @@ impl Executor {
     }
 
     /// Restores the state from the tree of a checkpoint.
-    pub(crate) fn restore(service: Arc<dyn RawService>, tree: Tree) -> Result<Executor, NotAState> {
+    pub fn restore(service: Arc<dyn RawService>, tree: Tree) -> Result<Executor, NotAState> {
         let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| NotAState)?;
         let agreed = state.system(PROTOCOL).ok_or(NotAState)?;
         let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| NotAState)?;
@@ -140,17 +140,17 @@ impl Executor {
     }
 
     /// Returns the last executed sequence number.
-    pub(crate) fn executed(&self) -> Seq {
+    pub fn executed(&self) -> Seq {
         self.agreed.seq
     }
 
     /// Returns the protocol's own data.
-    pub(crate) fn agreed(&self) -> &Agreed {
+    pub fn agreed(&self) -> &Agreed {
         &self.agreed
     }
 
     /// Returns the configuration of the epoch to which the next batch belongs.
-    pub(crate) fn configuration(&self) -> &Configuration {
+    pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
 
@@ -170,12 +170,12 @@ impl Executor {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
 
-    pub(crate) fn state(&self) -> &State {
+    pub fn state(&self) -> &State {
         &self.state
     }
 
     /// Executes the next decided batch. The null batch has no body.
-    pub(crate) fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> Executed {
+    pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> Executed {
         assert_eq!(
             batch.map_or(NULL, Batch::digest),
             digest,

@@ -1,0 +1,236 @@
+//! The file format: a header, a frame for each record, and an empty frame as the end.
+//!
+//! ```text
+//! header  "quorate ledger" version(1) kind(1) cluster id(32)
+//! frame   length(4) check(4) record(length) checksum(32)
+//! ```
+//!
+//! The length is little-endian, and the check is its complement. A checksum is the SHA-256 digest of the
+//! previous checksum and the record; the digest of the header comes first. Checksums find damage.
+//! Only [`Replay`](crate::Replay) finds forgeries.
+
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, MAX_BYTES, Malformed};
+use quorate_message::LedgerRecord;
+use std::io::{self, Read, Write};
+
+const MAGIC: &[u8; 14] = b"quorate ledger";
+
+/// The version of the format.
+pub const VERSION: u8 = 1;
+
+const HEADER_BYTES: usize = MAGIC.len() + 2 + CHECKSUM_BYTES;
+const CHECKSUM_BYTES: usize = 32;
+
+/// What a file is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// A state and the decided batches after it.
+    Snapshot = 0,
+    /// The state and the prepared batches on one replica's disk.
+    Disk = 1,
+    /// One segment of a ledger.
+    Ledger = 2,
+}
+
+/// The start of a file. Nobody signs it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Header {
+    pub kind: Kind,
+    pub cluster: ClusterId,
+}
+
+impl Header {
+    fn to_bytes(self) -> Vec<u8> {
+        [&MAGIC[..], &[VERSION, self.kind as u8], &self.cluster.0.0].concat()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Header, FormatError> {
+        let rest = bytes.strip_prefix(MAGIC).ok_or(FormatError::NoHeader)?;
+        let [version, kind, cluster @ ..] = rest else { return Err(FormatError::NoHeader) };
+        if *version != VERSION {
+            return Err(FormatError::Version(*version));
+        }
+        let kinds = [Kind::Snapshot, Kind::Disk, Kind::Ledger];
+        let kind = *kinds.get(usize::from(*kind)).ok_or(FormatError::NoHeader)?;
+        let cluster = cluster.try_into().map_err(|_| FormatError::Truncated { offset: 0 })?;
+        Ok(Header { kind, cluster: ClusterId(Digest(cluster)) })
+    }
+}
+
+/// Why a file cannot be read. An offset is that of the frame with the problem.
+#[derive(Debug, thiserror::Error)]
+pub enum FormatError {
+    #[error("not a snapshot or ledger, or its first bytes are damaged: check the file name")]
+    NoHeader,
+    #[error(
+        "the file has format version {0}, but this binary reads {VERSION}: use another release"
+    )]
+    Version(u8),
+    #[error("the file is incomplete after byte {offset}: it was cut off, so use another copy")]
+    Truncated { offset: u64 },
+    #[error(
+        "the record at byte {offset} has a wrong checksum: the file was changed, so use another copy"
+    )]
+    Checksum { offset: u64 },
+    #[error(
+        "the record at byte {offset} is invalid ({error}): the file was changed, so use another copy"
+    )]
+    Malformed { offset: u64, error: Malformed },
+    #[error(
+        "the file continues after its end at byte {offset}: it was changed, so use another copy"
+    )]
+    Trailing { offset: u64 },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Writes a file. It is complete only after [`Writer::finish`].
+pub struct Writer<W> {
+    out: W,
+    checksum: Digest,
+    bytes: u64,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes the header.
+    pub fn new(mut out: W, header: Header) -> io::Result<Writer<W>> {
+        let header = header.to_bytes();
+        out.write_all(&header)?;
+        Ok(Writer { out, checksum: Digest::of(&header), bytes: header.len() as u64 })
+    }
+
+    pub fn write(&mut self, record: &LedgerRecord) -> io::Result<()> {
+        self.write_frame(&wire::encode(record))
+    }
+
+    /// Writes the end, and flushes the output.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.write_frame(&[])?;
+        self.out.flush()?;
+        Ok(self.out)
+    }
+
+    /// The bytes written so far.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The output, to flush or sync it.
+    pub fn output(&mut self) -> &mut W {
+        &mut self.out
+    }
+
+    fn write_frame(&mut self, record: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(record.len()).ok().filter(|_| record.len() <= MAX_BYTES);
+        let length = length.ok_or_else(|| io::Error::other("a record exceeds 64 MiB"))?;
+        self.checksum = Digest::of_parts(&[&self.checksum.0, record]);
+        for bytes in [&length.to_le_bytes(), &(!length).to_le_bytes(), record, &self.checksum.0] {
+            self.out.write_all(bytes)?;
+            self.bytes += bytes.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the records of a file, without verifying their signatures.
+pub struct Reader<R> {
+    input: R,
+    header: Header,
+    checksum: Digest,
+    offset: u64,
+    /// The bytes read of the next frame. They stay after an error, because the file may still grow.
+    frame: Vec<u8>,
+    has_ended: bool,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    pub fn new(mut input: R) -> Result<Reader<R>, FormatError> {
+        let mut bytes = Vec::new();
+        input.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes)?;
+        let (header, checksum) = (Header::from_bytes(&bytes)?, Digest::of(&bytes));
+        let offset = HEADER_BYTES as u64;
+        Ok(Reader { input, header, checksum, offset, frame: Vec::new(), has_ended: false })
+    }
+
+    pub fn header(&self) -> Header {
+        self.header
+    }
+
+    /// The end of the last complete frame.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Reads the next record; none at the end. After [`FormatError::Truncated`], it may be called again.
+    pub fn read(&mut self) -> Result<Option<LedgerRecord>, FormatError> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let offset = self.offset;
+        self.fill(8)?;
+        let word = |at| u32::from_le_bytes(std::array::from_fn(|index| self.frame[at + index]));
+        let length = word(0) as usize;
+        if word(0) != !word(4) || length > MAX_BYTES {
+            return Err(FormatError::Checksum { offset });
+        }
+        self.fill(8 + length + CHECKSUM_BYTES)?;
+        let (record, stored) = self.frame[8..].split_at(length);
+        let checksum = Digest::of_parts(&[&self.checksum.0, record]);
+        if stored != checksum.0 {
+            return Err(FormatError::Checksum { offset });
+        }
+        let record = (length > 0).then(|| wire::decode(record, MAX_BYTES)).transpose();
+        let record = record.map_err(|error| FormatError::Malformed { offset, error })?;
+        let end = offset + self.frame.len() as u64;
+        if record.is_none() && self.input.by_ref().take(1).read_to_end(&mut Vec::new())? > 0 {
+            return Err(FormatError::Trailing { offset: end });
+        }
+        (self.checksum, self.offset, self.has_ended) = (checksum, end, record.is_none());
+        self.frame.clear();
+        Ok(record)
+    }
+
+    /// Continues a file without an end. The output must append at [`Reader::offset`].
+    pub fn into_writer<W: Write>(self, out: W) -> Writer<W> {
+        Writer { out, checksum: self.checksum, bytes: self.offset }
+    }
+
+    /// Reads until the frame has this many bytes.
+    fn fill(&mut self, bytes: usize) -> Result<(), FormatError> {
+        let missing = bytes.saturating_sub(self.frame.len());
+        let read = self.input.by_ref().take(missing as u64).read_to_end(&mut self.frame)?;
+        if read < missing { Err(FormatError::Truncated { offset: self.offset }) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_all(file: &[u8]) -> Result<usize, FormatError> {
+        let (mut reader, mut count) = (Reader::new(file)?, 0);
+        while reader.read()?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    #[test]
+    fn any_changed_missing_or_added_byte_is_an_error() {
+        let header = Header { kind: Kind::Snapshot, cluster: ClusterId(Digest::of(b"cluster")) };
+        let mut writer = Writer::new(Vec::new(), header).expect("memory");
+        (0..2).for_each(|_| writer.write(&LedgerRecord::State(None)).expect("memory"));
+        let file = writer.finish().expect("memory");
+        assert_eq!(read_all(&file).ok(), Some(2));
+        for at in 0..file.len() {
+            let (before, after) = (&file[..at], &file[at + 1..]);
+            assert!(read_all(&[before, &[file[at] ^ 1], after].concat()).is_err(), "changed {at}");
+            assert!(read_all(&[before, after].concat()).is_err(), "removed {at}");
+            assert!(read_all(&[before, &[file[at], 0], after].concat()).is_err(), "added {at}");
+            assert!(read_all(before).is_err(), "cut at {at}");
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Snapshots and ledgers. Both are a certified state and the batches after it, so they share one
+//! [`format`] and one verifier, [`Replay`]. The verifier needs only the genesis and the service.
+
+pub mod format;
+mod replay;
+
+pub use quorate_message::LedgerRecord;
+pub use replay::{Event, ExecutedBatch, Replay, ReplayError};
+
+use quorate_state::Tree;
+use quorate_state::tree::TreeDownload;
+
+/// Approximate bytes of one part of a state in a file.
+const PART_BYTES: usize = 1 << 20;
+
+/// The records that follow [`LedgerRecord::State`] for this state.
+pub fn state_records(tree: &Tree) -> impl Iterator<Item = LedgerRecord> {
+    // A download names the subtrees that the parts so far have left out.
+    let mut download = TreeDownload::new(tree.digest(), Tree::new());
+    std::iter::from_fn(move || {
+        let (path, _) = download.wanted(1).pop()?;
+        let part = tree.part(&path, PART_BYTES).expect("the tree has the subtree");
+        download.accept(&path, part.clone()).expect("the part is of this tree");
+        Some(LedgerRecord::Part(path, part))
+    })
+}

@@ -1,0 +1,281 @@
+//! The verifier. It checks each record against the genesis, and executes the batches again.
+
+use quorate_core::crypto::Scheme;
+use quorate_core::types::{Digest, Epoch, Seq, Timestamp};
+use quorate_message::batch::NULL;
+use quorate_message::{
+    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord,
+    PreparedCertificate, Proposed, Reject, Verified, VerifiedGenesis, Verifier,
+};
+use quorate_replica::{Executed, Executor};
+use quorate_state::tree::{Part, PartError, Path, TreeDownload};
+use quorate_state::{RawService, Tree};
+use std::sync::Arc;
+
+/// What a valid record has proven.
+pub enum Event {
+    /// This epoch has begun.
+    Epoch(Arc<ActiveEpoch>),
+    /// A state has begun or continued, and needs more parts.
+    Part,
+    /// The state of a checkpoint is complete. The batches above `after`, up to `seq`, are not in the input.
+    State { after: Seq, seq: Seq },
+    /// A batch was decided, and has been executed again.
+    Batch(Box<ExecutedBatch>),
+    /// A quorum signed the same state as the execution has reached.
+    Checkpoint(Verified<CheckpointCertificate>),
+    /// A batch was prepared. It may not be decided, and has not been executed.
+    Prepared(Verified<PreparedCertificate>, Option<Batch>),
+}
+
+/// A decided batch, and what its execution did.
+pub struct ExecutedBatch {
+    pub seq: Seq,
+    pub digest: Digest,
+    /// The agreed time.
+    pub time: Timestamp,
+    /// None for the null batch. It may contain requests without an effect (CM-2, CL-1).
+    pub batch: Option<Batch>,
+    pub executed: Executed,
+}
+
+/// Why a record is invalid.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReplayError {
+    #[error("the proof of epoch {0} is invalid ({1:?}): the file is forged, or of another cluster")]
+    EpochProof(Epoch, Reject),
+    #[error(
+        "the certificate of number {0} is invalid ({1:?}): the file is forged, or of another cluster"
+    )]
+    Certificate(Seq, Reject),
+    #[error("batch {0} is invalid ({1:?}): the file is forged")]
+    Batch(Seq, Reject),
+    #[error("the state of checkpoint {0} is invalid ({1}): the file is forged")]
+    Part(Seq, PartError),
+    #[error("the state is missing or incomplete: records were removed")]
+    NoState,
+    #[error("the state of checkpoint {0} cannot be read: use the release that the cluster ran")]
+    Unreadable(Seq),
+    #[error(
+        "a record for number {found} follows number {after}: records were removed or reordered"
+    )]
+    Order { after: Seq, found: Seq },
+    #[error("the proof of epoch {0} is missing or misplaced: records were removed or reordered")]
+    NoEpochProof(Epoch),
+    #[error(
+        "executing the batches does not give the state that the replicas signed at checkpoint {0}: \
+         this binary has another service or version than the cluster, or the history has a fork"
+    )]
+    Diverged(Seq),
+}
+
+/// The state that the records so far have established.
+enum Stage {
+    Ready(Box<Executor>),
+    /// The state of this checkpoint is arriving.
+    Loading(Seq, Box<TreeDownload>),
+    /// An epoch has begun at a later state.
+    Missing,
+}
+
+/// Verifies the records of a snapshot or ledger, in order. After an error, it must not be used further.
+pub struct Replay<S> {
+    verifier: Verifier<S>,
+    service: Arc<dyn RawService>,
+    stage: Stage,
+    /// The number of the last executed batch or complete state.
+    reached: Seq,
+    /// The last checkpoint that was executed or loaded, and the digest of its state.
+    checkpoint: Option<(Seq, Digest)>,
+    /// The last checkpoint at which a quorum signed this state.
+    certified: Seq,
+    epoch_proofs: Vec<EpochProof>,
+}
+
+impl<S: Scheme + Clone> Replay<S> {
+    /// Starts at the first state of a cluster.
+    pub fn new(
+        genesis: Arc<VerifiedGenesis>,
+        service: Arc<dyn RawService>,
+        scheme: S,
+    ) -> Replay<S> {
+        Replay {
+            stage: Stage::Ready(Box::new(Executor::genesis(&genesis, Arc::clone(&service)))),
+            verifier: Verifier::new(genesis, scheme),
+            service,
+            reached: Seq::GENESIS,
+            checkpoint: None,
+            certified: Seq::GENESIS,
+            epoch_proofs: Vec::new(),
+        }
+    }
+
+    /// Verifies the next record.
+    pub fn apply(&mut self, record: LedgerRecord) -> Result<Event, ReplayError> {
+        match record {
+            LedgerRecord::Part(path, part) => self.add_part(&path, part),
+            _ if matches!(self.stage, Stage::Loading(..)) => Err(ReplayError::NoState),
+            LedgerRecord::Epoch(proof) => self.begin_epoch(proof),
+            LedgerRecord::State(certificate) => self.begin_state(certificate),
+            LedgerRecord::Decided(certificate, batch) => self.execute(certificate, batch),
+            LedgerRecord::Checkpoint(certificate) => {
+                let certificate = self.verify_checkpoint(certificate)?;
+                self.compare(&certificate)?;
+                Ok(Event::Checkpoint(certificate))
+            }
+            LedgerRecord::Prepared(certificate, batch) => {
+                let seq = certificate.seq();
+                let certificate = self.verifier.certificate(certificate);
+                let certificate = certificate.map_err(|why| ReplayError::Certificate(seq, why))?;
+                self.verify_batch(seq, certificate.digest(), batch.as_ref())?;
+                Ok(Event::Prepared(certificate, batch))
+            }
+        }
+    }
+
+    /// The state after the records so far. An input is complete only if this succeeds at its end.
+    pub fn executor(&self) -> Result<&Executor, ReplayError> {
+        match &self.stage {
+            Stage::Ready(executor) => Ok(executor),
+            Stage::Loading(..) | Stage::Missing => Err(ReplayError::NoState),
+        }
+    }
+
+    /// The verifier of the latest epoch.
+    pub fn verifier(&self) -> &Verifier<S> {
+        &self.verifier
+    }
+
+    /// The number of the last executed batch or complete state.
+    pub fn reached(&self) -> Seq {
+        self.reached
+    }
+
+    /// The last checkpoint at which a quorum signed this state. Later batches have only commit certificates.
+    pub fn certified(&self) -> Seq {
+        self.certified
+    }
+
+    /// The proofs of all epochs so far.
+    pub fn epoch_proofs(&self) -> &[EpochProof] {
+        &self.epoch_proofs
+    }
+
+    fn begin_epoch(&mut self, proof: EpochProof) -> Result<Event, ReplayError> {
+        let next = self.verifier.epoch().number().next();
+        let chain = self.verifier.chain(vec![proof.clone()]);
+        let verified = chain.map_err(|why| ReplayError::EpochProof(next, why))?.remove(0);
+        if proof.certificate.seq() > self.reached {
+            self.stage = Stage::Missing;
+        } else {
+            self.compare(&proof.certificate)?;
+        }
+        let scheme = self.verifier.scheme().clone();
+        self.verifier = Verifier::for_epoch(Arc::clone(&verified.epoch), scheme);
+        self.epoch_proofs.push(proof);
+        Ok(Event::Epoch(verified.epoch))
+    }
+
+    fn begin_state(
+        &mut self,
+        certificate: Option<CheckpointCertificate>,
+    ) -> Result<Event, ReplayError> {
+        let certificate = match (certificate, self.epoch_proofs.last()) {
+            (Some(certificate), _) => self.verify_checkpoint(certificate)?.into_inner(),
+            (None, Some(proof)) => proof.certificate.clone(),
+            (None, None) => return Err(ReplayError::NoEpochProof(Epoch::FIRST.next())),
+        };
+        let seq = certificate.seq();
+        if seq <= self.reached {
+            self.compare(&certificate)?;
+        }
+        let download = TreeDownload::new(certificate.digest(), Tree::new());
+        self.stage = Stage::Loading(seq, Box::new(download));
+        Ok(Event::Part)
+    }
+
+    fn add_part(&mut self, path: &Path, part: Part) -> Result<Event, ReplayError> {
+        let Stage::Loading(seq, mut download) = std::mem::replace(&mut self.stage, Stage::Missing)
+        else {
+            return Err(ReplayError::NoState);
+        };
+        download.accept(path, part).map_err(|why| ReplayError::Part(seq, why))?;
+        let tree = match download.finish() {
+            Ok(tree) => tree,
+            Err(download) => {
+                self.stage = Stage::Loading(seq, Box::new(download));
+                return Ok(Event::Part);
+            }
+        };
+        self.checkpoint = Some((seq, tree.digest()));
+        let executor = Executor::restore(Arc::clone(&self.service), tree).ok();
+        let executor = executor.filter(|executor| executor.executed() == seq);
+        self.stage = Stage::Ready(Box::new(executor.ok_or(ReplayError::Unreadable(seq))?));
+        self.certified = seq;
+        Ok(Event::State { after: std::mem::replace(&mut self.reached, seq), seq })
+    }
+
+    fn execute(
+        &mut self,
+        certificate: CommitCertificate,
+        batch: Option<Batch>,
+    ) -> Result<Event, ReplayError> {
+        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let epoch = self.executor()?.configuration().epoch;
+        if seq != self.reached.next() {
+            return Err(ReplayError::Order { after: self.reached, found: seq });
+        }
+        if epoch != self.verifier.epoch().number() {
+            return Err(ReplayError::NoEpochProof(epoch));
+        }
+        self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))?;
+        self.verify_batch(seq, digest, batch.as_ref())?;
+        let Stage::Ready(executor) = &mut self.stage else { return Err(ReplayError::NoState) };
+        let executed = executor.execute(digest, batch.as_ref());
+        if let Some(tree) = &executed.checkpoint {
+            self.checkpoint = Some((seq, tree.digest()));
+        }
+        self.reached = seq;
+        let time = executor.agreed().time;
+        Ok(Event::Batch(Box::new(ExecutedBatch { seq, digest, time, batch, executed })))
+    }
+
+    /// Checks the clients' signatures, too. So even a quorum of replicas cannot invent a request.
+    fn verify_batch(
+        &self,
+        seq: Seq,
+        digest: Digest,
+        batch: Option<&Batch>,
+    ) -> Result<(), ReplayError> {
+        if batch.map_or(NULL, Batch::digest) != digest {
+            return Err(ReplayError::Batch(seq, Reject::WrongDigest));
+        }
+        let verdict =
+            match batch.map_or(Proposed::Null, |batch| self.verifier.proposed(batch.clone())) {
+                Proposed::Null => Ok(()),
+                Proposed::Unverified(batch) => self.verifier.check(batch).verdict.map(drop),
+                Proposed::Invalid(_, why) => Err(why),
+            };
+        verdict.map_err(|why| ReplayError::Batch(seq, why))
+    }
+
+    fn verify_checkpoint(
+        &self,
+        certificate: CheckpointCertificate,
+    ) -> Result<Verified<CheckpointCertificate>, ReplayError> {
+        let seq = certificate.seq();
+        self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))
+    }
+
+    /// Compares a verified certificate with the last checkpoint of the execution.
+    fn compare(&mut self, certificate: &CheckpointCertificate) -> Result<(), ReplayError> {
+        let seq = certificate.seq();
+        let own = self.checkpoint.filter(|(own, _)| *own == seq && seq == self.reached);
+        let (_, digest) = own.ok_or(ReplayError::Order { after: self.reached, found: seq })?;
+        if digest != certificate.digest() {
+            return Err(ReplayError::Diverged(seq));
+        }
+        self.certified = seq;
+        Ok(())
+    }
+}
