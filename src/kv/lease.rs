@@ -159,12 +159,6 @@ pub(super) fn keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
     view.range(&keys).map(|(key, _)| view.counted(&key[9..]).read().into()).collect()
 }
 
-/// The keys of a lease, if it was granted to this client.
-pub(super) fn own_keys(view: &Snapshot<'_>, lease: u64, client: ClientId) -> Vec<Blob> {
-    let is_own = find(view, lease).is_some_and(|lease| lease.client == client);
-    if is_own { keys_of(view, lease) } else { Vec::new() }
-}
-
 fn manager_key(manager: ClientId) -> Vec<u8> {
     key_in(MANAGERS, &[&manager.0.to_be_bytes()])
 }

@@ -86,24 +86,6 @@ impl RawService for KeyValue {
         checked(operation).map_or_else(|_| Vec::new(), |operation| operation.touches())
     }
 
-    /// Renewing a lease keeps its keys, and revoking it deletes them.
-    fn touches_stored(
-        &self,
-        client: ClientId,
-        operation: &[u8],
-        data: &Snapshot<'_>,
-    ) -> Vec<Touched> {
-        use LeaseOperation::{KeepAlive, Revoke};
-        // Both have the same size. Other operations are not decoded once more.
-        match (operation.len() == RENEWAL_BYTES).then(|| checked(operation)) {
-            Some(Ok(KvOperation::Lease(KeepAlive(id) | Revoke(id)))) => {
-                let keys = lease::own_keys(data, id, client);
-                keys.iter().map(|key| Touched::written(KeyRange::single(key))).collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
     fn is_renewal(&self, operation: &[u8]) -> bool {
         operation.len() == RENEWAL_BYTES
             && matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))

@@ -169,18 +169,6 @@ impl Store {
         if is_allowed { Ok(found) } else { Err(KvRefusal::OtherLease { lease }) }
     }
 
-    /// The keys that the caller keeps or deletes, if the operation renews or revokes its own lease.
-    pub fn leased_keys(&self, operation: &[u8]) -> Vec<Blob> {
-        let Ok(KvOperation::Lease(LeaseOperation::KeepAlive(id) | LeaseOperation::Revoke(id))) =
-            checked(operation)
-        else {
-            return Vec::new();
-        };
-        let is_own = self.leases.get(&id).is_some_and(|lease| lease.owner.id == self.caller.id);
-        let items = self.revisions[self.revisions.len() - 1].values();
-        items.filter(|item| is_own && item.lease == id).map(|item| item.key.clone()).collect()
-    }
-
     /// Executes an operation on leases.
     fn execute_lease(
         &mut self,

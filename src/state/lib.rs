@@ -127,18 +127,6 @@ pub trait RawService: Send + Sync {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 
-    /// Further keys that an operation touches, which only the data names, such as those of a lease (CM-4).
-    ///
-    /// A denial shows the key, so name only keys that this client may know of.
-    fn touches_stored(
-        &self,
-        _client: ClientId,
-        _operation: &[u8],
-        _data: &Snapshot<'_>,
-    ) -> Vec<Touched> {
-        Vec::new()
-    }
-
     /// Whether an operation renews something that ends otherwise, such as a lease. It is then accepted
     /// despite the client's debt for a while (WK-2). This is not metered, so it must take constant time.
     fn is_renewal(&self, _operation: &[u8]) -> bool {

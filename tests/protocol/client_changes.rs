@@ -5,9 +5,7 @@ use crate::commands::{
 };
 use quorate_core::types::{ClientId, ReplicaId, RequestNumber, Span, View};
 use quorate_core::wire::Blob;
-use quorate_kv::{
-    Action, Field, KvOperation, KvRefusal, KvResult, LeaseOperation, Put, Range, Sort,
-};
+use quorate_kv::{Action, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
     Applied, Change, ClientChange, ClientMessage, CommandRefusal, Reply, ReplyOutcome, ToClient,
 };
@@ -131,48 +129,6 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let results = results_of(1, 1, &scans);
     assert_eq!(results.iter().position(is_refusal), Some(165), "each scan counts 0.8 ms");
     assert!(!is_refusal(&results_of(2, 1, &scans[..1])[0]), "other clients pay nothing");
-}
-
-/// CM-4
-#[test]
-fn client_that_loses_a_key_can_neither_renew_nor_revoke_its_lease() {
-    let mut solo = Solo::new(1);
-    let run = |solo: &mut Solo, client: u32, operation: KvOperation| {
-        let request = next_request(solo, client, &client_key(client), &operation.to_bytes());
-        let outcome = order(solo, &request).replies().pop().expect("a reply").outcome;
-        let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
-        match KvResult::from_bytes(&result).expect("a result") {
-            KvResult::Refused(refusal) => Some(refusal),
-            KvResult::Done { .. } => None,
-        }
-    };
-    let only = |prefix: &[u8]| {
-        let right = Right { keys: KeyRange::prefix(prefix), read: true, write: true };
-        Rights { keys: vec![right].into(), ..Rights::default() }
-    };
-    let [grant, renew, end] = [
-        LeaseOperation::Grant(7, Span::seconds(60)),
-        LeaseOperation::KeepAlive(7),
-        LeaseOperation::Revoke(7),
-    ]
-    .map(KvOperation::Lease);
-    let lock =
-        Put { key: "a".into(), value: Some("v".into()), lease: Some(7), returns_previous: false };
-    limit(&mut solo, 2, only(b"a"));
-    for operation in [grant, KvOperation::Do(Action::Put(lock)), renew.clone()] {
-        assert_eq!(run(&mut solo, 2, operation), None);
-    }
-    limit(&mut solo, 2, only(b"b"));
-    limit(&mut solo, 3, only(b"b"));
-    let denial = Denial::Forbidden { keys: KeyRange::single(b"a"), is_write: true };
-    for operation in [renew, end] {
-        assert_eq!(run(&mut solo, 2, operation.clone()), Some(KvRefusal::Denied(denial.clone())));
-        assert_eq!(
-            run(&mut solo, 3, operation),
-            Some(KvRefusal::OtherLease { lease: 7 }),
-            "no key is shown"
-        );
-    }
 }
 
 #[test]

@@ -86,14 +86,6 @@ impl Clients {
         forbidden(record, operation)
     }
 
-    /// Names the first of a lease's keys that the client may no longer write (CM-4).
-    pub fn refusal_of_lease(&self, client: ClientId, keys: &[Blob]) -> Option<Denial> {
-        let rights = &self.records[client.0 as usize].rights;
-        let mut keys = keys.iter().map(|key| KeyRange::single(key));
-        let keys = keys.find(|keys| !is_allowed(rights, keys, Access::Write))?;
-        Some(Denial::Forbidden { keys, is_write: true })
-    }
-
     fn position(&self, name: &[u8]) -> Option<usize> {
         self.records.iter().position(|record| *record.name == *name)
     }

@@ -237,16 +237,10 @@ impl Replay {
                 (self.executed, time.0),
             ))
             .into(),
-            Some(Err(_)) | None => {
-                match self.members.refuse(client, operation, time.0).or_else(|| {
-                    self.members
-                        .clients()
-                        .refusal_of_lease(client, &self.store.leased_keys(operation))
-                }) {
-                    Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
-                    None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
-                }
-            }
+            Some(Err(_)) | None => match self.members.refuse(client, operation, time.0) {
+                Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
+                None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
+            },
         };
         session.keep(number, result.len());
         let answer = Answer { seq: self.executed, time, result };

@@ -43,11 +43,7 @@ impl State {
             Data::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
-            client.require(&meter, || {
-                let mut touched = service.touches(context.client, operation);
-                touched.extend(service.touches_stored(context.client, operation, &data.snapshot()));
-                touched
-            })?;
+            client.require(&meter, || service.touches(context.client, operation))?;
             Ok(service.apply(context, operation, data))
         });
         let result = result.unwrap_or(Err(Denial::TooMuchWork));
