@@ -19,7 +19,8 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 
 /// Writes a file, or replaces it atomically.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    regular::replace(path, bytes).map_err(|error| write_failure(path, &error, ""))
+    regular::replace(path, bytes, regular::OtherOwner::Allowed)
+        .map_err(|error| write_failure(path, &error, ""))
 }
 
 /// Fails unless a new file can be created here. Checked before the request is sent.

@@ -60,7 +60,7 @@ impl FileFollower {
         let text = updated.to_text();
         // The cluster accepts some addresses that the file does not. These must not prevent a restart.
         ClusterFile::parse(&path, &text).map_err(io::Error::other)?;
-        regular::replace(&path, text.as_bytes())
+        regular::replace(&path, text.as_bytes(), regular::OtherOwner::Refused)
     }
 }
 

@@ -29,9 +29,16 @@ pub fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a file. An existing one is replaced only when the new content is on disk, and keeps its owner and
-/// permissions.
-pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// What happens if a replaced file cannot keep its owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OtherOwner {
+    Allowed,
+    /// The file could become unreadable for the service that uses it.
+    Refused,
+}
+
+/// Writes a file. An existing one is replaced only when the new content is on disk, and keeps its permissions.
+pub fn replace(path: &Path, bytes: &[u8], other_owner: OtherOwner) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(format!(".{}.new", std::process::id()));
     // A file of this name may be left over, or be a link that someone planted to overwrite a key.
@@ -39,10 +46,10 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(&new)?;
     file.write_all(bytes)?;
     if let Ok(old) = std::fs::metadata(path) {
-        // With another owner, the file could become unreadable for the service that uses it.
-        std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid())).inspect_err(|_| {
-            let _ = std::fs::remove_file(&new);
-        })?;
+        let owned = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
+        if owned.is_err() && other_owner == OtherOwner::Refused {
+            return std::fs::remove_file(&new).and(owned);
+        }
         file.set_permissions(old.permissions())?;
     }
     file.sync_all()?;
