@@ -122,7 +122,8 @@ pub enum CommandRefusal {
     )]
     WrongSerial { next: u64 },
     #[error(
-        "the administrators have changed since the proposal was written: propose the change again"
+        "the proposal names other administrators than the current ones, so no vote was recorded: propose the \
+         change again"
     )]
     Superseded,
     #[error("the proposal has expired, or expires in more than 30 days: propose the change again")]

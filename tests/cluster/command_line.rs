@@ -424,7 +424,7 @@ fn change_needs_both_of_two_administrators() {
     let (_, end) = shown.split_once("in short:").expect("a repetition");
     assert!(end.len() < 1_000 && end.contains("change the rights of client client-1"), "{end}");
 
-    // A file without a vote of its proposer cannot be withdrawn.
+    // A file whose serial number is still to come cannot be withdrawn.
     let path = cluster.layout.directory.join("long");
     let text = std::fs::read_to_string(&path).expect("a file");
     let bytes =

@@ -116,6 +116,8 @@ fn add_client(hosts: &Hosts) {
     let shown = hosts.run("vault", 0, &format!("proposal show {file}"));
     assert!(shown.contains("may read and write keys under \"acme/billing/\""), "{shown}");
     let digest = after(&shown, "\ndigest ");
+    let asked = hosts.run("vault", 2, &format!("proposal approve {file} --admin-key admin.key"));
+    assert!(asked.contains("withdrawn only once the proposal is open"), "{asked}");
     hosts.run(
         "vault",
         0,

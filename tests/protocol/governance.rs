@@ -175,7 +175,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
     assert_eq!(vote(&mut solo, &late, Verdict::Withdraw, &["bolt"]), Ok(ProposalStatus::Open));
     assert_eq!(approve(&mut solo, &late, &["dune", "bolt", "cora"]), Ok(ProposalStatus::Open));
     // No proposal stays open without being listed.
-    for dead in [early.clone(), with_serial(19), with_serial(u64::MAX)] {
+    for dead in [early.clone(), with_serial(19), with_serial(u64::MAX - 1)] {
         assert_eq!(approve(&mut solo, &dead, &ALL), Err(CommandRefusal::WrongSerial { next: 21 }));
     }
     assert!(is_listed(&solo, 3));

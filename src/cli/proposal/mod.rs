@@ -229,7 +229,7 @@ async fn send_votes(
     signed: SignedProposal,
 ) -> Result<View, Failure> {
     let proposal = signed.proposal.clone();
-    let id = &proposal.id;
+    let (id, is_withdrawal) = (&proposal.id, !signed.voters(Verdict::Withdraw).is_empty());
     let own_loss = own_loss(client, common, &proposal).await;
     let result =
         carry(client, common, ClusterCommand::Vote(signed)).await.map_err(|mut failure| {
@@ -239,6 +239,15 @@ async fn send_votes(
     match result {
         Some(Ok(Response::Voted(standing))) => Ok(View::after_vote(proposal, standing)),
         Some(Ok(_)) => Err(Error::Unreadable.into()),
+        Some(Err(CommandRefusal::WrongSerial { next })) if id.serial > next => {
+            let what = if is_withdrawal { "NOT withdrawn" } else { "no vote was recorded" };
+            Err(Failure::refused(format!(
+                "{what}: {id} is not open yet, because its proposer's next serial number is {next}. It can \
+                 still be executed until {}, unless the administrators change: submit this file again as \
+                 soon as 'quorate proposal list' shows it",
+                view::date(proposal.expires)
+            )))
+        }
         Some(Err(refusal)) => Err(Failure::refused(refusal)),
         None => {
             let what = own_loss.unwrap_or_else(|| {
@@ -327,7 +336,7 @@ impl Approve {
             .iter()
             .find(|(_, it)| **it == key)
             .ok_or_else(|| not_an_admin(admin_key))?;
-        let view = if view.status.as_ref().is_some_and(ProposalStatus::is_open) {
+        let mut view = if view.status.as_ref().is_some_and(ProposalStatus::is_open) {
             view
         } else {
             view.require_success()?
@@ -341,6 +350,13 @@ impl Approve {
         if *voter != proposal.id.proposer && !view.approvers.contains(&proposal.id.proposer) {
             return Err(Failure::refused(
                 "its proposer has not approved this file: let the proposer sign first",
+            ));
+        }
+        if view.status.is_none() && *voter != proposal.id.proposer {
+            view.warnings.push(format!(
+                "an approval can be withdrawn only once the proposal is open in the cluster: sign only a \
+                 file that you saved yourself with 'quorate proposal show {} --save'",
+                proposal.id
             ));
         }
         checks::offline(proposal, self.force)?;
@@ -415,7 +431,7 @@ impl ListProposals {
                         ClusterCommand::Show(ProposalId { proposer: proposer.clone(), serial });
                     let response = match client.command(&show).await? {
                         // The proposer skipped the number, or has replaced the proposal meanwhile.
-                        Err(CommandRefusal::NoProposal) => continue,
+                        Err(quorate_message::CommandRefusal::NoProposal) => continue,
                         result => result.map_err(Failure::refused)?,
                     };
                     if let Response::Proposal(signed, status) = response

@@ -30,6 +30,9 @@ use quorate_message::{
 };
 use quorate_state::{ClientRecord, Owner, Registry};
 
+/// Serial numbers that a proposal may skip (GV-3). Without a limit, one signature could use up all.
+const MAX_SKIPPED_SERIALS: u64 = 1_000;
+
 /// Everything that a command reads and changes.
 pub(crate) struct Governance<'a, 'tree> {
     pub(crate) registry: &'a mut Registry<'tree>,
@@ -110,9 +113,12 @@ impl Governance<'_, '_> {
         }
         let ProposalId { proposer, serial } = &proposal.id;
         let mut author = Author::load(self.registry, proposer);
-        let next_serial = serial.checked_add(1).filter(|next| *next > author.next_serial);
-        let next_serial =
-            next_serial.ok_or(CommandRefusal::WrongSerial { next: author.next_serial })?;
+        if serial
+            .checked_sub(author.next_serial)
+            .is_none_or(|skipped| skipped > MAX_SKIPPED_SERIALS)
+        {
+            return Err(CommandRefusal::WrongSerial { next: author.next_serial });
+        }
         if !signed
             .votes
             .iter()
@@ -121,7 +127,7 @@ impl Governance<'_, '_> {
             return Err(CommandRefusal::NotOpened);
         }
         author.pay(time)?;
-        author.next_serial = next_serial;
+        author.next_serial = serial + 1;
         author.store(self.registry, proposer);
         let status = if proposal.expires > time && proposal.expires.distance(time) <= MAX_LIFETIME {
             ProposalStatus::Open
