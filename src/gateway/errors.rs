@@ -111,7 +111,7 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::NoLease { .. } => lease_not_found(),
         KvRefusal::LeaseExists { .. } => lease_exists(),
         KvRefusal::Compacted => compacted(),
-        KvRefusal::Future => future_revision(),
+        KvRefusal::Future | KvRefusal::RevisionTooHigh { .. } => future_revision(),
         KvRefusal::Full { .. } | KvRefusal::Quota { .. } => no_space(),
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(Denial::RateLimited { .. }) => too_many_requests(),

@@ -45,7 +45,7 @@ pub(super) struct Change {
 impl Change {
     /// Converts an event. Reads the previous value if the event leaves it out, because both are large.
     pub(super) async fn of(client: &KeyValueClient, event: Event) -> Change {
-        let Event { revision, key, item, mut previous } = event;
+        let Event { revision, key, item, mut previous, .. } = event;
         if previous.as_ref().is_some_and(|previous| previous.version == 0) {
             previous = loop {
                 match client.get_at(&key, revision - 1).await {

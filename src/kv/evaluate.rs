@@ -26,7 +26,7 @@ const MAX_SCANNED: usize = 50_000;
 const OUTCOME_BYTES: usize = 48;
 
 /// Bytes of an item besides its key and value.
-const ITEM_BYTES: usize = 48;
+const ITEM_BYTES: usize = 52;
 
 /// The price of copying and encoding an item, besides its bytes.
 const RETURNED_ITEM: Work = Work(100);

@@ -13,9 +13,9 @@
 //! Numbers in keys are big-endian. A record names the place of its key's last change in the history. So
 //! the records of a key form a chain, from the latest to the oldest.
 
-use super::lease;
 use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Watch};
 use super::records::{Record, SUMMARY, Summary, add_usage};
+use super::{capacity, lease};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
@@ -112,11 +112,11 @@ pub(super) fn earlier_in<'v, 'a>(
         if view.is_half_spent() {
             return Some(Err(key));
         }
-        earlier(view, key, record, revision).map(|record| Ok((key, record)))
+        earlier(view, key, record, revision).filter(exists).map(|record| Ok((key, record)))
     })
 }
 
-/// Follows the chain of a key's records back to a revision. None if the key did not exist then.
+/// Follows the chain of a key's records back to a revision. The result may be the record of a deletion.
 fn earlier<'a>(
     view: &Snapshot<'a>,
     key: &[u8],
@@ -126,12 +126,16 @@ fn earlier<'a>(
     while record.modified > revision {
         record = Record::of(view.get(&change_key(&record, key))?);
     }
-    Some(record).filter(|record| record.version > 0)
+    Some(record)
 }
 
-/// The keys of the service's data that are written when the store reaches a revision.
-fn changes_of(revision: u64) -> KeyRange {
-    KeyRange::prefix(&key_in(CHANGES, &[&revision.to_be_bytes()]))
+fn exists(record: &Record<'_>) -> bool {
+    record.version > 0
+}
+
+/// The keys of the service's data of which one is written when the store reaches a revision, or is raised past it.
+fn changes_of(revision: u64) -> Vec<KeyRange> {
+    vec![KeyRange::prefix(&key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single(&[MARKS])]
 }
 
 /// The keys of the service's data that are written with a revision, if a read must wait for it. Replicas
@@ -142,7 +146,7 @@ pub(super) fn awaited_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec
     }
     let latest = Summary::of(view).revision;
     let must_wait = latest < revision && revision <= latest.saturating_add(MAX_SKIPPED);
-    must_wait.then(|| vec![changes_of(revision)])
+    must_wait.then(|| changes_of(revision))
 }
 
 /// Maximum changes that an answer to a watch covers from its first event on, except for those of a single revision.
@@ -236,10 +240,10 @@ pub(super) fn awaited(view: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange
         return None;
     }
     if watch.until > 0 {
-        return Some(vec![changes_of(watch.until)]);
+        return Some(changes_of(watch.until));
     }
     if watch.after > summary.revision {
-        return Some(vec![changes_of(watch.after)]);
+        return Some(changes_of(watch.after));
     }
     // The history that it needs may be deleted soon. So it learns that it must catch up.
     if watch.after < Marks::of(view).earlier {
@@ -281,18 +285,18 @@ pub(super) fn events(view: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, Kv
         return Err(KvRefusal::Future);
     }
     let through = if is_cut || is_found { last } else { end_of(watch) };
-    let mut later: BTreeMap<&[u8], Option<Record<'_>>> = BTreeMap::new();
+    let mut later: BTreeMap<&[u8], Record<'_>> = BTreeMap::new();
     let mut events = Vec::with_capacity(found.len());
     for (revision, key, before) in found.into_iter().rev() {
         view.count(ITEM);
-        let before = Some(Record::of(before)).filter(|before| before.version > 0);
-        let after = later.insert(key, before).unwrap_or_else(|| at(view, key, revision));
-        events.push((revision, key, after, before));
+        let before = Record::of(before);
+        let after = later.insert(key, before).or_else(|| at(view, key, revision));
+        events.push((revision, key, after, Some(before).filter(exists)));
     }
     Ok(first_events(events.into_iter().rev(), through))
 }
 
-/// The key after a change and before it, with the revision.
+/// The revision, the key, its record after the change, which may be that of a deletion, and its record before.
 type Change<'a> = (u64, &'a [u8], Option<Record<'a>>, Option<Record<'a>>);
 
 /// The bytes of an event without its values.
@@ -310,12 +314,13 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
         if bytes > MAX_PAGE_BYTES && !events.is_empty() {
             return KvOutcome::Events { events: events.into(), through: revision - 1 };
         }
-        let item = after.map(|after| after.item(key, true));
+        let item = after.filter(exists).map(|after| after.item(key, true));
+        let writer = after.map(|after| after.owner).filter(|owner| *owner != ClientId::NONE);
         let previous = before.map(|before| {
             let item = before.item(key, has_previous);
             Item { version: if has_previous { item.version } else { 0 }, ..item }
         });
-        events.push(Event { revision, key: key.into(), item, previous });
+        events.push(Event { revision, key: key.into(), item, previous, writer });
     }
     KvOutcome::Events { events: events.into(), through }
 }
@@ -326,14 +331,13 @@ fn at<'a>(view: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> 
 }
 
 /// The bytes that an entry of the state takes.
-fn data_bytes(key: &[u8], value_bytes: usize) -> u64 {
+pub(super) fn data_bytes(key: &[u8], value_bytes: usize) -> u64 {
     ENTRY_BYTES + (key.len() + value_bytes) as u64
 }
 
-/// The bytes that a current key takes. A lease has another entry for it.
+/// The bytes that a current key takes.
 pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> i64 {
-    let of_lease = if record.lease == 0 { 0 } else { data_bytes(key, 0) };
-    (data_bytes(key, record.value.len()) + of_lease).cast_signed()
+    capacity::stored_bytes(key, record.value.len(), record.lease).cast_signed()
 }
 
 /// Changes a key, and keeps the previous record in the history. Returns that record.
@@ -406,6 +410,14 @@ fn add_data_bytes(
     for (client, added) in of_clients.iter().filter(|(_, added)| **added != 0) {
         summary.data_bytes = summary.data_bytes.saturating_add_signed(*added);
         add_usage(data, *client, *added, 0);
+    }
+}
+
+/// Raises the latest revision, and gives up the history before it. The new marks wake all waiting watches.
+pub(super) fn raise(data: &mut Data<'_>, summary: &mut Summary, revision: u64) {
+    if revision > summary.revision {
+        (summary.revision, summary.first, summary.unmarked_bytes) = (revision, revision, 0);
+        data.put(&[MARKS], wire::encode(&Marks { earlier: revision, latest: revision }));
     }
 }
 

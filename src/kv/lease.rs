@@ -27,17 +27,17 @@ const MANAGERS: u8 = 0x08;
 pub const MIN_TTL: Span = Span::seconds(2);
 
 /// The longest time to live. Replicas measure it again after a restart.
-const MAX_TTL: Span = Span::seconds(24 * 3_600);
+pub const MAX_TTL: Span = Span::seconds(24 * 3_600);
 
 /// Maximum leases.
 const MAX_LEASES: u64 = 100_000;
 
 /// Maximum leases of a client, or of all clients of a manager together.
-const MAX_LEASES_EACH: u64 = 10_000;
+pub const MAX_LEASES_EACH: u64 = 10_000;
 
 /// The cap on the work of a lease's expiry. Kubernetes attaches 1,000 keys of about 100 bytes to a lease, and on
 /// the deepest possible paths these take more than four times the cap of an operation.
-const MAX_WEIGHT: Work = CAP.times(5);
+pub(super) const MAX_WEIGHT: Work = CAP.times(5);
 
 /// The weight of a lease without keys. It covers the entries and branches that an expiry changes only once.
 pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
@@ -70,11 +70,16 @@ struct Lease {
 /// Keys can become deeper after they were attached, but each nibble has at most one branch. The expiry walks to
 /// the key among the current and the deleted keys, where each branch may be stale. It also walks to it among the
 /// keys of the lease, which have fewer branches than keys.
-pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
+pub(super) fn weight_of(key: &[u8], value_bytes: usize) -> Work {
     let of_nibble = BRANCH.times(3).plus(STALE_BRANCH.times(2));
     let of_key = of_nibble.times(2).plus(KEY_BYTE.times(8)).times(key.len() as u64);
-    let of_value = VALUE_BYTE_WEIGHT.times(record.value.len() as u64);
-    KEY_WEIGHT.plus(of_key).plus(of_value).0.cast_signed()
+    let of_value = VALUE_BYTE_WEIGHT.times(value_bytes as u64);
+    KEY_WEIGHT.plus(of_key).plus(of_value)
+}
+
+/// The [weight](weight_of) of a stored key.
+pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
+    weight_of(key, record.value.len()).0.cast_signed()
 }
 
 fn find(view: &Snapshot<'_>, lease: u64) -> Option<Lease> {

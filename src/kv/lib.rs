@@ -18,6 +18,7 @@
 //! optional field is the byte 0, or the byte 1 followed by the field. An enum is the number of its variant
 //! in 4 bytes, from 0, followed by the fields. A `bool` is one byte. Trailing bytes are an error.
 
+pub mod capacity;
 mod evaluate;
 mod history;
 mod lease;
@@ -33,8 +34,8 @@ pub use lease::MIN_TTL;
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES,
-    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_SKIPPED, MAX_VALUE_BYTES, Put, Range,
-    Relation, Sort, Target, Watch,
+    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_RAISED_REVISION, MAX_SKIPPED,
+    MAX_VALUE_BYTES, Put, Range, Relation, Sort, Target, Watch,
 };
 pub use records::Summary;
 
@@ -50,6 +51,10 @@ const RENEWAL_BYTES: usize = 16;
 
 /// A malformed operation counts as one action for so many bytes, because it may fail to decode at its very end.
 const BYTES_PER_MALFORMED_PART: usize = 32;
+
+/// The highest revision that [`raise_revision`] accepts. etcd's revisions are signed, and no store can write often
+/// enough to get from here to 2^63.
+const MAX_RESTORED_REVISION: u64 = 1 << 62;
 
 /// The key-value store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -130,6 +135,20 @@ impl RawService for KeyValue {
     }
 }
 
+/// Raises the latest revision and compacts the history there, as [`KvOperation::RaiseRevision`] does, for a restore.
+///
+/// Keys and leases stay as they are. Has no effect if the store has reached that revision.
+pub fn raise_revision(data: &mut Data<'_>, revision: u64) -> Result<(), KvRefusal> {
+    if revision > MAX_RESTORED_REVISION {
+        return Err(KvRefusal::RevisionTooHigh { limit: MAX_RESTORED_REVISION });
+    }
+    let before = Summary::of(&data.snapshot());
+    let mut summary = before;
+    history::raise(data, &mut summary, revision);
+    history::save(data, &before, &summary);
+    Ok(())
+}
+
 /// The keys for which the proof of a query is complete. None if the query cannot be proved.
 fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
     let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
@@ -191,7 +210,9 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome
             let outcome = if is_size { summary.size() } else { KvOutcome::Revision };
             return Ok((summary.revision, outcome));
         }
-        KvOperation::Compact(_) | KvOperation::Lease(_) => Err(KvRefusal::WriteAsQuery),
+        KvOperation::Compact(_) | KvOperation::RaiseRevision(_) | KvOperation::Lease(_) => {
+            Err(KvRefusal::WriteAsQuery)
+        }
     };
     outcome.map(|outcome| (0, outcome))
 }
@@ -212,6 +233,10 @@ fn apply(
                 bytes = bytes.max(end_lease(*id, &mut summary, context, data));
             }
             outcome
+        }
+        KvOperation::RaiseRevision(revision) => {
+            history::raise(data, &mut summary, *revision);
+            Ok(KvOutcome::Revision)
         }
         operation => {
             let evaluated = evaluate(operation, &mut summary, context, &data.snapshot());
@@ -253,7 +278,9 @@ fn evaluate(
     let outcome = match operation {
         KvOperation::Do(action) => evaluation.act(action)?,
         KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
-        KvOperation::Revision | KvOperation::Lease(_) => KvOutcome::Revision,
+        KvOperation::Revision | KvOperation::RaiseRevision(_) | KvOperation::Lease(_) => {
+            KvOutcome::Revision
+        }
         KvOperation::Size => summary.size(),
         KvOperation::Watch(watch) => history::events(view, watch)?,
         KvOperation::Compact(revision) => {

@@ -21,18 +21,26 @@ type Keys = BTreeMap<Blob, Item>;
 /// All revisions of the store.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// The content at each revision, from 1 on.
-    revisions: Vec<Rc<Keys>>,
-    /// The changed keys of each revision, in the order of the changes.
-    orders: Vec<Vec<Blob>>,
+    /// The revisions from 1 on, without those that were skipped by raising the revision.
+    revisions: BTreeMap<u64, Revision>,
     retention: Retention,
     /// The lowest revision that can be read and the size of the history, after each sequence number.
     retained: BTreeMap<u64, (u64, u64)>,
-    /// Sequence numbers that changed keys, with the number of revisions afterwards and the changed keys.
-    changes: BTreeMap<u64, (usize, BTreeSet<Blob>)>,
+    /// Sequence numbers that added revisions, with the latest one afterwards and the changed keys.
+    changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
     leases: BTreeMap<u64, Lease>,
     /// The client of the next operation.
     pub caller: Caller,
+}
+
+/// The content at a revision, and how it came about.
+#[derive(Clone, Debug, Default)]
+struct Revision {
+    keys: Rc<Keys>,
+    /// The changed keys, in the order of the changes.
+    order: Vec<Blob>,
+    /// None for the expiry of a lease.
+    writer: Option<ClientId>,
 }
 
 /// A client, with the rights that matter for leases.
@@ -86,8 +94,7 @@ impl Store {
     /// Starts an empty store whose history has this maximum size.
     pub fn new(history_bytes: u64) -> Store {
         Store {
-            revisions: vec![Rc::default()],
-            orders: vec![Vec::new()],
+            revisions: BTreeMap::from([(1, Revision::default())]),
             retention: Retention::new(history_bytes),
             retained: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -97,7 +104,12 @@ impl Store {
     }
 
     fn latest(&self) -> u64 {
-        self.revisions.len() as u64
+        self.revisions.last_key_value().map_or(1, |(revision, _)| *revision)
+    }
+
+    fn keys_at(&self, revision: u64) -> &Rc<Keys> {
+        let (_, found) = self.revisions.range(..=revision).next_back().expect("revision 1 exists");
+        &found.keys
     }
 
     fn draft(&self, keys: &Keys, seq: u64) -> Draft {
@@ -112,7 +124,7 @@ impl Store {
 
     /// Executes an ordered operation.
     pub fn execute(&mut self, operation: &[u8], time: u64, seq: u64) -> KvResult {
-        let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
+        let before = Rc::clone(self.keys_at(self.latest()));
         let mut after = self.draft(&before, seq);
         let outcome = match checked(operation) {
             Err(refusal) => return KvResult::Refused(refusal),
@@ -132,27 +144,36 @@ impl Store {
                 self.retention.first = to;
                 Ok(KvOutcome::Revision)
             }
+            Ok(KvOperation::RaiseRevision(to)) => {
+                if to > self.latest() {
+                    let keys = Rc::clone(&before);
+                    self.revisions.insert(to, Revision { keys, ..Revision::default() });
+                    self.changes.entry(seq).or_default().0 = to;
+                    self.retention.first = to;
+                }
+                Ok(KvOutcome::Revision)
+            }
             Ok(operation) => self.run(&operation, &before, &mut after),
         };
         if outcome.is_err() {
             after.order.clear();
         }
-        self.commit(after, seq, operation.len() as u64);
+        self.commit(after, Some(self.caller.id), seq, operation.len() as u64);
         let done = |outcome| KvResult::Done { revision: self.latest(), outcome };
         outcome.map_or_else(KvResult::Refused, done)
     }
 
     /// Adds a revision, if any key has changed. Then removes old changes.
-    fn commit(&mut self, after: Draft, seq: u64, operation_bytes: u64) {
-        let (before, next) = (&self.revisions[self.revisions.len() - 1], self.latest() + 1);
+    fn commit(&mut self, after: Draft, writer: Option<ClientId>, seq: u64, operation_bytes: u64) {
+        let (before, next) = (Rc::clone(self.keys_at(self.latest())), self.latest() + 1);
         let add = |key| self.retention.add(next, key, before.get(key), after.keys.get(key));
         let written: u64 = after.order.iter().map(add).sum();
         let changed: BTreeSet<Blob> = after.order.iter().cloned().collect();
         if !changed.is_empty() {
-            self.revisions.push(Rc::new(after.keys));
-            self.orders.push(after.order);
-            let (revisions, all) = self.changes.entry(seq).or_default();
-            *revisions = self.revisions.len();
+            let (keys, order) = (Rc::new(after.keys), after.order);
+            self.revisions.insert(next, Revision { keys, order, writer });
+            let (latest, all) = self.changes.entry(seq).or_default();
+            *latest = next;
             all.extend(changed);
         }
         self.retention.remove_old(self.latest(), written.max(operation_bytes));
@@ -244,10 +265,10 @@ impl Store {
             lease.reports.insert(replica);
             if lease.reports.len() >= needed {
                 self.leases.remove(id);
-                let before = Rc::clone(&self.revisions[self.revisions.len() - 1]);
+                let before = Rc::clone(self.keys_at(self.latest()));
                 let mut after = self.draft(&before, seq);
                 after.delete(|item| item.lease == *id);
-                self.commit(after, seq, 0);
+                self.commit(after, None, seq, 0);
             }
         }
     }
@@ -271,12 +292,12 @@ impl Store {
     /// The latest revision after a sequence number.
     pub fn revision_at(&self, seq: u64) -> u64 {
         let last = self.changes.range(..=seq).next_back();
-        last.map_or(1, |(_, (revisions, _))| *revisions as u64)
+        last.map_or(1, |(_, (revision, _))| *revision)
     }
 
     /// The content after a sequence number.
     pub fn at(&self, seq: u64) -> &Keys {
-        &self.revisions[self.revision_at(seq) as usize - 1]
+        self.keys_at(self.revision_at(seq))
     }
 
     /// Answers a query on the content after a sequence number.
@@ -320,6 +341,7 @@ impl Store {
             }
             KvOperation::Watch(watch) => self.watch(watch, now),
             KvOperation::Compact(_)
+            | KvOperation::RaiseRevision(_)
             | KvOperation::Revision
             | KvOperation::Size
             | KvOperation::Lease(_) => Ok(KvOutcome::Revision),
@@ -336,16 +358,17 @@ impl Store {
         let waits = *until == 0;
         let end = if waits { after + MAX_SKIPPED } else { *until };
         let (mut events, mut known) = (Vec::new(), *skip as usize);
-        for revision in (after + 1).max(2)..=end.min(latest) {
-            let index = revision as usize - 1;
-            let (before, now) = (&self.revisions[index - 1], &self.revisions[index]);
-            let changed = self.orders[index].iter().filter(|key| is_within(keys, key));
+        let later = self.revisions.range((after + 1).max(2)..);
+        for (&revision, made) in later.take_while(|(revision, _)| **revision <= end.min(latest)) {
+            let (before, now) = (self.keys_at(revision - 1), &made.keys);
+            let changed = made.order.iter().filter(|key| is_within(keys, key));
             let changed: Vec<Event> = changed
                 .map(|key| Event {
                     revision,
                     key: key.clone(),
                     item: now.get(key).cloned(),
                     previous: before.get(key).cloned(),
+                    writer: made.writer,
                 })
                 .collect();
             if !changed.is_empty() {
@@ -394,7 +417,7 @@ impl Store {
                 Err(KvRefusal::Compacted)
             }
             Action::Range(range) if range.revision > now.latest => Err(KvRefusal::Future),
-            Action::Range(range) => Ok(read(range, &self.revisions[range.revision as usize - 1])),
+            Action::Range(range) => Ok(read(range, self.keys_at(range.revision))),
             Action::Put(Put { key, value, lease, returns_previous }) => {
                 if let Some(lease) = lease.filter(|lease| *lease > 0) {
                     self.require_lease(lease, true)?;
@@ -408,7 +431,9 @@ impl Store {
                     lease.or_else(|| previous.as_ref().map(|old| old.lease)).ok_or(missing)?;
                 let (created, version) =
                     previous.as_ref().map_or((modified, 1), |old| (old.created, old.version + 1));
-                let item = Item { key: key.clone(), value, created, modified, version, lease };
+                let writer = self.caller.id;
+                let item =
+                    Item { key: key.clone(), value, created, modified, version, lease, writer };
                 now.keys.insert(key.clone(), item);
                 now.order.push(key.clone());
                 Ok(KvOutcome::Put { previous: previous.filter(|_| *returns_previous) })

@@ -1,7 +1,7 @@
 //! Operations and results of the key-value store, and the rules for well-formed operations.
 
 use bincode::{Decode, Encode};
-use quorate_core::types::Span;
+use quorate_core::types::{ClientId, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::Denial;
 use quorate_state::rights::Touched;
@@ -31,6 +31,9 @@ pub const MAX_BLOCKS: usize = 64;
 /// Maximum bytes of an operation.
 pub const MAX_OPERATION_BYTES: usize = 2 << 20;
 
+/// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later restores.
+pub const MAX_RAISED_REVISION: u64 = 1 << 60;
+
 /// An operation of the key-value store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum KvOperation {
@@ -49,6 +52,9 @@ pub enum KvOperation {
     Watch(Watch),
     /// Asks for the size of the store.
     Size,
+    /// Raises the latest revision to this one, and deletes the history before it. Keys and leases stay as they
+    /// are. Has no effect if the store has reached that revision. Needs all rights.
+    RaiseRevision(u64),
 }
 
 /// Asks for changes of keys after a revision.
@@ -79,6 +85,8 @@ pub struct Event {
     /// The key before the change; none if it did not exist. If both values are large, this one is left out,
     /// and the version is 0.
     pub previous: Option<Item>,
+    /// The client that wrote or deleted the key; none if the key's lease expired.
+    pub writer: Option<ClientId>,
 }
 
 /// An operation on leases. A key that is attached to a lease is deleted when the lease ends.
@@ -260,6 +268,8 @@ pub struct Item {
     pub version: u64,
     /// The lease with which the key ends; 0 if there is none.
     pub lease: u64,
+    /// The client that wrote the key last.
+    pub writer: ClientId,
 }
 
 /// The result of an operation.
@@ -447,6 +457,12 @@ pub enum KvRefusal {
     /// The replica refused the operation on behalf of the store.
     #[error(transparent)]
     Denied(Denial),
+    /// The revision cannot be raised that far.
+    #[error("the revision cannot be raised above {limit}: choose a smaller margin")]
+    RevisionTooHigh {
+        /// The highest possible revision.
+        limit: u64,
+    },
 }
 
 impl Range {
@@ -552,8 +568,10 @@ impl KvOperation {
     /// Whether the operation only reads, and can be sent as a query.
     pub fn is_read(&self) -> bool {
         let is_write = |action: &Action| matches!(action, Action::Put(_) | Action::Delete(_));
-        !matches!(self, KvOperation::Compact(_) | KvOperation::Lease(_))
-            && !self.actions().any(is_write)
+        !matches!(
+            self,
+            KvOperation::Compact(_) | KvOperation::RaiseRevision(_) | KvOperation::Lease(_)
+        ) && !self.actions().any(is_write)
     }
 
     /// All actions, also those that may not be executed.
@@ -562,6 +580,7 @@ impl KvOperation {
             KvOperation::Do(action) => (Some(action), &[][..]),
             KvOperation::Txn(blocks) => (None, &blocks[..]),
             KvOperation::Compact(_)
+            | KvOperation::RaiseRevision(_)
             | KvOperation::Revision
             | KvOperation::Lease(_)
             | KvOperation::Watch(_)
@@ -586,6 +605,9 @@ impl KvOperation {
     pub(super) fn touches(&self) -> Vec<Touched> {
         if let KvOperation::Compact(_) = self {
             return vec![Touched::written(KeyRange::all())];
+        }
+        if let KvOperation::RaiseRevision(_) = self {
+            return vec![Touched::written(KeyRange::all()), Touched::read(KeyRange::all())];
         }
         if let KvOperation::Watch(watch) = self {
             return vec![Touched::read(watch.keys.clone())];
@@ -633,8 +655,12 @@ impl KvOperation {
         match self {
             KvOperation::Do(Action::Nested(_)) => Err(KvRefusal::Nesting),
             KvOperation::Txn(blocks) => check_blocks(blocks),
+            KvOperation::RaiseRevision(revision) if *revision > MAX_RAISED_REVISION => {
+                Err(KvRefusal::RevisionTooHigh { limit: MAX_RAISED_REVISION })
+            }
             KvOperation::Do(_)
             | KvOperation::Compact(_)
+            | KvOperation::RaiseRevision(_)
             | KvOperation::Revision
             | KvOperation::Size
             | KvOperation::Lease(_) => Ok(()),

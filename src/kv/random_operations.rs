@@ -18,7 +18,7 @@ pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
     match draw.random.below(26) {
         24.. => KvOperation::Watch(draw.watch()),
         20.. => KvOperation::Lease(draw.lease()),
-        0 => KvOperation::Compact(draw.revision()),
+        0 => draw.compaction(),
         1 => KvOperation::Revision,
         2..=10 => KvOperation::Do(draw.action()),
         _ => KvOperation::Txn(draw.blocks()),
@@ -30,7 +30,7 @@ pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
     let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0, 5, 6] };
     match draw.random.below(16) {
         0 => KvOperation::Watch(draw.watch()),
-        1 => KvOperation::Compact(draw.revision()),
+        1 => draw.compaction(),
         2 => [KvOperation::Revision, KvOperation::Size][draw.index(2)].clone(),
         3..=7 => KvOperation::Lease(draw.lease()),
         8..=12 => KvOperation::Do(draw.action()),
@@ -75,6 +75,16 @@ struct Draw<'a> {
 impl Draw<'_> {
     fn revision(&mut self) -> u64 {
         (self.latest + 2).saturating_sub(self.random.below(12))
+    }
+
+    /// Compacts the history, or sometimes raises the revision.
+    fn compaction(&mut self) -> KvOperation {
+        match self.revision() {
+            revision if revision == self.latest + 2 => {
+                KvOperation::RaiseRevision(self.latest + [0, 1, 2, 5_000][self.index(4)])
+            }
+            revision => KvOperation::Compact(revision),
+        }
     }
 
     fn key(&mut self) -> Blob {

@@ -137,8 +137,8 @@ impl<'a> Record<'a> {
     /// The record with its key.
     pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
         let value = if has_value { self.value.read().into() } else { Blob::default() };
-        let Record { created, modified, version, lease, .. } = *self;
-        Item { key: key.into(), value, created, modified, version, lease }
+        let Record { created, modified, version, lease, owner, .. } = *self;
+        Item { key: key.into(), value, created, modified, version, lease, writer: owner }
     }
 }
 
@@ -151,7 +151,7 @@ pub(super) struct Usage {
 }
 
 /// Bytes that a lease counts against the limit of its client.
-pub(super) const LEASE_BYTES: u64 = 200;
+pub const LEASE_BYTES: u64 = 200;
 
 impl Usage {
     /// Requires that the client stays within its limit with this many more bytes.

@@ -112,6 +112,70 @@ fn compaction_keeps_events_of_first_revision() {
 }
 
 #[test]
+fn raised_revision_keeps_keys_and_leases_but_no_history() {
+    let mut store = Solo::new();
+    for operation in &operations::move_between_leases("")[..3] {
+        store.run(operation);
+    }
+    let done = |revision| KvResult::Done { revision, outcome: KvOutcome::Revision };
+    assert_eq!(store.run(&KvOperation::RaiseRevision(1_000)), done(1_000));
+    assert_eq!(store.query(&get_at("a", 1_000)).items()[0].modified, 2);
+    assert_eq!(store.query(&get_at("a", 999)), refused(KvRefusal::Compacted));
+    assert_eq!(store.query(&watch_after(2)), refused(KvRefusal::Compacted));
+    store.run(&KvOperation::Lease(LeaseOperation::Revoke(5)));
+    assert!(store.query(&get_at("a", 1_001)).items().is_empty());
+    assert_eq!(store.run(&KvOperation::RaiseRevision(1_001)), done(1_001));
+    assert_eq!(store.summary().first, 1_000, "a revision that was reached compacts nothing");
+}
+
+#[test]
+fn highest_raised_revision_leaves_room_for_a_restore() {
+    let (mut store, limit) = (Solo::new(), MAX_RAISED_REVISION);
+    let too_high = store.run(&KvOperation::RaiseRevision(limit + 1));
+    assert_eq!(too_high, refused(KvRefusal::RevisionTooHigh { limit }));
+    store.run(&KvOperation::RaiseRevision(limit));
+    let (changes, meter) = (&mut Vec::new(), Meter::new(CAP));
+    let mut data = Data::new(&mut store.tree, changes, &meter, Seq(3), CLIENT);
+    assert!(raise_revision(&mut data, i64::MAX.cast_unsigned()).is_err());
+    assert_eq!(raise_revision(&mut data, 2 * limit), Ok(()));
+    assert_eq!((store.summary().revision, store.summary().first), (2 * limit, 2 * limit));
+}
+
+#[test]
+fn raised_revision_wakes_every_waiting_query() {
+    let mut store = Solo::new();
+    let until = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until: 2, skip: 0 });
+    let waiting = [watch_after(1), watch_after(5), until, get_at("a", 2)].map(|it| it.to_bytes());
+    let awaited = waiting.clone().map(|query| KeyValue.awaits(&query, &Snapshot::new(&store.tree)));
+    store.run(&KvOperation::RaiseRevision(1_000));
+    let view = Snapshot::new(&store.tree);
+    for (query, awaited) in waiting.iter().zip(awaited) {
+        assert!(awaited.expect("it waits").iter().any(|keys| view.range(keys).next().is_some()));
+        assert_eq!(KeyValue.awaits(query, &view), None);
+    }
+}
+
+#[test]
+fn events_name_who_wrote_and_who_deleted() {
+    let mut store = Solo::new();
+    for client in 1..=4 {
+        store.context.client = ClientId(client);
+        let is_put = client % 2 == 1;
+        store.run(&if is_put { KvOperation::put(b"a", b"") } else { KvOperation::delete(b"a") });
+    }
+    for until in [3, 5] {
+        let watch = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until, skip: 0 });
+        let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = store.query(&watch)
+        else {
+            panic!("no events");
+        };
+        let writers: Vec<_> = events.iter().map(|event| event.writer).collect();
+        assert_eq!(writers, [1, 2, 3, 4].map(|id| Some(ClientId(id)))[..until as usize - 1]);
+    }
+    assert_eq!(store.query(&get_at("a", 4)).items()[0].writer, ClientId(3));
+}
+
+#[test]
 fn watch_of_future_revision_gets_no_earlier_events() {
     let mut store = Solo::new();
     store.put("a", "1");

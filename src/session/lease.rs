@@ -210,7 +210,8 @@ mod tests {
     fn part_of_a_queue_shows_a_predecessor_but_no_leader() {
         let item = |lease| {
             let (key, value) = (key_in_queue(b"q", lease).into(), Blob::default());
-            Item { key, value, created: lease, modified: lease, version: 1, lease }
+            let writer = quorate_core::types::ClientId(0);
+            Item { key, value, created: lease, modified: lease, version: 1, lease, writer }
         };
         let place = |lease, has_older| {
             Place::among_newest(b"q", &item(lease).key, vec![item(3), item(2)], has_older, 9)

@@ -88,10 +88,12 @@ fn judge(cluster: &Cluster, report: &Report) {
                 "key": key, "key_hex": hex(key.as_bytes()),
                 "value": value, "value_hex": hex(value.as_bytes()),
                 "create_revision": created, "mod_revision": modified, "version": version, "lease": 0,
+                "written_by_client": CLIENT.0,
             });
             let text = format!(
                 "- key: {key:?} value: {value:?} create revision: {created} mod revision: {modified} \
-                 version: {version} lease: none"
+                 version: {version} lease: none written by client: {}",
+                CLIENT.0
             );
             (json, text)
         })

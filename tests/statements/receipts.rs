@@ -35,12 +35,9 @@ struct Store {
     command_result: CommandResult,
 }
 
-const REFUNDED: &str =
-    r#"key: "a/1" value: "refunded" create revision: 2 mod revision: 3 version: 2 lease: none"#;
-const PAID: &str =
-    r#"key: "a/1" value: "paid" create revision: 2 mod revision: 2 version: 1 lease: none"#;
-const OPEN: &str =
-    r#"key: "a/2" value: "open" create revision: 4 mod revision: 4 version: 1 lease: none"#;
+const REFUNDED: &str = r#"key: "a/1" value: "refunded" create revision: 2 mod revision: 3 version: 2 lease: none written by client: 0"#;
+const PAID: &str = r#"key: "a/1" value: "paid" create revision: 2 mod revision: 2 version: 1 lease: none written by client: 0"#;
+const OPEN: &str = r#"key: "a/2" value: "open" create revision: 4 mod revision: 4 version: 1 lease: none written by client: 0"#;
 
 impl Store {
     fn new(cluster: Cluster) -> Store {
@@ -172,7 +169,7 @@ fn changed_receipt_of_read_is_invalid_or_true() {
         &get(range, "latest", "keys only"),
         &page(
             r#"count: 1 items without values: - key: "a/1" create revision: 2 mod revision: 3
-        version: 2 lease: none"#,
+        version: 2 lease: none written by client: 0"#,
         ),
     );
     store.check(
@@ -212,7 +209,7 @@ fn changed_receipt_of_list_is_invalid_or_true() {
         skip events: 0"#,
         &format!(
             r#"type: events events: - revision: 3 key: "a/1" item: {REFUNDED} previous: {PAID}
-        complete through revision: 3 store revision: 4"#
+        changed by client: 0 complete through revision: 3 store revision: 4"#
         ),
     );
     store.check(
@@ -255,6 +252,11 @@ fn changed_receipt_of_write_is_invalid_or_true() {
         "type: done store revision: 6",
     );
     store.check(KvOperation::Revision, "type: get revision", "type: done store revision: 6");
+    store.check(
+        KvOperation::RaiseRevision(6),
+        "type: raise revision to at least: 6",
+        "type: done store revision: 6",
+    );
     store.check_bytes(
         b"?",
         r#"type: unknown bytes: "?""#,
@@ -406,7 +408,7 @@ fn changed_receipt_of_denial_is_invalid_or_true() {
     let delete = Delete { keys: KeyRange::single(b"a/2"), returns_previous: true };
     let delete = KvOperation::Do(Action::Delete(delete));
     let text = r#"type: delete range: key: "a/2" returns previous: yes"#;
-    store.check(delete.clone(), text, "type: executed, result too large bytes: 87 limit bytes: 40");
+    store.check(delete.clone(), text, "type: executed, result too large bytes: 91 limit bytes: 40");
     store.state.set_limits(Limits::default(), Seq(2));
     let rights = Rights { keys: List::default(), ..Rights::default() };
     store.state.set_client(ClientId(0), ClientRecord { rights, ..Default::default() }, Seq(2));

@@ -44,6 +44,9 @@ fn describe_operation(operation: &KvOperation) -> Fields {
             fields! { type: "txn", blocks: Value::from_iter(blocks) }
         }
         KvOperation::Compact(revision) => fields! { type: "compact", before_revision: revision },
+        KvOperation::RaiseRevision(revision) => {
+            fields! { type: "raise revision", to_at_least: revision }
+        }
         KvOperation::Revision => fields! { type: "get revision" },
         KvOperation::Size => fields! { type: "get size" },
         KvOperation::Lease(operation) => describe_lease_operation(*operation),
@@ -173,17 +176,17 @@ impl Describe for Item {
 }
 
 fn describe_item(item: &Item, has_value: bool) -> Fields {
-    let Item { key, value, created, modified, version, lease } = item;
+    let Item { key, value, created, modified, version, lease, writer } = item;
     fields! { key }
         .and_if(has_value, fields! { value })
         .and(fields! { create_revision: created, mod_revision: modified })
         .and_if(*version > 0, fields! { version })
-        .and(fields! { lease: Value::Lease(*lease) })
+        .and(fields! { lease: Value::Lease(*lease), written_by_client: writer })
 }
 
 impl Describe for Event {
     fn describe(&self) -> Value {
-        let Event { revision, key, item, previous } = self;
+        let Event { revision, key, item, previous, writer } = self;
         // Version 0 marks a previous item whose value was too large to be included.
         let previous = previous.as_ref().map(|item| describe_item(item, item.version > 0));
         Value::Fields(fields! {
@@ -191,6 +194,7 @@ impl Describe for Event {
             key,
             item: or_else(item, "deleted"),
             previous: or_else(&previous, "the key did not exist"),
+            changed_by_client: or_else(writer, "none, the lease expired"),
         })
     }
 }
@@ -328,6 +332,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
         KvRefusal::TooMuch => ("operation reads or changes too much", fields! {}),
         KvRefusal::Full { limit } => ("cluster full", fields! { limit_bytes: limit }),
         KvRefusal::Quota { limit } => ("client quota exceeded", fields! { limit_bytes: limit }),
+        KvRefusal::RevisionTooHigh { limit } => ("revision too high", fields! { limit }),
         KvRefusal::Denied(denial) => match denial {
             Denial::Unlisted => ("client not listed", fields! {}),
             Denial::Forbidden { keys, is_write } => {

@@ -266,6 +266,9 @@ fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
         }
         KvOperation::Watch(watch) => vec![(watch.keys.clone(), Access::Read)],
         KvOperation::Compact(_) => vec![(KeyRange::all(), Access::Write)],
+        KvOperation::RaiseRevision(_) => {
+            vec![(KeyRange::all(), Access::Write), (KeyRange::all(), Access::Read)]
+        }
         KvOperation::Revision | KvOperation::Size | KvOperation::Lease(_) => Vec::new(),
     }
 }
