@@ -1,10 +1,11 @@
 //! `quorate get`: reads the value of a key.
 
 use super::access::{
-    Age, CommonArgs, Key, Output, ReadFrom, Saved, json_bytes, json_how, print_age, print_json,
-    print_value,
+    Age, CommonArgs, Key, Output, ReadFrom, Saved, json_bytes, json_how, print, print_age,
+    print_json, print_value,
 };
 use super::list::List;
+use super::writers::Writers;
 use super::{Failure, files};
 use clap::Args;
 use quorate_client::{Error, ReadMode, ReadResult};
@@ -23,6 +24,7 @@ use std::path::PathBuf;
   quorate get --config demo/config/client-0.toml greeting --read proved -o json
   quorate get --config demo/config/client-0.toml greeting --read proved --max-age 1m
   quorate get --config demo/config/client-0.toml greeting --revision 12
+  quorate get --config demo/config/client-0.toml greeting --writer
   quorate get --config demo/config/client-0.toml users/ --prefix --revision 12 -o json
   quorate get --config demo/config/client-0.toml picture > picture.png
   quorate get --config demo/config/client-0.toml greeting --receipt greeting.receipt
@@ -43,6 +45,9 @@ pub struct Get {
     /// Read the value at this revision [default: the latest]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     revision: u64,
+    /// Also show which client wrote the value, in a line before it
+    #[arg(long)]
+    writer: bool,
     /// Write the receipt of an ordered read, or the proof of a proved read, to this new file
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
@@ -55,14 +60,19 @@ impl Get {
         let key = self.key.bytes();
         if self.prefix {
             let read = self.read.unwrap_or(ReadFrom::Quorum);
-            return List::of_prefix(key, read, self.age, self.revision, self.common).run();
+            let list = List::of_prefix(key, read, self.age, self.revision, self.common);
+            return list.with_writers(self.writer).run();
         }
         let (got, saved) = self.read(&key)?;
+        let (mut writers, writer) = (Writers::default(), got.found.as_ref().map(|it| it.writer));
+        if self.writer && writer.is_some() {
+            self.common.run(async |client| writers.learn(client, writer).await)?;
+        }
         let (key_text, key_hex) = json_bytes(&key);
         if self.common.output() == Output::Json {
             let value = got.found.as_ref().map(|found| json_bytes(&found.value));
             let (value, value_hex) = value.unzip();
-            print_json(&json!({
+            let mut json = json!({
                 "key": key_text,
                 "key_hex": key_hex,
                 "found": got.found.is_some(),
@@ -71,7 +81,11 @@ impl Get {
                 "modified": got.found.as_ref().map(|found| found.modified),
                 "version": got.found.as_ref().map(|found| found.version),
                 "how": json_how(&got.how),
-            }))?;
+            });
+            if self.writer {
+                writers.add_to(&mut json, writer);
+            }
+            print_json(&json)?;
         }
         saved?;
         if self.common.output() == Output::Table {
@@ -93,7 +107,13 @@ impl Get {
         };
         match self.common.output() {
             Output::Json => Ok(()),
-            Output::Table => print_value(&found.value),
+            Output::Table => {
+                if self.writer {
+                    let (name, revision) = (writers.name(writer), found.modified);
+                    print(format!("written by {name} at revision {revision}\n").as_bytes())?;
+                }
+                print_value(&found.value)
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use super::access::{
     Age, CommonArgs, Hex, Output, ReadFrom, bytes, display_bytes, json_bytes, json_how, json_item,
     parse_hex, print, print_age, print_json,
 };
+use super::writers::Writers;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_client::{Error, KeyValueClient, ReadMode};
@@ -46,6 +47,9 @@ pub struct List {
     /// Print only the keys, one per line
     #[arg(long)]
     keys_only: bool,
+    /// Also show which client wrote each value
+    #[arg(long, conflicts_with = "keys_only")]
+    writer: bool,
     /// Read consistency
     #[arg(long, value_enum, default_value_t = ReadFrom::Quorum)]
     read: ReadFrom,
@@ -75,6 +79,7 @@ impl List {
             from_hex: None,
             limit,
             keys_only: false,
+            writer: false,
             read,
             age,
             revision,
@@ -82,15 +87,22 @@ impl List {
         }
     }
 
+    /// The same command, with or without `--writer`.
+    pub(super) fn with_writers(self, writer: bool) -> List {
+        List { writer, ..self }
+    }
+
     pub fn run(&self) -> Result<(), Failure> {
         let how = self.age.how(self.read)?;
         let read = self.common.run(async |client| self.read_all(client, how).await)?;
         let (items, next) = (read.items, read.next);
+        let writers = self.writer.then_some(&read.writers);
         match self.common.output() {
             Output::Json => {
                 let next = next.as_deref().map(json_bytes);
                 let (next, next_hex) = next.unzip();
-                let items: Vec<Value> = items.iter().map(|item| self.item_json(item)).collect();
+                let items: Vec<Value> =
+                    items.iter().map(|item| self.item_json(item, writers)).collect();
                 print_json(&json!({
                     "items": items,
                     "next": next,
@@ -107,7 +119,7 @@ impl List {
                 let text = if self.keys_only {
                     items.iter().map(line).collect()
                 } else {
-                    format!("{}\n", table(&items))
+                    format!("{}\n", table(&items, writers))
                 };
                 print(text.as_bytes())?;
                 if let Some(next) = next {
@@ -119,9 +131,13 @@ impl List {
         }
     }
 
-    fn item_json(&self, item: &Item) -> Value {
+    fn item_json(&self, item: &Item, writers: Option<&Writers>) -> Value {
         if !self.keys_only {
-            return json_item(item);
+            let mut json = json_item(item);
+            if let Some(writers) = writers {
+                writers.add_to(&mut json, Some(item.writer));
+            }
+            return json;
         }
         let (key, key_hex) = json_bytes(&item.key);
         json!({ "key": key, "key_hex": key_hex })
@@ -156,6 +172,9 @@ impl List {
             // The first page is the oldest.
             all.how.get_or_insert(read.how);
             if all.next.is_none() || all.items.len() >= limit {
+                if self.writer {
+                    all.writers.learn(client, all.items.iter().map(|item| item.writer)).await?;
+                }
                 return Ok(all);
             }
         }
@@ -172,14 +191,18 @@ struct All {
     next: Option<Blob>,
     /// Source and age of the first page.
     how: Option<ReadSource>,
+    writers: Writers,
 }
 
-fn table(items: &[Item]) -> Table {
+fn table(items: &[Item], writers: Option<&Writers>) -> Table {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["KEY", "REVISION", "VALUE"]);
+    let header = ["KEY", "REVISION"].into_iter().chain(writers.map(|_| "WRITER"));
+    table.load_style(NOTHING).set_header(header.chain(["VALUE"]).collect::<Vec<_>>());
     for item in items {
-        let modified = item.modified.to_string();
-        table.add_row([display_bytes(&item.key), modified, display_bytes(&item.value)]);
+        let mut row = vec![display_bytes(&item.key), item.modified.to_string()];
+        row.extend(writers.map(|writers| writers.name(Some(item.writer))));
+        row.push(display_bytes(&item.value));
+        table.add_row(row);
     }
     table
 }

@@ -44,6 +44,7 @@ mod status;
 mod testing;
 mod txn;
 mod watch;
+mod writers;
 
 use access::Output;
 use clap::error::{ContextKind, ContextValue};

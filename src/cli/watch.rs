@@ -6,6 +6,7 @@ use super::access::{
 };
 use super::descendants::{Descendants, is_in_foreground, release_ended};
 use super::signals::Stops;
+use super::writers::Writers;
 use clap::{Args, Subcommand};
 use quorate_client::{Error, KeyValueClient, Lock as LockGuard};
 use quorate_core::types::Span;
@@ -34,6 +35,7 @@ const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate watch settings/
+  quorate watch settings/ --writer
   quorate watch settings/ --from 1200 -o json
 
 Exits with 1 if the requested revision has been compacted.")]
@@ -47,6 +49,9 @@ pub struct Watch {
     /// Revision to start watching from [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
+    /// Also show which client made each change, after the revision; '(expired)' if a lease expired
+    #[arg(long)]
+    writer: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -165,18 +170,25 @@ impl Watch {
             Some(from) => client.watch_after(keys, from - 1),
             None => client.watch(keys).await?,
         };
+        let mut writers = Writers::default();
         loop {
             let (events, _) = changes.next_revisions().await?;
+            if self.writer {
+                learn_writers(client, &mut writers, &events).await?;
+            }
+            let writers = self.writer.then_some(&writers);
             for (index, event) in events.iter().enumerate() {
                 let next = events.get(index + 1);
                 let is_last = next.is_none_or(|next| next.revision > event.revision);
                 let line = match self.common.output() {
-                    Output::Table => text(event),
-                    Output::Json => super::access::json_in_ascii(&in_json(
-                        event,
-                        &previous(client, event).await?,
-                        is_last,
-                    )),
+                    Output::Table => text(event, writers),
+                    Output::Json => {
+                        let mut json = in_json(event, &previous(client, event).await?, is_last);
+                        if let Some(writers) = writers {
+                            writers.add_to(&mut json, event.writer);
+                        }
+                        super::access::json_in_ascii(&json)
+                    }
                 };
                 if print_to_reader(format!("{line}\n").as_bytes())? == Reader::Closed {
                     return Ok(());
@@ -186,11 +198,26 @@ impl Watch {
     }
 }
 
-fn text(event: &Event) -> String {
+/// Learns the names of the events' writers. Like the watch itself, it waits during an outage.
+async fn learn_writers(
+    client: &KeyValueClient,
+    writers: &mut Writers,
+    events: &[Event],
+) -> Result<(), Error> {
+    loop {
+        match writers.learn(client, events.iter().filter_map(|event| event.writer)).await {
+            Err(error) if error.is_outage() => tokio::time::sleep(Duration::from(RETRY)).await,
+            learned => return learned,
+        }
+    }
+}
+
+fn text(event: &Event, writers: Option<&Writers>) -> String {
+    let by = writers.map(|writers| format!(" {}", writers.name(event.writer))).unwrap_or_default();
     let (revision, key) = (event.revision, display_bytes(&event.key));
     match &event.item {
-        Some(item) => format!("{revision} put {key} {}", display_bytes(&item.value)),
-        None => format!("{revision} del {key}"),
+        Some(item) => format!("{revision}{by} put {key} {}", display_bytes(&item.value)),
+        None => format!("{revision}{by} del {key}"),
     }
 }
 

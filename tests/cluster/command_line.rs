@@ -132,6 +132,40 @@ async fn watch_prints_large_previous_value_or_says_that_it_is_lost() {
 }
 
 #[test]
+fn get_list_and_watch_name_the_writer() {
+    let cluster = Cluster::create_files_for_clients(2);
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let command = |client: usize, words: &str| {
+        let mut command = quorate();
+        command.args(words.split(' ')).arg("--config").arg(&cluster.layout.clients[client]);
+        command
+    };
+    let run = |client, words: &str| {
+        let output = command(client, words).output().expect("the binary starts");
+        assert!(output.status.success(), "{words}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    run(1, "put a x");
+    assert_eq!(run(0, "get a --writer"), "written by client-1 at revision 2\nx");
+    assert!(run(0, "get a --writer -o json").contains(r#""writer":"client-1""#));
+    assert!(run(0, "get a --prefix --writer").contains("client-1"));
+    run(0, "del a");
+    let lease = run(1, "lease grant 1h");
+    run(1, &format!("put b y --lease {}", lease.trim()));
+    run(0, &format!("lease revoke {}", lease.trim()));
+    let watch = command(0, "watch --from 2 --writer").stdout(Stdio::piped()).spawn();
+    let mut watch = watch.expect("the binary starts");
+    let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(4);
+    let lines: Vec<String> = lines.map_while(Result::ok).collect();
+    watch.kill().expect("it runs");
+    watch.wait().expect("it has ended");
+    assert_eq!(
+        lines,
+        ["2 client-1 put a x", "3 client-0 del a", "4 client-1 put b y", "5 client-0 del b"]
+    );
+}
+
+#[test]
 fn changes_are_watched_and_locks_and_leases_end() {
     let cluster = Cluster::create_files_for_clients(3);
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
