@@ -19,11 +19,11 @@ use super::{capacity, lease};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::Context;
 use quorate_state::data::{Data, Snapshot, Value, data_key};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
+use quorate_state::{Cause, Context, KeyWrite};
 use std::collections::BTreeMap;
 
 const PRESENT: u8 = 0x01;
@@ -54,6 +54,31 @@ impl Marks {
 /// The key of the state's tree for a current key. Proofs show its entry.
 pub fn entry_key(key: &[u8]) -> Vec<u8> {
     data_key(&key_in(PRESENT, &[key]))
+}
+
+/// The store's key that a write changes. None for the store's own entries, such as its history.
+pub fn key_of(write: &KeyWrite) -> Option<&[u8]> {
+    write.key.strip_prefix(&[PRESENT])
+}
+
+/// The changes of the store's keys among the writes of one executed operation, in the order of their keys.
+pub fn events_of(cause: &Cause, writes: &[KeyWrite]) -> Vec<Event> {
+    let writer = match cause {
+        Cause::Request { client, .. } => Some(*client),
+        Cause::Expiry { .. } => None,
+    };
+    let summary = writes.iter().find(|write| *write.key == [SUMMARY]);
+    let summary =
+        summary.and_then(|write| wire::decode(write.value.as_ref()?, wire::MAX_BYTES).ok());
+    // Every change of a key raises the revision.
+    let Some(Summary { revision, .. }) = summary else { return Vec::new() };
+    let event = |write: &KeyWrite| {
+        let key = key_of(write)?;
+        let item = |record: &Blob| Record::from_bytes(record).item(key, true);
+        let (item, previous) = (write.value.as_ref().map(item), write.previous.as_ref().map(item));
+        Some(Event { revision, key: key.into(), item, previous, writer })
+    };
+    writes.iter().filter_map(event).collect()
 }
 
 /// The entries of the current keys in a range.

@@ -29,7 +29,7 @@ mod operation;
 pub mod random_operations;
 mod records;
 
-pub use history::entry_key;
+pub use history::{entry_key, events_of, key_of};
 pub use lease::MIN_TTL;
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,

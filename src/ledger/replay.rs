@@ -36,6 +36,7 @@ pub struct ExecutedBatch {
     pub time: Timestamp,
     /// None for the null batch. It may contain requests without an effect (CM-2, CL-1).
     pub batch: Option<Batch>,
+    /// [`Executed::operations`] says what happened.
     pub executed: Executed,
 }
 
@@ -231,6 +232,7 @@ impl<S: Scheme + Clone> Replay<S> {
         self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))?;
         self.verify_batch(seq, digest, batch.as_ref())?;
         let Stage::Ready(executor) = &mut self.stage else { return Err(ReplayError::NoState) };
+        executor.start_trace();
         let executed = executor.execute(digest, batch.as_ref());
         if let Some(tree) = &executed.checkpoint {
             self.checkpoint = Some((seq, tree.digest()));

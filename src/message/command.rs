@@ -220,7 +220,7 @@ impl Command {
     }
 
     /// Whether an operation is a command.
-    pub(super) fn is_one(operation: &[u8]) -> bool {
+    pub fn is_one(operation: &[u8]) -> bool {
         operation.starts_with(PREFIX)
     }
 

@@ -18,6 +18,7 @@ pub mod describe;
 mod envelope;
 pub mod epoch;
 mod evidence;
+mod executed;
 pub mod genesis;
 mod ledger;
 pub mod new_view;
@@ -49,6 +50,7 @@ pub use envelope::{
 };
 pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, VerifiedEpochProof};
 pub use evidence::SavedEvidence;
+pub use executed::ExecutedOperation;
 pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
 pub use ledger::LedgerRecord;
 pub use proposal::{

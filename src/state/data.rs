@@ -224,7 +224,7 @@ impl Drop for Reading<'_, '_> {
 #[derive(Clone, Debug)]
 pub struct Change {
     pub(super) key: Vec<u8>,
-    previous: Option<Blob>,
+    pub(super) previous: Option<Blob>,
 }
 
 /// Read and write access to the service's data for one operation or timer expiry.

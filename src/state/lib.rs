@@ -33,7 +33,8 @@ pub use rights::{Right, Rights, Touched};
 pub use session::{Kept, REPLY_OVERHEAD};
 pub use sessions::SessionSummary;
 pub use state::{
-    Executed, ExecutionOutcome, Limits, Moment, NotAState, NumberStatus, Refusal, RequestRef, State,
+    Cause, Executed, ExecutionOutcome, KeyWrite, Limits, Moment, NotAState, NumberStatus, Refusal,
+    RequestRef, State, Step,
 };
 pub use tree::{Entry, KeyRange, Tree};
 pub use work::Work;

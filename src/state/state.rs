@@ -29,8 +29,10 @@
 mod metered;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 pub use super::limits::{Limits, Refusal};
+pub use trace::{Cause, KeyWrite, Step};
 
 use super::accounts::Accounts;
 use super::clients::{self, ClientRecord, client_in, put_client};
@@ -133,6 +135,8 @@ pub struct State {
     cached: BTreeMap<ClientId, CachedClient>,
     /// The clients with newly expired numbers. Not part of the replicated state.
     expired: BTreeSet<ClientId>,
+    /// The recent steps, if they are recorded. Not part of the replicated state.
+    trace: Option<Vec<Step>>,
 }
 
 /// Executes an operation that is not for the service. None if it is for the service.
@@ -177,6 +181,7 @@ impl State {
             changes,
             cached: BTreeMap::new(),
             expired: BTreeSet::new(),
+            trace: None,
         }
     }
 
@@ -334,8 +339,14 @@ impl State {
                 {
                     Some(outcome) => outcome,
                     None => {
+                        let first_change = self.changes.len();
                         let result = self.apply(&context, operation, &mut protocol);
                         let Some(result) = result else { break };
+                        self.record_step(first_change, client, |name| {
+                            let RequestRef { key, session, .. } = request;
+                            let (operation, result) = (operation.clone(), result.clone());
+                            Cause::Request { client, name, key, session, number, operation, result }
+                        });
                         let kept =
                             Kept { operation: requested, seq: at.seq, time: at.time, result };
                         session.keep(number, kept.clone());

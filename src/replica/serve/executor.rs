@@ -15,12 +15,12 @@ use quorate_core::wire::{self, Blob};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::{
-    Batch, ChangeRecord, Command, Configuration, Item, NextKey, Parameters, Reject, ReplyOutcome,
-    Request, TimerReport, VerifiedGenesis,
+    Batch, ChangeRecord, Command, Configuration, ExecutedOperation, Item, NextKey, Parameters,
+    Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis,
 };
 use quorate_state::{
-    ClientKeys, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, Owner, RawService,
-    Registry, RequestRef, State, Tree,
+    Cause, ClientKeys, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, Owner,
+    RawService, Registry, RequestRef, State, Step, Tree,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub struct Executed {
     /// Outcomes to report to clients.
     pub answers: Vec<OperationReply>,
     pub items: Vec<ExecutedItem>,
+    /// What was executed, in order. Empty without [`Executor::start_trace`].
+    pub operations: Vec<ExecutedOperation>,
     /// Whether the batch may have changed the plan for the next epoch.
     pub planned: bool,
     /// The changes that commands made.
@@ -174,6 +176,11 @@ impl Executor {
         &self.state
     }
 
+    /// Fills [`Executed::operations`] from now on.
+    pub fn start_trace(&mut self) {
+        self.state.start_trace();
+    }
+
     /// Executes the next decided batch. The null batch has no body.
     pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> Executed {
         assert_eq!(
@@ -213,6 +220,7 @@ impl Executor {
                 .reporters
                 .extend(self.accepts_report(&report.body).then_some(report.body.replica));
             self.report_timers(&report.body);
+            self.take_operations(&mut executed, None);
             let (key, last) = (item.key(), item.last());
             executed.items.push(ExecutedItem { key, last });
         }
@@ -292,6 +300,7 @@ impl Executor {
             acknowledged: request.acknowledged,
             operations: &request.operations,
         };
+        let earlier_changes = executed.changes.len();
         let Agreed { next_epoch: plan, changes: count, .. } = &mut self.agreed;
         let (current, log) = (&self.configuration, &mut executed.changes);
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
@@ -313,6 +322,21 @@ impl Executor {
             };
             let (to, number) = (request.process(), result.number);
             executed.answers.push(OperationReply { to, number, seq, operation, outcome });
+        }
+        self.take_operations(executed, Some(earlier_changes));
+    }
+
+    /// Takes the traced steps of one item. A request has at most one command (GV-1); `change` is the index of
+    /// the change that it may have made.
+    fn take_operations(&mut self, executed: &mut Executed, change: Option<usize>) {
+        let Agreed { seq, time, .. } = self.agreed;
+        for Step { cause, writes } in self.state.take_steps() {
+            let is_command =
+                matches!(&cause, Cause::Request { operation, .. } if Command::is_one(operation));
+            let change =
+                change.filter(|_| is_command).and_then(|at| executed.changes.get(at)).cloned();
+            let index = executed.operations.len() as u64;
+            executed.operations.push(ExecutedOperation { seq, index, time, cause, writes, change });
         }
     }
 

@@ -4,8 +4,9 @@ use super::operations::undecoded;
 use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Admins, Applied, Command, CommandResult, Configuration, Learner, Member, NextMember, Overview,
-    Parameters, Proposal, ProposalStatus, Response, SignedProposal, Standing, Verdict,
+    Admins, Applied, Approvers, ChangeRecord, Command, CommandResult, Configuration, Learner,
+    Member, NextMember, Overview, Parameters, Proposal, ProposalStatus, Response, SignedProposal,
+    Standing, Verdict,
 };
 use quorate_state::{ClientKeys, ClientRecord, Right, Rights, clients};
 
@@ -57,6 +58,14 @@ fn describe_proposal(signed: &SignedProposal) -> Fields {
         approvals: signed.voters(Verdict::Approve),
         withdrawals: signed.voters(Verdict::Withdraw),
     }
+}
+
+pub(super) fn describe_change(ChangeRecord { applied, changes, by }: &ChangeRecord) -> Fields {
+    let by = match by {
+        Approvers::Admins(id, approved_by) => fields! { proposal: text(id), approved_by },
+        Approvers::Client(made_by_client) => fields! { made_by_client },
+    };
+    fields! { applied, changes: Value::from_iter(changes.iter().map(text)) }.and(by)
 }
 
 fn describe_status(status: &ProposalStatus) -> Fields {

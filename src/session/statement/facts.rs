@@ -64,7 +64,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     let not_proven = doubt.and(fields! {
         current_state: "Later operations may have changed it.",
     });
-    Report { kind: "receipt", proven, not_proven }
+    Report::new("receipt", proven, not_proven)
 }
 
 fn report_proof(proof: &ProvedKeys) -> Report {
@@ -80,7 +80,7 @@ fn report_proof(proof: &ProvedKeys) -> Report {
         store_revision: "A proof contains only the revisions of its keys.",
         current_state: "Later operations may have changed it.",
     };
-    Report { kind: "proof", proven, not_proven }
+    Report::new("proof", proven, not_proven)
 }
 
 impl ProvedConflict {
@@ -101,6 +101,6 @@ impl ProvedConflict {
             cause: "The replica is faulty, runs twice, or its key was stolen.",
             time: "The messages contain no time.",
         };
-        Report { kind: "evidence", proven, not_proven }
+        Report::new("evidence", proven, not_proven)
     }
 }

@@ -23,12 +23,14 @@
 
 mod commands;
 mod evidence;
+mod executed;
 mod facts;
 mod operations;
 mod report;
 mod verification;
 
-pub use report::Report;
+pub use executed::Encoding;
+pub use report::{Describe, Fields, Report, Value, or_else};
 pub use verification::{
     ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,
     verify_evidence_record,

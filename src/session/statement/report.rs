@@ -20,17 +20,19 @@ const QUOTED_WIDTH: usize = 48;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The kind of file.
-    pub(super) kind: &'static str,
-    pub(super) proven: Fields,
-    pub(super) not_proven: Fields,
+    kind: &'static str,
+    /// The first line of the text, unless it only says that the file is valid.
+    verdict: Option<&'static str>,
+    proven: Fields,
+    not_proven: Fields,
 }
 
 /// Named values, in the order in which they are shown. The names are those of the JSON output.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Fields(pub(super) Vec<(&'static str, Value)>);
+pub struct Fields(pub Vec<(&'static str, Value)>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Value {
+pub enum Value {
     /// Null in JSON. The text says what that means.
     Null(&'static str),
     Words(&'static str),
@@ -47,17 +49,18 @@ pub(super) enum Value {
 }
 
 /// Builds [`Fields`] with the syntax of a struct literal.
+#[macro_export]
 macro_rules! fields {
     ($($name:ident $(: $value:expr)?),* $(,)?) => {
-        Fields(vec![$((stringify!($name), fields!(@value $name $($value)?).describe())),*])
+        Fields(vec![$((stringify!($name), $crate::fields!(@value $name $($value)?).describe())),*])
     };
     (@value $name:ident) => { $name };
     (@value $name:ident $value:expr) => { $value };
 }
-pub(super) use fields;
+pub(super) use crate::fields;
 
 /// A part of a statement.
-pub(super) trait Describe {
+pub trait Describe {
     fn describe(&self) -> Value;
 }
 
@@ -108,23 +111,41 @@ impl<T: Describe> FromIterator<T> for Value {
 }
 
 /// An optional value, with the meaning of its absence.
-pub(super) fn or_else<T: Describe>(value: &Option<T>, meaning: &'static str) -> Value {
+pub fn or_else<T: Describe>(value: &Option<T>, meaning: &'static str) -> Value {
     value.as_ref().map_or(Value::Null(meaning), T::describe)
 }
 
 impl Fields {
-    pub(super) fn and(mut self, more: Fields) -> Fields {
+    pub fn of<T: Describe>(values: impl IntoIterator<Item = (&'static str, T)>) -> Fields {
+        Fields(values.into_iter().map(|(name, value)| (name, value.describe())).collect())
+    }
+
+    /// The fields for people, as in [`Report::to_text`].
+    pub fn to_text(&self) -> String {
+        self.lines().join("\n") + "\n"
+    }
+
+    pub fn and(mut self, more: Fields) -> Fields {
         self.0.extend(more.0);
         self
     }
 
     /// Appends fields that have a meaning only under a condition.
-    pub(super) fn and_if(self, condition: bool, more: Fields) -> Fields {
+    pub fn and_if(self, condition: bool, more: Fields) -> Fields {
         if condition { self.and(more) } else { self }
     }
 }
 
 impl Report {
+    pub fn new(kind: &'static str, proven: Fields, not_proven: Fields) -> Report {
+        Report { kind, verdict: None, proven, not_proven }
+    }
+
+    /// Replaces the first line of the text.
+    pub fn with_verdict(self, verdict: &'static str) -> Report {
+        Report { verdict: Some(verdict), ..self }
+    }
+
     /// Adds, as not proven, the name that a running cluster reports for the client of a receipt.
     pub fn with_reported_name(mut self, name: &Blob) -> Report {
         self.not_proven = self.not_proven.and(fields! { name_reported_by_cluster: name });
@@ -140,8 +161,8 @@ impl Report {
 
     /// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
     pub fn to_text(&self) -> String {
-        let Report { kind, proven, not_proven } = self;
-        let mut lines = vec![format!("The {kind} is valid.")];
+        let Report { kind, proven, not_proven, verdict } = self;
+        let mut lines = vec![verdict.map_or_else(|| format!("The {kind} is valid."), Into::into)];
         for (title, fields) in [("Proven:", proven), ("NOT proven:", not_proven)] {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));
@@ -152,8 +173,8 @@ impl Report {
     /// The report for programs. Bytes appear as `NAME`, which is null unless they are UTF-8, and as
     /// `NAME_hex`. Times and durations appear as `NAME_us`, in microseconds.
     pub fn to_json(&self) -> Json {
-        let Report { kind, proven, not_proven } = self;
-        json!({ "kind": kind, "proven": proven.json(), "not_proven": not_proven.json() })
+        let Report { kind, proven, not_proven, verdict: _ } = self;
+        json!({ "kind": kind, "proven": proven.to_json(), "not_proven": not_proven.to_json() })
     }
 }
 
@@ -179,7 +200,8 @@ impl Fields {
         lines
     }
 
-    fn json(&self) -> Json {
+    /// The fields for programs, as in [`Report::to_json`].
+    pub fn to_json(&self) -> Json {
         let mut object = Map::new();
         for (name, value) in &self.0 {
             if let Value::Bytes(bytes) = value {
@@ -208,6 +230,7 @@ impl Value {
             Value::Hex(bytes) => Text::Inline(hex(bytes)),
             Value::Bytes(bytes) => quote(bytes),
             Value::List(values) => list_text(values),
+            Value::Fields(fields) if fields.0.is_empty() => Text::Inline("none".to_owned()),
             Value::Fields(fields) => Text::Block(fields.lines()),
         }
     }
@@ -224,7 +247,7 @@ impl Value {
             Value::Hex(bytes) => hex(bytes).into(),
             Value::Bytes(bytes) => std::str::from_utf8(bytes).ok().into(),
             Value::List(values) => values.iter().map(Value::json).collect(),
-            Value::Fields(fields) => fields.json(),
+            Value::Fields(fields) => fields.to_json(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the service under the meter, and charges its clients (WK).
 
-use super::{Moment, State};
+use super::{Cause, Moment, State};
 use crate::accounts::Purchase;
 use crate::clients::{ClientRecord, client_in};
 use crate::data::Data;
@@ -76,9 +76,12 @@ impl State {
         }
         timers::stop(&mut self.tree, id, at.seq);
         let (meter, without_client) = (Meter::new(CAP), self.context(at, ClientId::NONE));
+        let first_change = self.changes.len();
         // There is no client to tell if the expiry reaches the cap.
         Data::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)
             .attempt(|data| self.service.timer_ended(&without_client, id, data));
+        let expiry = |owner_name| Cause::Expiry { timer: id, owner, owner_name };
+        self.record_step(first_change, owner, expiry);
         // The quota of a revoked owner counts, too.
         context.space.client =
             client_in(&self.tree, owner).and_then(|owner| owner.rights.max_bytes);

@@ -1,0 +1,25 @@
+//! What the execution of a batch did, as opposed to what the batch contains.
+
+use super::proposal::ChangeRecord;
+use quorate_core::types::{Seq, Timestamp};
+use quorate_state::{Cause, KeyWrite};
+
+/// An operation or a timer expiry that was executed, exactly once and at this place of the total order.
+///
+/// A batch may also contain repeated requests, requests of expired sessions, and requests that anyone
+/// signed in a client's name. They have no effect, and never become an `ExecutedOperation`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExecutedOperation {
+    /// The batch.
+    pub seq: Seq,
+    /// The position among the executed operations of the batch, from 0.
+    pub index: u64,
+    /// The agreed time of the batch.
+    pub time: Timestamp,
+    /// Who caused it; for a request, also the operation and its result.
+    pub cause: Cause,
+    /// The changed keys of the service's data. For the key-value store, `quorate_kv::events_of` decodes them.
+    pub writes: Vec<KeyWrite>,
+    /// The change of replicas, clients or administrators that it made, with the approvers.
+    pub change: Option<ChangeRecord>,
+}
