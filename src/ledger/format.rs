@@ -13,7 +13,7 @@ use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, MAX_BYTES, Malformed};
 use quorate_message::LedgerRecord;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const MAGIC: &[u8; 14] = b"quorate ledger";
 
@@ -203,6 +203,15 @@ impl<R: Read> Reader<R> {
         let missing = bytes.saturating_sub(self.frame.len());
         let read = self.input.by_ref().take(missing as u64).read_to_end(&mut self.frame)?;
         if read < missing { Err(FormatError::Truncated { offset: self.offset }) } else { Ok(()) }
+    }
+}
+
+impl<R: Read + Seek> Reader<R> {
+    /// Forgets the bytes of an incomplete frame, so that the next call reads them again.
+    pub fn rewind(&mut self) -> Result<(), FormatError> {
+        self.frame.clear();
+        self.input.seek(SeekFrom::Start(self.offset))?;
+        Ok(())
     }
 }
 

@@ -1,10 +1,25 @@
 //! Snapshots and ledgers. Both are a certified state and the batches after it, so they share one
 //! [`format`] and one verifier, [`Replay`]. The verifier needs only the genesis and the service.
+//!
+//! [`directory`] stores a ledger. [`Audit`] verifies files, and [`compare()`] finds forks.
 
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "this crate reads files")]
+
+mod audit;
+mod compare;
+mod coverage;
+pub mod directory;
+mod file;
 pub mod format;
+mod prefetch;
 mod replay;
 
-pub use quorate_message::LedgerRecord;
+pub use audit::Audit;
+pub use compare::{Comparison, Fork, compare};
+pub use coverage::{Coverage, Status, Stretch};
+pub use file::{FileError, Problem};
+pub use prefetch::Cached;
+pub use quorate_message::{ExecutedOperation, LedgerRecord};
 pub use replay::{Event, ExecutedBatch, Replay, ReplayError};
 
 use quorate_state::Tree;

@@ -1,0 +1,131 @@
+//! Verifies a snapshot or ledger on disk, record by record.
+
+use crate::coverage::{Coverage, Status};
+use crate::directory::DirectoryReader;
+use crate::file::{self, FileError, Problem};
+use crate::format::Kind;
+use crate::prefetch::{self, Cached, Fetched, Group, Input};
+use crate::{Event, LedgerRecord, Replay};
+use quorate_message::VerifiedGenesis;
+use quorate_replica::Executor;
+use quorate_state::RawService;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+
+/// A [`Replay`] of a snapshot or ledger on disk. A second thread reads ahead and verifies signatures.
+///
+/// After an error, it must not be used further.
+pub struct Audit {
+    replay: Replay<Cached>,
+    kind: Kind,
+    groups: Receiver<Group>,
+    fetched: std::vec::IntoIter<Fetched>,
+    /// The file of the last record.
+    path: PathBuf,
+    bytes_read: u64,
+    total_bytes: u64,
+    coverage: Coverage,
+}
+
+impl Audit {
+    /// Opens a snapshot file.
+    pub fn snapshot(
+        path: &Path,
+        genesis: Arc<VerifiedGenesis>,
+        service: Arc<dyn RawService>,
+    ) -> Result<Audit, FileError> {
+        let reader = file::open(path, genesis.cluster(), false)?;
+        let bytes = path.metadata().map_err(|error| FileError::new(path, error))?.len();
+        let kind = reader.header().kind;
+        Audit::start(Input::Snapshot(path.to_owned(), reader), kind, bytes, genesis, service)
+    }
+
+    /// Opens the directory of a ledger.
+    pub fn ledger(
+        path: &Path,
+        genesis: Arc<VerifiedGenesis>,
+        service: Arc<dyn RawService>,
+    ) -> Result<Audit, FileError> {
+        let reader = DirectoryReader::open(path, genesis.cluster())?;
+        let bytes = reader.total_bytes();
+        Audit::start(Input::Ledger(reader), Kind::Ledger, bytes, genesis, service)
+    }
+
+    fn start(
+        input: Input,
+        kind: Kind,
+        total_bytes: u64,
+        genesis: Arc<VerifiedGenesis>,
+        service: Arc<dyn RawService>,
+    ) -> Result<Audit, FileError> {
+        let replay = Replay::new(genesis, service, Cached::default());
+        let path = input.path().to_owned();
+        let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()));
+        let groups = groups.map_err(|error| FileError::new(&path, error))?;
+        let (fetched, coverage) = (Vec::new().into_iter(), Coverage::default());
+        Ok(Audit { replay, kind, groups, fetched, path, bytes_read: 0, total_bytes, coverage })
+    }
+
+    /// Verifies the next record. None at the current end; a ledger may have more records later.
+    pub fn next_event(&mut self) -> Result<Option<Event>, FileError> {
+        self.read()?.map(|record| self.apply(record)).transpose()
+    }
+
+    pub(crate) fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
+        loop {
+            if let Some(Fetched { record, path, bytes_read }) = self.fetched.next() {
+                self.bytes_read = bytes_read;
+                if let Some(path) = path {
+                    self.path = path;
+                }
+                return record;
+            }
+            let group = self.groups.recv().expect("the thread runs while it has a receiver");
+            self.replay.verifier().scheme().replace(group.valid);
+            self.fetched = group.fetched.into_iter();
+        }
+    }
+
+    pub(crate) fn apply(&mut self, record: LedgerRecord) -> Result<Event, FileError> {
+        let event = self.replay.apply(record).map_err(|error| FileError::new(&self.path, error))?;
+        match &event {
+            Event::Batch(batch) => self.coverage.extend(batch.seq, Status::Decided),
+            Event::State { seq, .. } => self.coverage.extend(*seq, Status::Missing),
+            Event::Prepared(..) if self.kind != Kind::Disk => {
+                return Err(FileError::new(&self.path, Problem::Undecided));
+            }
+            Event::Prepared(..) | Event::Epoch(_) | Event::Part | Event::Checkpoint(_) => {}
+        }
+        self.coverage.certify(self.replay.certified());
+        Ok(event)
+    }
+
+    /// The state after the records so far. The input is complete only if this succeeds at its end.
+    pub fn executor(&self) -> Result<&Executor, FileError> {
+        self.replay.executor().map_err(|error| FileError::new(&self.path, error))
+    }
+
+    pub fn replay(&self) -> &Replay<Cached> {
+        &self.replay
+    }
+
+    /// What the header says. Nobody signs it.
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    pub fn coverage(&self) -> &Coverage {
+        &self.coverage
+    }
+
+    /// The bytes of the records so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read
+    }
+
+    /// The size of the input when it was opened.
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+}

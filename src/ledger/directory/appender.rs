@@ -1,0 +1,172 @@
+//! Appends to a ledger, and resumes after a crash.
+
+use super::{DirectoryReader, measure, segment_name};
+use crate::LedgerRecord;
+use crate::file::{BUFFER_BYTES, FileError, Problem};
+use crate::format::{Header, Kind, Writer};
+use quorate_core::crypto::ClusterId;
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+/// The size above which a segment is ended.
+const SEGMENT_BYTES: u64 = 256 << 20;
+
+/// The name of a segment that readers must not see yet.
+const HIDDEN: &str = "next.tmp";
+
+type FileWriter = Writer<BufWriter<File>>;
+
+/// A ledger that this process has locked. Read its records, then append.
+pub struct Resume {
+    lock: File,
+    reader: DirectoryReader,
+}
+
+impl Resume {
+    /// Locks a ledger. Creates it if the directory does not exist or has no segment.
+    pub fn open(directory: &Path, cluster: ClusterId) -> Result<Resume, FileError> {
+        let lock = lock(directory).map_err(|problem| FileError::new(directory, problem))?;
+        if measure(directory).is_err_and(|error| matches!(error.problem, Problem::NoSegments)) {
+            let create = || publish(directory, &lock, 0, &mut create_hidden(directory, cluster)?);
+            create().map_err(|error| FileError::new(directory, error))?;
+        }
+        Ok(Resume { lock, reader: DirectoryReader::open(directory, cluster)? })
+    }
+
+    /// The records that the ledger already has.
+    pub fn reader(&mut self) -> &mut DirectoryReader {
+        &mut self.reader
+    }
+
+    /// Skips the unread records, and removes a torn frame after the last one.
+    pub fn into_appender(mut self) -> Result<Appender, FileError> {
+        while self.reader.read()?.is_some() {}
+        let DirectoryReader { directory, number, path, reader, is_ended, .. } = self.reader;
+        let cluster = reader.header().cluster;
+        let reopen = || -> io::Result<FileWriter> {
+            let file = OpenOptions::new().append(true).open(&path)?;
+            file.set_len(reader.offset())?;
+            Ok(reader.into_writer(BufWriter::with_capacity(BUFFER_BYTES, file)))
+        };
+        let writer = (!is_ended).then(reopen).transpose();
+        let writer = writer.map_err(|error| FileError::new(&path, error))?;
+        Ok(Appender {
+            directory,
+            lock: self.lock,
+            cluster,
+            number,
+            writer,
+            is_hidden: false,
+            segment_bytes: SEGMENT_BYTES,
+        })
+    }
+}
+
+/// Appends verified records to a ledger. After an error, it must not be used further.
+pub struct Appender {
+    directory: PathBuf,
+    lock: File,
+    cluster: ClusterId,
+    /// The number of the last visible segment.
+    number: u64,
+    /// None if that segment is ended, and no hidden one follows.
+    writer: Option<FileWriter>,
+    is_hidden: bool,
+    segment_bytes: u64,
+}
+
+impl Appender {
+    /// Sets the size above which a segment is ended.
+    pub fn with_segment_bytes(self, segment_bytes: u64) -> Appender {
+        Appender { segment_bytes, ..self }
+    }
+
+    /// Buffers a record.
+    pub fn append(&mut self, record: &LedgerRecord) -> Result<(), FileError> {
+        let is_full = |writer: &FileWriter| writer.bytes() >= self.segment_bytes;
+        if !self.is_hidden && self.writer.as_ref().is_none_or(is_full) {
+            self.begin_state()?;
+            self.sync()?;
+        }
+        self.with_writer(|writer| writer.write(record))
+    }
+
+    /// Hides the following records until [`Appender::sync`]. If the process ends before, they are all dropped.
+    ///
+    /// Call it before a state and the epoch proofs that lead to it: a part of them is not a valid ledger.
+    pub fn begin_state(&mut self) -> Result<(), FileError> {
+        if self.is_hidden {
+            return Ok(());
+        }
+        let mut begin = || -> io::Result<FileWriter> {
+            if let Some(writer) = self.writer.take() {
+                writer.finish()?.get_ref().sync_data()?;
+            }
+            create_hidden(&self.directory, self.cluster)
+        };
+        self.writer = Some(begin().map_err(|error| FileError::new(&self.directory, error))?);
+        self.is_hidden = true;
+        Ok(())
+    }
+
+    /// Lets readers see the records so far, unless they are hidden. A power loss may still lose them.
+    pub fn flush(&mut self) -> Result<(), FileError> {
+        self.with_writer(|writer| writer.output().flush())
+    }
+
+    /// Makes the records so far visible and durable.
+    pub fn sync(&mut self) -> Result<(), FileError> {
+        let Some(writer) = self.writer.as_mut().filter(|_| self.is_hidden) else {
+            return self.with_writer(sync);
+        };
+        let published = publish(&self.directory, &self.lock, self.number + 1, writer);
+        published.map_err(|error| FileError::new(&self.directory, error))?;
+        (self.number, self.is_hidden) = (self.number + 1, false);
+        Ok(())
+    }
+
+    fn with_writer(
+        &mut self,
+        work: impl FnOnce(&mut FileWriter) -> io::Result<()>,
+    ) -> Result<(), FileError> {
+        let done = self.writer.as_mut().map_or(Ok(()), work);
+        done.map_err(|error| FileError::new(&self.directory, error))
+    }
+}
+
+/// Creates and locks the directory. Only its owner may enter it, because a ledger has all the data.
+fn lock(directory: &Path) -> Result<File, Problem> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let handle = File::open(directory)?;
+    match handle.try_lock() {
+        Ok(()) => Ok(handle),
+        Err(TryLockError::WouldBlock) => Err(Problem::Locked),
+        Err(TryLockError::Error(error)) => Err(error.into()),
+    }
+}
+
+fn create_hidden(directory: &Path, cluster: ClusterId) -> io::Result<FileWriter> {
+    let path = directory.join(HIDDEN);
+    // A crash may have left one. If it cannot be removed, creating it fails.
+    let _ = fs::remove_file(&path);
+    let file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
+    Writer::new(file, Header { kind: Kind::Ledger, cluster })
+}
+
+fn publish(
+    directory: &Path,
+    handle: &File,
+    number: u64,
+    hidden: &mut FileWriter,
+) -> io::Result<()> {
+    sync(hidden)?;
+    fs::rename(directory.join(HIDDEN), directory.join(segment_name(number)))?;
+    handle.sync_all()
+}
+
+fn sync(writer: &mut FileWriter) -> io::Result<()> {
+    writer.output().flush()?;
+    writer.output().get_ref().sync_data()
+}

@@ -1,0 +1,95 @@
+//! Opens the files of snapshots and ledgers, and names them in errors.
+
+use crate::ReplayError;
+use crate::format::{FormatError, Kind, Reader};
+use quorate_core::crypto::ClusterId;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+
+/// Bytes of the buffer of a file.
+pub(crate) const BUFFER_BYTES: usize = 256 << 10;
+
+pub(crate) type FileReader = Reader<BufReader<File>>;
+
+/// A problem with a file or directory.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {problem}", path.display())]
+pub struct FileError {
+    pub path: PathBuf,
+    pub problem: Problem,
+}
+
+/// What is wrong with a file or directory.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    #[error("{0}: check the path, the permissions and the free space")]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Format(FormatError),
+    #[error(transparent)]
+    Replay(#[from] ReplayError),
+    #[error("this is not a regular file: a snapshot is one file, and a ledger is a directory")]
+    NotAFile,
+    #[error("the directory has no ledger: create one with 'quorate ledger follow'")]
+    NoSegments,
+    #[error("this segment is missing, although later ones exist: restore it from a copy")]
+    MissingSegment,
+    #[error("{0:?} is not named like a segment, NNNNNNNN.ledger: move it out of the directory")]
+    SegmentName(OsString),
+    #[error("the file belongs to cluster {}: use the cluster file of that cluster", .0.0)]
+    OtherCluster(ClusterId),
+    #[error("this is a snapshot, not a segment of a ledger: move it out of the directory")]
+    NotASegment,
+    #[error("this is a segment of a ledger: run 'quorate ledger verify' on its directory")]
+    NotASnapshot,
+    #[error("only the snapshot of a disk may have undecided batches: the file is forged")]
+    Undecided,
+    #[error("another process appends to this ledger: stop it, or choose another directory")]
+    Locked,
+}
+
+impl From<FormatError> for Problem {
+    fn from(error: FormatError) -> Problem {
+        match error {
+            FormatError::Io(error) => Problem::Io(error),
+            error => Problem::Format(error),
+        }
+    }
+}
+
+impl FileError {
+    pub(crate) fn new(path: &Path, problem: impl Into<Problem>) -> FileError {
+        FileError { path: path.to_owned(), problem: problem.into() }
+    }
+
+    /// Whether the contents are invalid. Otherwise they could not be read or written.
+    pub fn is_invalid(&self) -> bool {
+        use Problem::{Io, Locked, NoSegments, NotAFile};
+        !matches!(self.problem, Io(_) | NotAFile | NoSegments | Locked)
+    }
+}
+
+/// Opens a file of this cluster: a segment of a ledger, or else a snapshot.
+pub(crate) fn open(
+    path: &Path,
+    cluster: ClusterId,
+    is_segment: bool,
+) -> Result<FileReader, FileError> {
+    let open = || {
+        // Opening a pipe would block.
+        if !path.metadata()?.is_file() {
+            return Err(Problem::NotAFile);
+        }
+        let reader = Reader::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))?;
+        let header = reader.header();
+        match (header.kind == Kind::Ledger, is_segment) {
+            _ if header.cluster != cluster => Err(Problem::OtherCluster(header.cluster)),
+            (true, false) => Err(Problem::NotASnapshot),
+            (false, true) => Err(Problem::NotASegment),
+            _ => Ok(reader),
+        }
+    };
+    open().map_err(|problem| FileError::new(path, problem))
+}
