@@ -373,8 +373,13 @@ pub enum Reader {
 
 /// Writes to standard output and reports whether the reader closed the pipe.
 pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
+    print_verbatim(&binary_name::rename(bytes))
+}
+
+/// Like [`print_to_reader`], for stored values: they must not change with the name of the binary.
+pub fn print_verbatim(bytes: &[u8]) -> Result<Reader, Failure> {
     let mut out = std::io::stdout().lock();
-    match out.write_all(&binary_name::rename(bytes)).and_then(|()| out.flush()) {
+    match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Reader::Closed),
         Err(error) => Err(Failure::local(format!("cannot write to standard output: {error}"))),

@@ -1,7 +1,7 @@
 //! The name of a binary that serves a service of its own.
 //!
 //! Help texts, and the errors of all crates, suggest commands as `quorate COMMAND`. In such a binary, they
-//! pass through [`rename`] on their way out. It has no commands that print stored values.
+//! pass through [`rename`] on their way out. Stored values do not.
 
 use clap::Command;
 use std::borrow::Cow;
@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 const DEFAULT: &str = "quorate";
 
 /// What follows the name in a message: a command of every binary, or an error.
-const SUFFIXES: [&str; 11] = [
+const SUFFIXES: [&str; 13] = [
     " init",
     " party",
     " config",
@@ -21,6 +21,8 @@ const SUFFIXES: [&str; 11] = [
     " client",
     " proposal",
     " evidence",
+    " snapshot",
+    " ledger",
     " completions",
     ": ",
 ];
@@ -101,7 +103,7 @@ mod tests {
     fn help_of_a_service_names_only_its_own_binary_and_commands() {
         let mut command = service_command("bank");
         let names = command.get_subcommands().map(|command| format!(" {}", command.get_name()));
-        assert_eq!(names.collect::<Vec<_>>(), SUFFIXES[..10]);
+        assert_eq!(names.collect::<Vec<_>>(), SUFFIXES[..12]);
         let help = all_help(&mut command);
         assert!(help.contains("bank node --config"));
         assert!(help.contains("bank completions zsh > ~/.zfunc/_bank"));

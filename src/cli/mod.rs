@@ -30,6 +30,7 @@ mod files;
 mod gateway;
 mod get;
 mod init;
+mod ledger;
 mod list;
 mod member;
 mod node;
@@ -39,6 +40,7 @@ mod put;
 mod receipt;
 mod serve;
 mod signals;
+mod snapshot;
 mod status;
 #[cfg(feature = "testing")]
 mod testing;
@@ -52,6 +54,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_client::ConnectError;
 use quorate_config::{ConfigError, KeyError};
 use quorate_kv::{KeyValue, KvOperation};
+use quorate_session::statement::Encoding;
 use quorate_state::RawService;
 use serde_json::json;
 use std::ffi::OsString;
@@ -140,6 +143,10 @@ enum ClusterCommand {
     Proposal(proposal::Command),
     #[command(subcommand)]
     Evidence(evidence::Command),
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    #[command(subcommand)]
+    Ledger(ledger::Command),
 }
 
 impl ClusterCommand {
@@ -155,6 +162,8 @@ impl ClusterCommand {
             ClusterCommand::Client(command) => command.run(),
             ClusterCommand::Proposal(command) => command.run(),
             ClusterCommand::Evidence(command) => command.run(),
+            ClusterCommand::Snapshot(command) => command.run(service),
+            ClusterCommand::Ledger(command) => command.run(service, Encoding::Bytes),
         }
     }
 }
@@ -356,6 +365,9 @@ pub fn run_store() -> ExitCode {
     let result = match command {
         StoreCommand::Cluster(ClusterCommand::Status(command)) => {
             command.run(Some(KvOperation::Size.to_bytes().into()))
+        }
+        StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
+            command.run(Arc::new(KeyValue), Encoding::Store)
         }
         StoreCommand::Cluster(command) => {
             command.run(Arc::new(KeyValue), ("put", " greeting hello"))

@@ -1,0 +1,82 @@
+//! Selects the operations that `ledger show` prints.
+
+use crate::cli::Failure;
+use crate::cli::access::{Hex, bytes, now_us, parse_hex};
+use clap::Args;
+use quorate_core::types::{Span, Timestamp};
+use quorate_ledger::ExecutedOperation;
+use quorate_state::{Cause, KeyRange, State};
+use std::ffi::OsString;
+use std::time::SystemTime;
+
+// An operation must match all options that are given.
+#[derive(Args)]
+pub struct Filter {
+    /// Only what changed this key: puts, deletes, transactions, and revoked or expired leases
+    #[arg(long, group = "keys")]
+    key: Option<OsString>,
+    /// Like --key, in hexadecimal
+    #[arg(long, value_name = "HEX", value_parser = parse_hex, group = "keys")]
+    key_hex: Option<Hex>,
+    /// Only what changed a key with this prefix
+    #[arg(long, group = "keys")]
+    prefix: Option<OsString>,
+    /// Only the requests of this client, and the expiries of its leases
+    #[arg(long, value_name = "NAME")]
+    client: Option<String>,
+    /// Only executed changes of replicas, clients, parameters and administrators
+    #[arg(long, conflicts_with = "keys")]
+    changes: bool,
+    /// Only from this agreed time on: in UTC, e.g. 2026-03-01T09:00:00Z, or an age, e.g. 2h
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// Only before this agreed time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Timestamp>,
+    /// Only from this sequence number on, e.g. to resume a stream
+    #[arg(long, value_name = "SEQ", default_value_t = 0, hide_default_value = true)]
+    from_seq: u64,
+}
+
+impl Filter {
+    /// The keys of which one must have changed.
+    pub fn keys(&self) -> Option<KeyRange> {
+        let key = self.key.as_ref().map(bytes).or_else(|| Some(self.key_hex.clone()?.0));
+        let prefix = || Some(KeyRange::prefix(&bytes(self.prefix.as_ref()?)));
+        key.map(|key| KeyRange::single(&key)).or_else(prefix)
+    }
+
+    /// Whether an operation matches the options other than the keys.
+    pub fn matches(&self, operation: &ExecutedOperation) -> bool {
+        let (Cause::Request { name, .. } | Cause::Expiry { owner_name: name, .. }) =
+            &operation.cause;
+        self.client.as_ref().is_none_or(|client| client.as_bytes() == &**name)
+            && (!self.changes || operation.change.is_some())
+            && self.since.is_none_or(|since| operation.time >= since)
+            && self.until.is_none_or(|until| operation.time < until)
+            && operation.seq.0 >= self.from_seq
+    }
+
+    /// A mistyped name must not look like a client that did nothing.
+    pub fn require_known_client(&self, state: &State) -> Result<(), Failure> {
+        let Some(name) = &self.client else { return Ok(()) };
+        if state.clients_since(None).any(|(_, record)| *record.name == *name.as_bytes()) {
+            return Ok(());
+        }
+        Err(Failure::refused(format!(
+            "no client was named {name:?} by the end of the ledger: see 'quorate client list'"
+        )))
+    }
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, String> {
+    if let Ok(age) = humantime::parse_duration(text) {
+        return Ok(Timestamp(now_us().saturating_sub(Span::from(age).0)));
+    }
+    let time = humantime::parse_rfc3339_weak(text);
+    let time = time.or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}T00:00:00Z")));
+    let time = time.ok().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    time.map(|time| Timestamp(Span::from(time).0)).ok_or_else(|| {
+        "expected a time in UTC, e.g. 2026-03-01 or 2026-03-01T09:00:00Z, or an age, e.g. 2h".into()
+    })
+}

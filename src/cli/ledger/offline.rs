@@ -1,0 +1,60 @@
+//! What the commands share that check snapshots and ledgers offline.
+
+use crate::cli::access::{OUTPUT_HELP, Output, Reader, json_in_ascii, print_verbatim};
+use crate::cli::{Exit, Failure};
+use clap::Args;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quorate_client::internal::ClientConfig;
+use quorate_config::ClusterFile;
+use quorate_ledger::FileError;
+use quorate_message::VerifiedGenesis;
+use quorate_session::statement::Report;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+// The genesis never comes from the files that are checked: their author could have made it up.
+#[derive(Args)]
+pub struct OfflineArgs {
+    /// The cluster file, cluster.toml
+    #[arg(long, value_name = "FILE", required_unless_present = "config")]
+    cluster: Option<PathBuf>,
+    /// Client configuration whose cluster file is used without --cluster
+    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
+    config: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
+    pub output: Output,
+}
+
+impl OfflineArgs {
+    pub fn genesis(&self) -> Result<Arc<VerifiedGenesis>, Failure> {
+        let cluster = match (&self.cluster, &self.config) {
+            (Some(cluster), _) => ClusterFile::load(cluster)?,
+            (None, Some(config)) => ClientConfig::load(config)?.cluster,
+            (None, None) => unreachable!("clap requires one of the two"),
+        };
+        cluster.genesis().checked().map_err(Failure::local)
+    }
+
+    pub fn print(&self, report: &Report) -> Result<(), Failure> {
+        let text = match self.output {
+            Output::Table => report.to_text(),
+            Output::Json => json_in_ascii(&report.to_json()) + "\n",
+        };
+        print_verbatim(text.as_bytes()).map(|_: Reader| ())
+    }
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Failure {
+        Failure::new(if error.is_invalid() { Exit::NotVerified } else { Exit::Local }, error)
+    }
+}
+
+/// A progress bar on standard error, if that is a terminal. It disappears when it is dropped.
+pub fn progress_bar(total_bytes: u64) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("verifying {wide_bar} {bytes}/{total_bytes}, {eta} left");
+    let bar = ProgressBar::new(total_bytes).with_finish(ProgressFinish::AndClear);
+    bar.with_style(style.expect("a valid template"))
+}

@@ -1,0 +1,24 @@
+//! `quorate snapshot`: backups that anyone can verify.
+
+mod verify;
+
+use super::Failure;
+use clap::Subcommand;
+use quorate_state::RawService;
+use std::sync::Arc;
+
+/// Save and verify snapshots of the cluster's state
+#[derive(Subcommand)]
+#[command(after_help = "Examples:
+  quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml")]
+pub enum Command {
+    Verify(verify::Verify),
+}
+
+impl Command {
+    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        match self {
+            Command::Verify(command) => command.run(service),
+        }
+    }
+}
