@@ -2,7 +2,7 @@
 # Compares a gateway in front of a new cluster with a real etcd: etcdctl, random requests, and programs with
 # the clients for Go, Node.js and Python must have the same answers, errors and events.
 #
-# Then sends the gateway malformed and excessive requests.
+# Then sends the gateway malformed and excessive requests, and tests the import with etcd-import.sh.
 #
 # Usage: scripts/etcd-compat.sh [requests [seed]]
 #
@@ -23,7 +23,7 @@ trap 'end_all; rm -rf "$folder"' EXIT
 trap 'exit 130' INT TERM
 
 install() {
-    local packages=(golang-go golang-etcd-server-dev etcd-client) missing=() package
+    local packages=(golang-go golang-etcd-server-dev etcd-client openssl) missing=() package
     [[ -n ${ETCD:-} ]] || packages+=(etcd-server)
     for package in "${packages[@]}"; do
         dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
@@ -49,13 +49,8 @@ for program in same clients/go; do
 done
 
 etcd="127.0.0.1:$((base_port + 10))"
-peer="http://127.0.0.1:$((base_port + 11))"
 gateway="127.0.0.1:$((base_port + 12))"
-"${ETCD:-etcd}" --data-dir "$folder/etcd" --logger zap --log-level error \
-    --listen-client-urls "http://$etcd" --advertise-client-urls "http://$etcd" \
-    --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
-    --initial-cluster "default=$peer" >"$folder/etcd.log" 2>&1 &
-pids[10]=$!
+start_etcd "http://$etcd"
 
 make_cluster 1
 for id in 0 1 2 3; do start "$id"; done
@@ -86,6 +81,8 @@ compare node node "$folder/js/client.mjs"
 PYTHONPATH=$folder/py compare python python3 tests/compare/clients/client.py
 
 python3 tests/compare/clients/hostile.py "$gateway" "${pids[11]}" "${KEYS:-20000}"
+
+QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) scripts/etcd-import.sh
 
 # test_cluster needs several etcd servers. The gateway does not offer the calls of the other skipped tests.
 if [[ -n ${RUST_CLIENT:-} ]]; then

@@ -1,4 +1,4 @@
-# Shell functions that run four replicas on loopback, for etcd-compat.sh and kubernetes.sh.
+# Shell functions that run four replicas on loopback, for the other scripts here.
 # The sourcing script sets $folder, the directory for the cluster's files. The replicas listen on
 # BASE_PORT (24100) and the next three ports; their admin ports are 100 higher.
 
@@ -83,4 +83,23 @@ start_all() {
     local id
     for id in 0 1 2 3; do start "$id"; done
     for id in 0 1 2 3; do await "replica $id serves" 120 ready "$id"; done
+}
+
+# Starts a gateway at BASE_PORT + 12.
+start_gateway() {
+    "$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" \
+        --listen "127.0.0.1:$((base_port + 12))" >"$folder/log-gateway" 2>&1 &
+    pids[12]=$!
+    await "the gateway serves" 30 grep -q "^Serving" "$folder/log-gateway"
+}
+
+# Starts a real etcd as process 10: its client URL, and more arguments. Its peer port is BASE_PORT + 11.
+start_etcd() {
+    local url=$1 peer="http://127.0.0.1:$((base_port + 11))"
+    shift
+    "${ETCD:-etcd}" --data-dir "$folder/etcd" --logger zap --log-level error \
+        --listen-client-urls "$url" --advertise-client-urls "$url" \
+        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
+        --initial-cluster "default=$peer" "$@" >"$folder/log-etcd" 2>&1 &
+    pids[10]=$!
 }

@@ -29,6 +29,8 @@ mod files;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod get;
+#[cfg(feature = "gateway")]
+mod import;
 mod init;
 mod ledger;
 mod list;
@@ -101,6 +103,8 @@ enum StoreCommand {
     Elect(elect::Elect),
     #[cfg(feature = "gateway")]
     Gateway(gateway::Serve),
+    #[cfg(feature = "gateway")]
+    Import(import::Command),
     #[command(subcommand)]
     Receipt(receipt::Command),
     #[cfg(feature = "testing")]
@@ -384,6 +388,8 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Elect(command) => command.run(),
         #[cfg(feature = "gateway")]
         StoreCommand::Gateway(command) => command.run(),
+        #[cfg(feature = "gateway")]
+        StoreCommand::Import(command) => command.run(),
         StoreCommand::Receipt(command) => command.run(),
         #[cfg(feature = "testing")]
         StoreCommand::Testing(command) => return command.run(output),

@@ -107,7 +107,7 @@ impl Security {
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, &error))?;
         let chain = certificates(certificate)?;
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| invalid(certificate, &error))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, secret)

@@ -1,0 +1,83 @@
+//! The changes of etcd's keys, from a watch that survives broken connections.
+
+use crate::ImportError;
+use crate::etcd::{Etcd, PAUSE};
+use crate::pairs::Entry;
+use bytes::Bytes;
+use quorate_gateway::api::mvccpb::Event;
+use quorate_gateway::api::mvccpb::event::EventType;
+use std::collections::BTreeMap;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// Maximum responses that wait to be written, each of about etcd's maximum request size. etcd keeps the later ones.
+const MAX_RESPONSES: usize = 64;
+
+type Events = Result<Vec<Event>, ImportError>;
+
+pub(crate) struct Changes {
+    responses: mpsc::Receiver<Events>,
+    /// Dropping this stops the watch.
+    _task: JoinSet<()>,
+}
+
+impl Changes {
+    /// Watches the changes after a revision.
+    pub(crate) fn after(etcd: &Etcd, revision: u64) -> Changes {
+        let (sender, responses) = mpsc::channel(MAX_RESPONSES);
+        let (etcd, mut task) = (etcd.clone(), JoinSet::new());
+        task.spawn(async move {
+            if let Err(error) = forward(&etcd, revision, &sender).await {
+                // An error means that the import has ended.
+                let _ = sender.send(Err(error)).await;
+            }
+        });
+        Changes { responses, _task: task }
+    }
+
+    /// Waits for changes. Returns the latest entry of each changed key; none if it was deleted. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<BTreeMap<Bytes, Option<Entry>>, ImportError> {
+        let (mut responses, mut latest) = (Vec::new(), BTreeMap::new());
+        let received = self.responses.recv_many(&mut responses, MAX_RESPONSES).await;
+        assert!(received > 0, "the watch ends only with an error, which ends its use");
+        for events in responses {
+            for event in events? {
+                let is_put = event.r#type() == EventType::Put;
+                latest.extend(event.kv.map(|kv| (kv.key.clone(), is_put.then(|| Entry::of(&kv)))));
+            }
+        }
+        Ok(latest)
+    }
+}
+
+async fn forward(
+    etcd: &Etcd,
+    mut through: u64,
+    sender: &mpsc::Sender<Events>,
+) -> Result<(), ImportError> {
+    loop {
+        let mut watch = etcd.watch(through).await?;
+        loop {
+            let response = match watch.message().await {
+                Ok(Some(response)) => response,
+                Ok(None) => break,
+                Err(status) => break etcd.require_transient(&status)?,
+            };
+            if response.compact_revision > 0 {
+                return Err(ImportError::Compacted);
+            }
+            if response.canceled {
+                return Err(ImportError::Refused(response.cancel_reason));
+            }
+            // A fragment may end within a revision. Repeating its events after a failure is harmless.
+            let last = response.events.last().and_then(|event| event.kv.as_ref());
+            if let Some(last) = last.filter(|_| !response.fragment) {
+                through = last.mod_revision.try_into().unwrap_or(through);
+            }
+            if sender.send(Ok(response.events)).await.is_err() {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

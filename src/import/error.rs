@@ -1,0 +1,52 @@
+//! Why an import stops.
+
+use crate::Problem;
+use std::path::PathBuf;
+
+/// Why an import stopped. What it has written stays, and a repeated import continues from there.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The URL is not that of one etcd member.
+    #[error("{0:?} is not the URL of an etcd member: write http://HOST:PORT or https://HOST:PORT")]
+    Url(String),
+    /// The URL has `https`, and there is no CA certificate.
+    #[error(
+        "an https URL needs the CA certificate that signed etcd's certificate: add --cacert FILE"
+    )]
+    NoAuthority,
+    /// The URL has `http`, and there are certificates.
+    #[error("certificates were given, but the URL does not use TLS: write https://, or omit them")]
+    UnusedCertificates,
+    /// A key or certificate cannot be used.
+    #[error("cannot use the certificate or key in {}: {reason}", file.display())]
+    Certificate { file: PathBuf, reason: String },
+    /// There is no connection to etcd, or it has no leader.
+    #[error(
+        "etcd does not answer at {url} ({reason}): check the URL, --cacert, --cert and --key with \
+         'etcdctl endpoint health'"
+    )]
+    Unreachable { url: String, reason: String },
+    /// etcd refused a request, with this message.
+    #[error(
+        "etcd refused the request ({0:?}): check --user and --password, and that the user may read all keys \
+         of --prefix"
+    )]
+    Refused(String),
+    /// etcd has deleted the revision that was being read.
+    #[error(
+        "etcd compacted the revision that was being read: pause its compaction or stop its clients, and \
+         repeat the import"
+    )]
+    Compacted,
+    /// The client cannot raise the revision.
+    #[error(
+        "an import needs a client that may read and write all keys: add one with '--allow rw:'"
+    )]
+    Rights,
+    /// A change in etcd after the plan exceeds a limit.
+    #[error("{0}; correct that in etcd, and repeat the import with --overwrite")]
+    Limit(Problem),
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] quorate_client::Error),
+}

@@ -1,0 +1,253 @@
+//! The calls to etcd. All of them only read.
+
+use crate::connection::{Channel, Connector};
+use crate::{ImportError, Source};
+use bytes::Bytes;
+use quorate_client::KeyRange;
+use quorate_core::types::Span;
+use quorate_gateway::api::etcdserverpb as pb;
+use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
+use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
+use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
+use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use quorate_gateway::api::mvccpb::KeyValue;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::codegen::tokio_stream::{self, StreamExt};
+use tonic::{Code, Response, Status, Streaming};
+
+/// Time within which a connection must be ready.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time within which etcd must answer a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum time for which a call is repeated while etcd is unavailable.
+const MAX_OUTAGE: Duration = Duration::from_secs(30);
+
+/// Pause before a call is repeated.
+pub(crate) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Maximum bytes of a response.
+const MAX_RESPONSE_BYTES: usize = 128 << 20;
+
+/// The bytes at which a page aims. etcd passes all remaining keys for each page, so small pages are slow.
+const PAGE_BYTES: usize = 16 << 20;
+
+/// Keys of the first page, whose sizes are unknown.
+const FIRST_PAGE_KEYS: usize = 64;
+
+/// Maximum keys of a page.
+const MAX_PAGE_KEYS: usize = 20_000;
+
+/// A range of keys in an etcd cluster. It is cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Etcd {
+    connector: Arc<Connector>,
+    /// None after a failure.
+    channel: Arc<Mutex<Option<Channel>>>,
+    key: Bytes,
+    range_end: Bytes,
+}
+
+/// The place of a read of all keys.
+pub(crate) struct Cursor {
+    revision: u64,
+    /// None after the last page.
+    from: Option<Bytes>,
+    limit: usize,
+}
+
+/// Whether a new connection and token may help. Broken connections have no particular code.
+fn is_transient(status: &Status) -> bool {
+    use Code::{Cancelled, DeadlineExceeded, Internal, Unauthenticated, Unavailable, Unknown};
+    matches!(
+        status.code(),
+        Unavailable | Unknown | Internal | Cancelled | DeadlineExceeded | Unauthenticated
+    )
+}
+
+/// Only the text tells it from other errors with its code. etcd's own clients compare it, too.
+fn is_compacted(status: &Status) -> bool {
+    status.message() == "etcdserver: mvcc: required revision has been compacted"
+}
+
+fn timed_out<T>(_: T) -> Status {
+    Status::deadline_exceeded("timed out")
+}
+
+impl Etcd {
+    /// Connects, and requires that the keys can be read. A mistake in the options is reported without retries.
+    pub(crate) async fn connect(source: Source, keys: &KeyRange) -> Result<Etcd, ImportError> {
+        // For etcd, a zero byte is both the first key and no end.
+        let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { b"\0" } else { key });
+        let (key, range_end) = (bound(&keys.from), bound(keys.until.as_deref().unwrap_or(b"")));
+        let connector = Arc::new(Connector::new(source)?);
+        let etcd = Etcd { connector, channel: Arc::default(), key, range_end };
+        let request = pb::RangeRequest { count_only: true, ..etcd.all_at(0) };
+        let probe = etcd.attempt(&|channel| range(channel, request.clone())).await;
+        probe.map_err(|status| etcd.error_of(&status))?;
+        Ok(etcd)
+    }
+
+    /// The latest revision.
+    pub(crate) async fn revision(&self) -> Result<u64, ImportError> {
+        let request =
+            pb::RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() };
+        let response = self.call(|channel| range(channel, request.clone())).await;
+        let header = response.map_err(|status| self.error_of(&status))?.header;
+        Ok(header.map_or(0, |header| header.revision.try_into().unwrap_or(0)))
+    }
+
+    /// The number of keys at a revision.
+    pub(crate) async fn count(&self, revision: u64) -> Result<u64, ImportError> {
+        let request = pb::RangeRequest { count_only: true, ..self.all_at(revision) };
+        let response = self.call(|channel| range(channel, request.clone())).await;
+        Ok(response.map_err(|status| self.error_of(&status))?.count.try_into().unwrap_or(0))
+    }
+
+    /// The place before the first key at a revision.
+    pub(crate) fn cursor(&self, revision: u64) -> Cursor {
+        Cursor { revision, from: Some(self.key.clone()), limit: FIRST_PAGE_KEYS }
+    }
+
+    /// The next keys in order; no keys after the last page. etcd limits only their number, so that follows their size.
+    pub(crate) async fn page(&self, cursor: &mut Cursor) -> Result<Vec<KeyValue>, ImportError> {
+        let Some(key) = cursor.from.take() else { return Ok(Vec::new()) };
+        let page = loop {
+            let (key, limit) = (key.clone(), cursor.limit as i64);
+            let request = pb::RangeRequest { key, limit, ..self.all_at(cursor.revision) };
+            let is_too_large = |status: &Status| {
+                matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
+                    && !is_compacted(status)
+            };
+            match self.call(|channel| range(channel, request.clone())).await {
+                Err(status) if limit > 1 && is_too_large(&status) => {
+                    cursor.limit = cursor.limit.div_ceil(8);
+                }
+                page => break page.map_err(|status| self.error_of(&status))?,
+            }
+        };
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let fitting = PAGE_BYTES / (bytes / page.kvs.len().max(1)).max(1);
+        cursor.limit = fitting.min(4 * cursor.limit).clamp(1, MAX_PAGE_KEYS);
+        let last = page.kvs.last().filter(|_| page.more);
+        cursor.from = last.map(|last| [&last.key[..], b"\0"].concat().into());
+        Ok(page.kvs)
+    }
+
+    /// The IDs of all leases. None if the user may not list them.
+    pub(crate) async fn leases(&self) -> Result<Option<BTreeSet<u64>>, ImportError> {
+        let list = |channel| async move {
+            let mut client =
+                LeaseClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
+            client.lease_leases(pb::LeaseLeasesRequest {}).await
+        };
+        match self.call(list).await {
+            Ok(list) => Ok(Some(list.leases.iter().map(|it| it.id.cast_unsigned()).collect())),
+            Err(status) if status.code() == Code::PermissionDenied => Ok(None),
+            Err(status) => Err(self.error_of(&status)),
+        }
+    }
+
+    /// The TTL with which a lease was granted. None if it has expired or was revoked.
+    pub(crate) async fn granted_ttl(&self, lease: u64) -> Result<Option<Span>, ImportError> {
+        let ask = |channel| async move {
+            let request = pb::LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false };
+            LeaseClient::new(channel).lease_time_to_live(request).await
+        };
+        let found = self.call(ask).await.map_err(|status| self.error_of(&status))?;
+        let seconds = u64::try_from(found.granted_ttl).ok().filter(|seconds| *seconds > 0);
+        Ok(seconds.map(|seconds| Span(seconds.saturating_mul(1_000_000))))
+    }
+
+    /// Starts a watch of the changes after a revision.
+    pub(crate) async fn watch(
+        &self,
+        after: u64,
+    ) -> Result<Streaming<pb::WatchResponse>, ImportError> {
+        // Renews the token. etcd would cancel a watch with an expired one.
+        self.revision().await?;
+        let create = pb::WatchCreateRequest {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            start_revision: after.cast_signed().saturating_add(1),
+            fragment: true,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let start = |channel| {
+            let requests = tokio_stream::once(request.clone()).chain(tokio_stream::pending());
+            let mut client =
+                WatchClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
+            async move { client.watch(requests).await }
+        };
+        self.call(start).await.map_err(|status| self.error_of(&status))
+    }
+
+    /// Requires that a new watch may succeed where one ended with this status.
+    pub(crate) fn require_transient(&self, status: &Status) -> Result<(), ImportError> {
+        if is_transient(status) { Ok(()) } else { Err(self.error_of(status)) }
+    }
+
+    fn all_at(&self, revision: u64) -> pb::RangeRequest {
+        let (key, range_end) = (self.key.clone(), self.range_end.clone());
+        pb::RangeRequest { key, range_end, revision: revision.cast_signed(), ..Default::default() }
+    }
+
+    /// Makes a call, and repeats it during an outage.
+    async fn call<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let deadline = Instant::now() + MAX_OUTAGE;
+        loop {
+            match self.attempt(&call).await {
+                Err(status) if is_transient(&status) && Instant::now() < deadline => {}
+                result => return result,
+            }
+            *self.channel.lock().await = None;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn attempt<T, F>(&self, call: &impl Fn(Channel) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let mut current = self.channel.lock().await;
+        let channel = match current.clone() {
+            Some(channel) => channel,
+            None => {
+                timeout(CONNECT_TIMEOUT, self.connector.connect()).await.map_err(timed_out)??
+            }
+        };
+        *current = Some(channel.clone());
+        drop(current);
+        Ok(timeout(CALL_TIMEOUT, call(channel)).await.map_err(timed_out)??.into_inner())
+    }
+
+    fn error_of(&self, status: &Status) -> ImportError {
+        if is_compacted(status) {
+            return ImportError::Compacted;
+        }
+        if !is_transient(status) || status.code() == Code::Unauthenticated {
+            return ImportError::Refused(status.message().to_owned());
+        }
+        let cause = std::iter::successors(status.source(), |error| (*error).source()).last();
+        let reason = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
+        let reason = reason.replace(char::is_control, " ");
+        ImportError::Unreachable { url: self.connector.url.clone(), reason }
+    }
+}
+
+async fn range(
+    channel: Channel,
+    request: pb::RangeRequest,
+) -> Result<Response<pb::RangeResponse>, Status> {
+    KvClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES).range(request).await
+}

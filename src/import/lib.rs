@@ -1,0 +1,258 @@
+//! `quorate import`: copies the keys and leases of an etcd cluster into the store.
+//!
+//! Planning, copying and comparing are the same pass: it walks through both stores in the order of their keys, with
+//! etcd at one revision, and finds the differences. So an import keeps no state, and a repeated one writes only what
+//! is still missing. `docs/etcd.md` has the procedure. `scripts/etcd-import.sh` tests it with a real etcd.
+//!
+//! | file | contains |
+//! | --- | --- |
+//! | `connection`, `etcd` | TLS and authentication; the calls to etcd, with retries |
+//! | `changes` | the watch of etcd |
+//! | `pairs` | the walk through both stores |
+//! | `plan` | the checks before the first write |
+//! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
+
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
+
+mod changes;
+mod connection;
+mod error;
+mod etcd;
+mod leases;
+mod pairs;
+mod plan;
+mod writer;
+
+pub use connection::{Source, TlsFiles};
+pub use error::ImportError;
+pub use pairs::{Comparison, Difference};
+pub use plan::{Plan, Problem};
+
+use changes::Changes;
+use etcd::Etcd;
+use leases::Leases;
+use pairs::{Pair, Pairs};
+use quorate_client::{Error, KeyRange, KeyValueClient};
+use quorate_core::types::ClientId;
+use quorate_kv::{KvOperation, KvOutcome};
+use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
+use writer::{Writer, execute};
+
+/// Time between two comparisons of the leases while following. A watch does not report them.
+const LEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What an import is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Checking,
+    Copying,
+    Following,
+    Comparing,
+}
+
+/// Shows the progress of an import.
+pub trait Progress {
+    /// A stage begins that passes this many of etcd's keys. Following has no end, and counts changes.
+    fn begin(&self, stage: Stage, keys: Option<u64>);
+    /// So many more keys or changes are done.
+    fn advance(&self, count: u64);
+}
+
+/// An import from one etcd cluster. Dropping it or any of its futures is safe.
+pub struct Import<'a> {
+    etcd: Etcd,
+    client: KeyValueClient,
+    keys: KeyRange,
+    leases: Leases,
+    progress: &'a dyn Progress,
+    written: u64,
+    deleted: u64,
+}
+
+/// The result of a complete import.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    /// Puts and deletions in the store.
+    pub written: u64,
+    pub deleted: u64,
+    /// Leases that were imported, and still exist.
+    pub leases: u64,
+    /// The latest revision of the store.
+    pub revision: u64,
+    /// The latest revision of etcd. Changes after the compared revision were not imported.
+    pub etcd_revision: u64,
+}
+
+impl<'a> Import<'a> {
+    /// Connects to etcd, to import the keys with a prefix.
+    pub async fn connect(
+        source: Source,
+        prefix: &[u8],
+        client: KeyValueClient,
+        progress: &'a dyn Progress,
+    ) -> Result<Import<'a>, ImportError> {
+        let keys = KeyRange::prefix(prefix);
+        let etcd = Etcd::connect(source, &keys).await?;
+        let leases = Leases::new(client.clone());
+        Ok(Import { etcd, client, keys, leases, progress, written: 0, deleted: 0 })
+    }
+
+    /// Reads both stores, and checks etcd's data against the limits of this client. Writes nothing.
+    pub async fn plan(&self, id: ClientId) -> Result<Plan, ImportError> {
+        let limits = plan::Limits::of(&self.client, id).await?;
+        let revision = self.etcd.revision().await?;
+        let mut survey = plan::Survey::new(revision, limits);
+        let mut pairs = self.begin_pass(Stage::Checking, revision).await?;
+        while let Some(pair) = self.next_pair(&mut pairs).await? {
+            survey.add(&pair);
+        }
+        let listed = if self.has_all_keys() { self.etcd.leases().await? } else { None };
+        survey.finish(listed.unwrap_or_default(), &self.etcd).await
+    }
+
+    /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the plan's revision.
+    pub async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
+        self.raise_above(plan.comparison.revision, margin).await?;
+        self.leases.hold(&plan.leases).await?;
+        self.write_differences(Stage::Copying, plan.comparison.revision).await.map(drop)
+    }
+
+    /// Copies etcd's changes after a revision, until `stop` completes.
+    pub async fn follow(
+        &mut self,
+        after: u64,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ImportError> {
+        let (mut changes, mut stop) = (Changes::after(&self.etcd, after), std::pin::pin!(stop));
+        let mut ticks = interval(LEASE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.progress.begin(Stage::Following, None);
+        loop {
+            let next = tokio::select! {
+                () = &mut stop => return Ok(()),
+                _ = ticks.tick() => None,
+                next = changes.next() => Some(next),
+            };
+            match next {
+                None => self.leases.mirror(&self.etcd, self.has_all_keys()).await?,
+                Some(Err(ImportError::Compacted)) => {
+                    let latest = self.etcd.revision().await?;
+                    self.write_differences(Stage::Copying, latest).await?;
+                    changes = Changes::after(&self.etcd, latest);
+                    self.progress.begin(Stage::Following, None);
+                }
+                Some(changed) => {
+                    let (changed, mut writer) = (changed?, Writer::new(&self.client));
+                    self.progress.advance(changed.len() as u64);
+                    for (key, entry) in changed {
+                        self.write(&mut writer, &key, entry).await?;
+                    }
+                    writer.finish().await?;
+                }
+            }
+        }
+    }
+
+    /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
+    pub async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
+        self.leases.mirror(&self.etcd, self.has_all_keys()).await?;
+        let latest = self.etcd.revision().await?;
+        let found = self.write_differences(Stage::Comparing, latest).await?;
+        if found.is_equal() { Ok(found) } else { self.compare(latest).await }
+    }
+
+    /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
+    pub async fn compare(&self, revision: u64) -> Result<Comparison, ImportError> {
+        let mut comparison = Comparison::at(revision);
+        let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
+        while let Some(pair) = self.next_pair(&mut pairs).await? {
+            comparison.add(&pair);
+        }
+        Ok(comparison)
+    }
+
+    /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
+    pub async fn finish(self, margin: u64) -> Result<Summary, ImportError> {
+        let etcd_revision = self.etcd.revision().await?;
+        let revision = self.raise_above(etcd_revision, margin).await?;
+        let leases = self.leases.release().await?;
+        Ok(Summary {
+            written: self.written,
+            deleted: self.deleted,
+            leases,
+            revision,
+            etcd_revision,
+        })
+    }
+
+    /// Leases without keys belong to no prefix, so they are imported only with all keys.
+    fn has_all_keys(&self) -> bool {
+        self.keys == KeyRange::all()
+    }
+
+    /// Makes the store refuse each watch that continues from etcd. Returns the store's revision.
+    async fn raise_above(&self, etcd_revision: u64, margin: u64) -> Result<u64, ImportError> {
+        let (at, KvOutcome::Size { first, .. }) = execute(&self.client, KvOperation::Size).await?
+        else {
+            return Err(Error::Unreadable.into());
+        };
+        // Such a watch starts at `etcd_revision + 1`, which is refused only if it is below `first`.
+        let lowest = etcd_revision.saturating_add(2);
+        if first >= lowest {
+            return Ok(at.revision);
+        }
+        let raised = etcd_revision.saturating_add(margin).max(lowest).max(at.revision + 1);
+        Ok(execute(&self.client, KvOperation::RaiseRevision(raised)).await?.0.revision)
+    }
+
+    async fn begin_pass(&self, stage: Stage, revision: u64) -> Result<Pairs, ImportError> {
+        self.progress.begin(stage, Some(self.etcd.count(revision).await?));
+        Ok(Pairs::new(&self.etcd, revision, &self.client, &self.keys))
+    }
+
+    async fn next_pair(&self, pairs: &mut Pairs) -> Result<Option<Pair>, ImportError> {
+        let pair = pairs.next().await?;
+        self.progress.advance(u64::from(pair.as_ref().is_some_and(|pair| pair.etcd.is_some())));
+        Ok(pair)
+    }
+
+    /// Makes the store equal to etcd at a revision. Returns the differences that it found.
+    async fn write_differences(
+        &mut self,
+        stage: Stage,
+        revision: u64,
+    ) -> Result<Comparison, ImportError> {
+        let (mut found, mut writer) = (Comparison::at(revision), Writer::new(&self.client));
+        let mut pairs = self.begin_pass(stage, revision).await?;
+        while let Some(pair) = self.next_pair(&mut pairs).await? {
+            if found.add(&pair).is_some() {
+                self.write(&mut writer, &pair.key, pair.etcd).await?;
+            }
+        }
+        writer.finish().await?;
+        Ok(found)
+    }
+
+    /// Writes a key, or deletes it if there is no entry.
+    async fn write(
+        &mut self,
+        writer: &mut Writer,
+        key: &[u8],
+        entry: Option<pairs::Entry>,
+    ) -> Result<(), ImportError> {
+        let Some(entry) = entry else {
+            self.deleted += 1;
+            return writer.delete(key).await;
+        };
+        // etcd may have changed since the plan.
+        if let Some(problem) = Problem::of_entry(key, &entry) {
+            return Err(ImportError::Limit(problem));
+        }
+        if entry.lease != 0 {
+            self.leases.require(&self.etcd, entry.lease).await?;
+        }
+        self.written += 1;
+        writer.put(key, entry).await
+    }
+}

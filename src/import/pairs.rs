@@ -1,0 +1,160 @@
+//! The walk through both stores in the order of their keys, and its result.
+
+use crate::ImportError;
+use crate::etcd::Etcd;
+use crate::writer::patiently;
+use quorate_client::{Blob, Item, KeyRange, KeyValueClient, Range, ReadMode};
+use quorate_gateway::api::mvccpb::KeyValue;
+use std::collections::VecDeque;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// Maximum keys that a comparison names.
+const MAX_EXAMPLES: usize = 10;
+
+/// What an import keeps of a key. Revisions and versions start again.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) value: Blob,
+    /// 0 if there is none.
+    pub(crate) lease: u64,
+}
+
+impl Entry {
+    pub(crate) fn of(kv: &KeyValue) -> Entry {
+        Entry { value: kv.value[..].into(), lease: kv.lease.cast_unsigned() }
+    }
+}
+
+/// A key that at least one store has.
+pub(crate) struct Pair {
+    pub(crate) key: Blob,
+    pub(crate) etcd: Option<Entry>,
+    pub(crate) stored: Option<Entry>,
+}
+
+/// How a key in the store differs from that in etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// Only etcd has it.
+    Missing,
+    /// It has another value or lease.
+    Changed,
+    /// Only the store has it.
+    Extra,
+}
+
+/// The differences between the store and etcd at a revision.
+#[derive(Clone, Debug, Default)]
+pub struct Comparison {
+    /// The revision of etcd.
+    pub revision: u64,
+    /// The number of etcd's keys.
+    pub keys: u64,
+    /// The number of keys with each [`Difference`].
+    pub missing: u64,
+    pub changed: u64,
+    pub extra: u64,
+    /// The first keys with each difference.
+    pub examples: Vec<(Difference, Blob)>,
+}
+
+impl Comparison {
+    pub(crate) fn at(revision: u64) -> Comparison {
+        Comparison { revision, ..Comparison::default() }
+    }
+
+    /// Whether both stores have the same keys, values and lease IDs.
+    pub fn is_equal(&self) -> bool {
+        self.examples.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, pair: &Pair) -> Option<Difference> {
+        self.keys += u64::from(pair.etcd.is_some());
+        let (difference, count) = match (&pair.etcd, &pair.stored) {
+            (etcd, stored) if etcd == stored => return None,
+            (_, None) => (Difference::Missing, &mut self.missing),
+            (None, _) => (Difference::Extra, &mut self.extra),
+            _ => (Difference::Changed, &mut self.changed),
+        };
+        *count += 1;
+        if *count <= MAX_EXAMPLES as u64 {
+            self.examples.push((difference, pair.key.clone()));
+        }
+        Some(difference)
+    }
+}
+
+/// The keys of etcd at a revision, and those of the store. The caller may write the keys that it has passed.
+pub(crate) struct Pairs {
+    /// etcd's pages are read ahead. An empty one is the end.
+    pages: mpsc::Receiver<Result<Vec<KeyValue>, ImportError>>,
+    /// Dropping this stops reading them.
+    _task: JoinSet<()>,
+    etcd: VecDeque<KeyValue>,
+    is_etcd_done: bool,
+    client: KeyValueClient,
+    stored: VecDeque<Item>,
+    /// The keys of the store that were not read yet.
+    rest: Option<KeyRange>,
+}
+
+impl Pairs {
+    pub(crate) fn new(
+        etcd: &Etcd,
+        revision: u64,
+        client: &KeyValueClient,
+        keys: &KeyRange,
+    ) -> Pairs {
+        let (sender, pages) = mpsc::channel(1);
+        let (mut cursor, etcd, mut task) = (etcd.cursor(revision), etcd.clone(), JoinSet::new());
+        task.spawn(async move {
+            while let Ok(permit) = sender.reserve().await {
+                permit.send(etcd.page(&mut cursor).await);
+            }
+        });
+        Pairs {
+            pages,
+            _task: task,
+            etcd: VecDeque::new(),
+            is_etcd_done: false,
+            client: client.clone(),
+            stored: VecDeque::new(),
+            rest: Some(keys.clone()),
+        }
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Pair>, ImportError> {
+        if self.etcd.is_empty() && !self.is_etcd_done {
+            self.etcd = self.pages.recv().await.expect("the task runs until it is dropped")?.into();
+            self.is_etcd_done = self.etcd.is_empty();
+        }
+        while self.stored.is_empty()
+            && let Some(rest) = self.rest.take()
+        {
+            self.read_stored(rest).await?;
+        }
+        let in_etcd = self.etcd.front().map(|kv| &kv.key[..]);
+        let in_store = self.stored.front().map(|item| &item.key[..]);
+        let Some(key) = in_etcd.into_iter().chain(in_store).min() else { return Ok(None) };
+        let (is_in_etcd, is_in_store) = (in_etcd == Some(key), in_store == Some(key));
+        let key = Blob::from(key);
+        let etcd = is_in_etcd.then(|| self.etcd.pop_front()).flatten();
+        let stored = is_in_store.then(|| self.stored.pop_front()).flatten();
+        let stored = stored.map(|Item { value, lease, .. }| Entry { value, lease });
+        Ok(Some(Pair { key, etcd: etcd.as_ref().map(Entry::of), stored }))
+    }
+
+    /// Reads each page at the latest revision, because the import's own writes push earlier ones out of the history.
+    async fn read_stored(&mut self, keys: KeyRange) -> Result<(), ImportError> {
+        let client = &self.client;
+        let read = || async {
+            let range = Range { revision: client.revision().await?, ..Range::of(keys.clone()) };
+            client.range(range, ReadMode::Quorum).await
+        };
+        let page = patiently(read).await?.found;
+        self.stored = page.items.into();
+        self.rest = page.next.map(|from| KeyRange { from, ..keys });
+        Ok(())
+    }
+}

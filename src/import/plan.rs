@@ -1,0 +1,176 @@
+//! The checks before the first write.
+
+use crate::etcd::Etcd;
+use crate::leases::ttl_for;
+use crate::pairs::{Entry, Pair};
+use crate::writer::execute;
+use crate::{Comparison, ImportError};
+use quorate_client::internal::current_epoch;
+use quorate_client::{Blob, Error, KeyValueClient};
+use quorate_core::types::{ClientId, Span};
+use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, MAX_LEASES_EACH, MAX_TTL, stored_bytes};
+use quorate_kv::{KvOperation, KvOutcome, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum keys and leases whose problems a plan lists.
+const MAX_PROBLEMS: usize = 1_000;
+
+/// What an import would do.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The differences that it would remove.
+    pub comparison: Comparison,
+    /// What etcd's keys count against `data_bytes`.
+    pub bytes: u64,
+    /// The leases with their TTLs.
+    pub leases: BTreeMap<u64, Span>,
+    /// Why etcd's data does not fit.
+    pub problems: Vec<Problem>,
+    /// The number of further problems.
+    pub unlisted_problems: u64,
+}
+
+/// Data in etcd that exceeds a limit of the store.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Problem {
+    #[error("the key \"{}\" has {} bytes, but the limit is {MAX_KEY_BYTES}", key.escape_ascii(), key.len())]
+    KeyTooLong { key: Blob },
+    #[error("the value of \"{}\" has {bytes} bytes, but the limit is {MAX_VALUE_BYTES}", key.escape_ascii())]
+    ValueTooLarge { key: Blob, bytes: usize },
+    #[error(
+        "the lease {lease:x} has a TTL of {ttl}, but the limit is one day, so its keys would expire early"
+    )]
+    TtlTooLong { lease: u64, ttl: Span },
+    #[error(
+        "the {keys} keys of the lease {lease:x} are too many or too large to expire in one revision"
+    )]
+    LeaseTooHeavy { lease: u64, keys: u64 },
+    #[error("there are {leases} leases, but the limit for one client is {MAX_LEASES_EACH}")]
+    TooManyLeases { leases: u64 },
+    #[error(
+        "the store would hold {bytes} bytes, but its limit is {limit}: raise it with 'quorate member set data_bytes'"
+    )]
+    Full { bytes: u64, limit: u64 },
+    #[error(
+        "the data has {bytes} bytes, but this client's quota is {limit}: use a client without --max-bytes"
+    )]
+    Quota { bytes: u64, limit: u64 },
+}
+
+impl Problem {
+    pub(crate) fn of_entry(key: &[u8], entry: &Entry) -> Option<Problem> {
+        let bytes = entry.value.len();
+        if key.len() > MAX_KEY_BYTES {
+            return Some(Problem::KeyTooLong { key: key.into() });
+        }
+        (bytes > MAX_VALUE_BYTES).then(|| Problem::ValueTooLarge { key: key.into(), bytes })
+    }
+
+    pub(crate) fn of_ttl(lease: u64, ttl: Span) -> Option<Problem> {
+        (ttl > MAX_TTL).then_some(Problem::TtlTooLong { lease, ttl })
+    }
+
+    /// The key that exceeds a limit, if the problem is that of one key.
+    pub fn key(&self) -> Option<&[u8]> {
+        match self {
+            Problem::KeyTooLong { key } | Problem::ValueTooLarge { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+}
+
+/// The room in the store.
+pub(crate) struct Limits {
+    used_bytes: u64,
+    data_bytes: u64,
+    quota: Option<u64>,
+}
+
+impl Limits {
+    /// Asks the cluster. Fails unless the client has all rights.
+    pub(crate) async fn of(client: &KeyValueClient, id: ClientId) -> Result<Limits, ImportError> {
+        let clients = client.client().clients().await?;
+        let own = clients.iter().find(|(other, it)| *other == id && it.rights.are_unlimited());
+        let quota = own.ok_or(ImportError::Rights)?.1.rights.max_bytes;
+        let (_, KvOutcome::Size { data_bytes: used_bytes, .. }) =
+            execute(client, KvOperation::Size).await?
+        else {
+            return Err(Error::Unreadable.into());
+        };
+        let data_bytes = current_epoch(client.client()).parameters.data_bytes;
+        Ok(Limits { used_bytes, data_bytes, quota })
+    }
+}
+
+/// A plan in the making.
+pub(crate) struct Survey {
+    plan: Plan,
+    limits: Limits,
+    /// The bytes of the keys in the store that the import replaces or deletes, or that are equal.
+    replaced_bytes: u64,
+    /// The number and the weight of each lease's keys.
+    leased: BTreeMap<u64, (u64, LeaseWeight)>,
+}
+
+impl Survey {
+    pub(crate) fn new(revision: u64, limits: Limits) -> Survey {
+        let plan = Plan { comparison: Comparison::at(revision), ..Plan::default() };
+        Survey { plan, limits, replaced_bytes: 0, leased: BTreeMap::new() }
+    }
+
+    pub(crate) fn add(&mut self, pair: &Pair) {
+        self.plan.comparison.add(pair);
+        let bytes = |entry: &Entry| stored_bytes(&pair.key, entry.value.len(), entry.lease);
+        self.replaced_bytes += pair.stored.as_ref().map_or(0, bytes);
+        let Some(entry) = &pair.etcd else { return };
+        self.plan.bytes += bytes(entry);
+        self.plan.report(Problem::of_entry(&pair.key, entry));
+        if entry.lease != 0 {
+            let (keys, weight) = self.leased.entry(entry.lease).or_default();
+            *keys += 1;
+            weight.add(&pair.key, entry.value.len());
+        }
+    }
+
+    /// Checks the leases of the keys and these others, and the totals.
+    pub(crate) async fn finish(
+        self,
+        mut ids: BTreeSet<u64>,
+        etcd: &Etcd,
+    ) -> Result<Plan, ImportError> {
+        let Survey { mut plan, limits, replaced_bytes, leased } = self;
+        for (lease, (keys, weight)) in leased {
+            plan.report(weight.exceeds_limit().then_some(Problem::LeaseTooHeavy { lease, keys }));
+            ids.insert(lease);
+        }
+        let leases = ids.len() as u64;
+        if leases > MAX_LEASES_EACH {
+            plan.problems.push(Problem::TooManyLeases { leases });
+            ids.clear();
+        }
+        for lease in ids {
+            let ttl = ttl_for(etcd, lease).await?;
+            plan.report(Problem::of_ttl(lease, ttl));
+            plan.leases.insert(lease, ttl);
+        }
+        let bytes = limits.used_bytes.saturating_sub(replaced_bytes) + plan.bytes;
+        if bytes > limits.data_bytes {
+            plan.problems.push(Problem::Full { bytes, limit: limits.data_bytes });
+        }
+        let bytes = plan.bytes + leases * LEASE_BYTES;
+        if let Some(limit) = limits.quota.filter(|limit| bytes > *limit) {
+            plan.problems.push(Problem::Quota { bytes, limit });
+        }
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    fn report(&mut self, problem: Option<Problem>) {
+        if self.problems.len() < MAX_PROBLEMS {
+            self.problems.extend(problem);
+        } else {
+            self.unlisted_problems += u64::from(problem.is_some());
+        }
+    }
+}
