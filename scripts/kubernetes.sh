@@ -6,6 +6,10 @@
 #            is dead. Creates, scales and deletes a deployment, whose pods must be bound to a node.
 #            PROGRAMS: folder with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl.
 #
+#        scripts/kubernetes.sh migrate PROGRAMS
+#            Starts the control plane on a real etcd, and moves it to the cluster with `quorate import --follow`.
+#            All objects must survive unchanged, and the running controllers must continue. Needs etcd.
+#
 #        scripts/kubernetes.sh test SOURCE [PACKAGE...]
 #            Runs the storage tests of Kubernetes' API server, each on a cluster of its own.
 #            SOURCE: checkout of Kubernetes, 1.33 or later. Needs the Go compiler that it needs.
@@ -13,7 +17,8 @@
 #        scripts/kubernetes.sh gateway
 #            Starts a cluster and a gateway at BASE_PORT + 12, until the input ends.
 #
-# By environment: QUORATE (the program; built if not given), BASE_PORT (24100). Ends only what it started.
+# By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100).
+# Ends only what it started.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 mode=${1:-} given=${2:+$(realpath "$2")}
@@ -22,13 +27,6 @@ folder=$(mktemp -d)
 . scripts/local-cluster.sh
 trap 'end_all; rm -rf "$folder"' EXIT
 trap 'exit 130' INT TERM
-
-start_gateway() {
-    "$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" \
-        --listen "127.0.0.1:$((base_port + 12))" >"$folder/log-gateway" 2>&1 &
-    pids[12]=$!
-    await "the gateway serves" 30 grep -q "^Serving" "$folder/log-gateway"
-}
 
 # Starts a part of Kubernetes: its number, its program, its arguments.
 part() {
@@ -55,6 +53,16 @@ pods_end() {
         ! grep -q '^x$' <<<"$pods"
 }
 
+# Starts the API server: the port of its etcd, relative to BASE_PORT.
+start_api_server() {
+    part 20 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + $1))" \
+        --authorization-mode RBAC --token-auth-file "$folder/tokens" --service-cluster-ip-range 10.0.0.0/24 \
+        --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$folder/accounts.key" \
+        --service-account-signing-key-file "$folder/accounts.key" --disable-admission-plugins ServiceAccount
+    await "the API server serves" 120 api_is_ready
+}
+
+# Starts all parts: the port of the API server's etcd relative to BASE_PORT, and arguments for the other parts.
 start_control_plane() {
     local server="https://127.0.0.1:$((base_port + 20))"
     cat >"$folder/kubeconfig" <<END
@@ -67,15 +75,11 @@ current-context: admin
 END
     echo "secret,admin,1,system:masters" >"$folder/tokens"
     openssl genrsa -out "$folder/accounts.key" 2048 2>/dev/null
-    part 20 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + 12))" \
-        --authorization-mode RBAC --token-auth-file "$folder/tokens" --service-cluster-ip-range 10.0.0.0/24 \
-        --service-account-issuer "$server" --service-account-key-file "$folder/accounts.key" \
-        --service-account-signing-key-file "$folder/accounts.key" --disable-admission-plugins ServiceAccount
-    await "the API server serves" 120 api_is_ready
+    start_api_server "$1"
     # Without its controller, the node stays ready although no program runs on it.
     part 21 kube-controller-manager --kubeconfig "$folder/kubeconfig" --controllers '*,-nodelifecycle' \
-        --service-account-private-key-file "$folder/accounts.key"
-    part 22 kube-scheduler --kubeconfig "$folder/kubeconfig"
+        --service-account-private-key-file "$folder/accounts.key" "${@:2}"
+    part 22 kube-scheduler --kubeconfig "$folder/kubeconfig" "${@:2}"
 }
 
 create_node() {
@@ -95,7 +99,7 @@ run() {
     pids[3]=$!
     for id in 0 1 2; do await "replica $id serves" 60 ready "$id"; done
     start_gateway
-    start_control_plane
+    start_control_plane 12
     create_node
     say "replica 3 answers falsely"
     kubectl create deployment web --image none --replicas 50
@@ -112,11 +116,54 @@ run() {
     say "Kubernetes runs on the cluster"
 }
 
+# The identity of the objects that nothing changes by itself, and the data of a secret.
+objects() {
+    kubectl get namespaces,nodes,deployments,replicasets,pods,secrets,services,clusterroles --all-namespaces \
+        --output 'jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.uid} {.spec} {.data}{"\n"}{end}'
+}
+
+migrate() {
+    local config=$folder/cluster/config/client-0.toml etcd="http://127.0.0.1:$((base_port + 10))" version
+    make_cluster 1
+    start_all
+    start_gateway
+    start_etcd "$etcd"
+    # They would exit if they could not renew their leadership. Here, they keep their caches from etcd's time.
+    start_control_plane 10 --leader-elect=false
+    create_node
+    kubectl create secret generic password --from-literal password=secret
+    kubectl create deployment web --image none --replicas 20
+    await "20 pods are bound" 120 pods_are 20
+    "$QUORATE" import --config "$config" --from-etcd "$etcd" --dry-run
+    "$QUORATE" import --config "$config" --from-etcd "$etcd" --follow >"$folder/log-import" 2>&1 &
+    pids[13]=$!
+    await "the import follows" 120 grep -q "^Following" "$folder/log-import"
+    kubectl scale deployment web --replicas 40
+    await "40 pods are bound" 120 pods_are 40
+    objects >"$folder/before"
+    version=$(kubectl get --raw /api/v1/pods | grep -o '"resourceVersion":"[0-9]*"' | sed -n '1s/[^0-9]//gp')
+    say "stopping the API server"
+    end 20 KILL
+    kill -TERM "${pids[13]}"
+    wait "${pids[13]}" || { cat "$folder/log-import" >&2; fail "the import failed"; }
+    unset 'pids[13]'
+    cat "$folder/log-import"
+    end 10 KILL
+    start_api_server 12
+    say "the API server runs on the cluster"
+    objects | diff "$folder/before" - || fail "objects have changed"
+    kubectl get --raw "/api/v1/pods?watch=true&timeoutSeconds=10&resourceVersion=$version" >"$folder/watch"
+    grep -q '"code":410' "$folder/watch" || fail "a watch from etcd's revision must be told to list again"
+    kubectl scale deployment web --replicas 60
+    await "60 pods are bound" 180 pods_are 60
+    say "Kubernetes has moved with $(wc -l <"$folder/before") compared objects"
+}
+
 case $mode in
-    run)
+    run | migrate)
         [[ -n $given ]] || fail "name the folder with Kubernetes' programs"
         provide_quorate
-        run
+        "$mode"
         ;;
     test)
         [[ -n $given ]] || fail "name the folder with Kubernetes' source"
