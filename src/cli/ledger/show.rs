@@ -111,8 +111,8 @@ struct Printer<'a> {
     /// The matching operations that wait for their checkpoint.
     held: VecDeque<ExecutedOperation>,
     held_bytes: usize,
-    /// The last batch since the last gap that was printed without a checkpoint, and still has none.
-    unconfirmed: Option<Seq>,
+    /// The first and last batch since the last gap that were printed without a checkpoint, and still have none.
+    unconfirmed: Option<(Seq, Seq)>,
     text: String,
 }
 
@@ -146,7 +146,8 @@ impl Printer<'_> {
         let certified =
             stretches.find(|it| it.last == checkpoint && it.status == Status::Certified);
         let Some(certified) = certified else { return };
-        if self.unconfirmed.take_if(|last| *last <= checkpoint).is_some() {
+        if let Some((_, last)) = self.unconfirmed.take_if(|(first, _)| *first <= checkpoint) {
+            self.unconfirmed = (last > checkpoint).then_some((checkpoint.next(), last));
             let confirms_batches = fields! { first: certified.first, last: certified.last };
             self.write(&fields! { kind: "checkpoint", confirms_batches });
         }
@@ -159,7 +160,7 @@ impl Printer<'_> {
             let Some(operation) = self.held.pop_front() else { break };
             self.held_bytes -= memory_of(&operation);
             if checkpoint.is_none() {
-                self.unconfirmed = Some(operation.seq);
+                self.unconfirmed.get_or_insert((operation.seq, operation.seq)).1 = operation.seq;
             }
             let entry = self.encoding.describe_operation(&operation, self.keys.as_ref());
             let confirmed_by_checkpoint = or_else(&checkpoint, "none so far");

@@ -80,10 +80,11 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
         }
         kind @ (Kind::Snapshot | Kind::Disk) => {
             let state = coverage.gaps().next_back().map(|gap| gap.last);
-            let proven = proven.and(fields! {
-                starts_from_checkpoint: or_else(&state, "none, from the genesis"),
-                contents: Fields::of(statistics),
-            });
+            let proven = proven
+                .and(fields! { starts_from_checkpoint: or_else(&state, "none, from the genesis") });
+            // The genesis does not name the service, and a state does not show that it is another one's.
+            let not_proven = fields! { contents_as_this_binary_reads_them: Fields::of(statistics) }
+                .and(not_proven);
             let disk = fields! {
                 prepared_batches: totals.prepared,
                 disk: "The file is the disk of one replica. Its prepared batches may not\n\
