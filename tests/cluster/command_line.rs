@@ -753,7 +753,8 @@ fn each_help_page_has_examples() {
     let commands = "init party config config-check demo node byzantine-node put get del txn list status \
                     evidence evidence-list evidence-show evidence-verify receipt receipt-verify \
                     watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
-                    import member client simulate bench completions";
+                    member client simulate bench completions snapshot snapshot-verify ledger \
+                    ledger-verify ledger-show ledger-compare import";
     for words in std::iter::once("").chain(commands.split_whitespace()) {
         let words = match words {
             "byzantine-node" | "" => words.split_whitespace().collect(),

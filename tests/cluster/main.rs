@@ -3,6 +3,7 @@
 //! Tests wait for conditions and not for fixed times. The timeout suits the slowest machine.
 
 mod attacks;
+mod audit;
 mod byzantine_replicas;
 mod changes;
 mod clients;

@@ -6,6 +6,7 @@
 pub mod certificates;
 pub mod cluster;
 pub mod faulty;
+pub mod ledger;
 pub mod node;
 pub mod show;
 pub mod solo;

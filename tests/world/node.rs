@@ -99,6 +99,9 @@ impl Deref for Node {
 impl Node {
     /// A replica with an empty disk, before its start.
     pub fn stopped(id: u16, cluster: Cluster, settings: Settings) -> Node {
+        // A first voting key that is not the permanent key is the one after a lost disk.
+        let (genesis, index) = (&cluster.genesis, usize::from(id));
+        let lost_disks = u8::from(genesis.replicas.get(index) != genesis.identities.get(index));
         Node {
             id: ReplicaId(id),
             cluster,
@@ -112,7 +115,7 @@ impl Node {
             held_saves: Vec::new(),
             keeps_whole_log: false,
             starts: 0,
-            lost_disks: 0,
+            lost_disks,
         }
     }
 

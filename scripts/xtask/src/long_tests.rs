@@ -31,10 +31,10 @@ pub const TORTURE: Task = Task {
 
 pub const FUZZ: Task = Task {
     name: "fuzz",
-    about: "Fuzz decoders, frames, configuration files, the log and running replicas",
+    about: "Fuzz decoders, frames, configuration files, the log, ledgers and running replicas",
     flags: &[
         Flag("seconds", "1800", "duration per target"),
-        Flag("targets", "decode,frames,config,log,live", "targets in tests/fuzz"),
+        Flag("targets", "decode,frames,config,log,ledger,live", "targets in tests/fuzz"),
     ],
     run: fuzz,
 };

@@ -122,4 +122,9 @@ fn main() {
     store("log", "zeros", &[2, 1, 0, 3, 0, 8]);
     store("log", "moved", &[1, 2, 0, 2, 64, 2, 255]);
     store("log", "missing", &[0, 5]);
+    store("ledger", "removed", &[0, 8, 0, 0, 0]);
+    store("ledger", "swapped", &[2, 1, 2, 0, 0]);
+    store("ledger", "flipped", &[3, 12, 64, 0, 1]);
+    let end = [0, 0, 0, 0, 255, 255, 255, 255];
+    store("ledger", "file", &[&b"quorate ledger\x01\x02"[..], &[0; 32], &end, &[0; 32]].concat());
 }

@@ -1,0 +1,384 @@
+//! The offline commands, on the ledgers of real replicas in memory. There, a test chooses every batch.
+
+use crate::support::{Cluster, quorate};
+use quorate_config::ClusterFile;
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{Digest, Seq, Span, Timestamp};
+use quorate_kv::{Action, Delete, KvOperation, LeaseOperation, Put};
+use quorate_ledger::LedgerRecord;
+use quorate_ledger::directory::{Appender, Resume};
+use quorate_ledger::format::{Header, Kind, Writer};
+use quorate_message::{
+    Batch, Change, ClientChange, Command, Item, Proposal, ProposalId, Signed, SignedProposal,
+    Verdict,
+};
+use quorate_replica::Settings;
+use quorate_state::{KeyRange, Owner};
+use serde_json::{Value, json};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use tempfile::TempDir;
+use world::ledger::{Original, Recorder};
+use world::{R0, R2, R3, World, client_key, put};
+
+/// A directory with the cluster file of the replicas in memory.
+struct Auditor {
+    directory: TempDir,
+    file: ClusterFile,
+}
+
+impl Auditor {
+    fn of(cluster: &world::Cluster) -> Auditor {
+        let (genesis, files) = (&cluster.genesis, Cluster::create_files_for_clients(4));
+        let mut file = ClusterFile::load(&files.layout.cluster).expect("a valid file");
+        file.name = String::from_utf8_lossy(&genesis.name).into_owned();
+        (file.parameters, file.admins) = (genesis.parameters, genesis.admins.clone());
+        for (id, replica) in file.replicas.iter_mut().enumerate() {
+            (replica.key, replica.tls_key) = (genesis.replicas[id], genesis.identities[id]);
+        }
+        for (id, client) in file.clients.iter_mut().enumerate() {
+            (client.key, client.tls_key) = (genesis.clients[id], genesis.client_identities[id]);
+        }
+        assert_eq!(file.genesis(), ***genesis);
+        let directory = tempfile::tempdir().expect("a directory");
+        fs::write(directory.path().join("cluster.toml"), file.to_text()).expect("a writable disk");
+        Auditor { directory, file }
+    }
+
+    /// Appends to a ledger with small segments.
+    fn store(&self, name: &str, records: &[LedgerRecord]) -> Appender {
+        let resume = Resume::open(&self.directory.path().join(name), self.file.id());
+        let appender = resume.and_then(Resume::into_appender).expect("a ledger");
+        let mut appender = appender.with_segment_bytes(4_000);
+        records.iter().try_for_each(|record| appender.append(record)).expect("a writable disk");
+        appender.flush().expect("a writable disk");
+        appender
+    }
+
+    fn command(&self, line: &str) -> std::process::Command {
+        let mut command = quorate();
+        command.current_dir(&self.directory).args(line.split(' '));
+        command.args(["--cluster", "cluster.toml"]);
+        command
+    }
+
+    /// Requires an exit code, and returns the output, then the errors.
+    fn text(&self, code: i32, line: &str) -> String {
+        let output = self.command(line).output().expect("the binary starts");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        println!("$ quorate {line}\n{text}");
+        assert_eq!(output.status.code(), Some(code));
+        text
+    }
+
+    fn json(&self, code: i32, line: &str) -> Vec<Value> {
+        let text = self.text(code, &format!("{line} -o json"));
+        let objects = text.lines().filter(|line| !line.starts_with("quorate: "));
+        objects.map(|line| serde_json::from_str(line).expect("an object")).collect()
+    }
+}
+
+/// One field of all entries but the final report.
+fn column(entries: &[Value], pointer: &str) -> Value {
+    let entries = entries.iter().filter(|entry| entry["kind"] != "ledger");
+    entries.map(|entry| entry.pointer(pointer).cloned().unwrap_or_default()).collect()
+}
+
+fn stretch(first: u64, last: u64) -> Value {
+    json!({ "first": first, "last": last })
+}
+
+fn send(recorder: &mut Recorder, client: u32, operation: &[u8]) -> u64 {
+    let number = recorder.solo.executed() + 1;
+    let request = recorder.solo.request(client, number, number - 1, &[operation]);
+    recorder.decide(vec![Item::Request(request)])
+}
+
+#[test]
+fn show_finds_every_change_of_a_key_and_nothing_else() {
+    let mut recorder = Recorder::default();
+    let cluster = recorder.solo.cluster.clone();
+    let lease = |operation| KvOperation::Lease(operation).to_bytes();
+    let leased = |lease| {
+        let (key, value) = ("k".into(), Some("leased".into()));
+        KvOperation::Do(Action::Put(Put { key, value, lease, returns_previous: false })).to_bytes()
+    };
+    let first = cluster.request(1, 1, 0, &[&put("k", "\x1b[2J\nkind: gap"), &put("k2", "")]);
+    recorder.decide(vec![Item::Request(first.clone())]);
+    // A repeated request, one that reuses its numbers, and one that a stranger signed in a client's name.
+    let stranger = SecretKey::from_seed(&[60; 32]);
+    let mut forged = cluster.request(2, 1, 0, &[&put("k", "forged")]).body;
+    forged.key = stranger.public();
+    let forged = Signed::sign(forged, &cluster.genesis.cluster(), &stranger);
+    let reused = cluster.request(1, 2, 0, &[&put("k", "reused")]);
+    recorder.decide([first, reused, forged].map(Item::Request).to_vec());
+    send(&mut recorder, 2, &KvOperation::compare_and_set(b"k", None, b"failed").to_bytes());
+    let delete = Delete { keys: KeyRange::prefix(b"k"), returns_previous: false };
+    send(&mut recorder, 2, &KvOperation::Do(Action::Delete(delete)).to_bytes());
+    send(&mut recorder, 2, &KvOperation::compare_and_set(b"k", None, b"set").to_bytes());
+    send(&mut recorder, 3, &lease(LeaseOperation::Grant(7, Span::seconds(5))));
+    send(&mut recorder, 3, &leased(Some(7)));
+    send(&mut recorder, 3, &lease(LeaseOperation::Revoke(7)));
+    let started = send(&mut recorder, 3, &lease(LeaseOperation::Grant(9, Span::seconds(5))));
+    send(&mut recorder, 3, &leased(Some(9)));
+    for replica in [0, 2] {
+        recorder
+            .decide(vec![Item::TimerReport(cluster.timer_report(replica, &[(9, Seq(started))]))]);
+    }
+    let auditor = Auditor::of(&cluster);
+    auditor.store("ledger", &recorder.records);
+
+    let entries = auditor.json(0, "ledger show ledger --key k");
+    assert_eq!(column(&entries, "/sequence_number"), json!([1, 4, 5, 7, 8, 10, 12]));
+    assert_eq!(column(&entries, "/client"), json!([1, 2, 2, 3, 3, 3, null]));
+    assert_eq!(column(&entries, "/confirmed_by_checkpoint"), json!([8, 8, 8, 8, 8, null, null]));
+    assert_eq!(column(&entries, "/changed_keys/0/revision"), json!([2, 4, 5, 6, 7, 8, 9]));
+    let values = json!(["\x1b[2J\nkind: gap", null, "set", "leased", null, "leased", null]);
+    assert_eq!(column(&entries, "/changed_keys/0/item/value"), values);
+    assert_eq!(entries[0]["signing_key"], json!(client_key(1).public().to_string()));
+    assert_eq!(entries[1]["other_changed_keys"], 1);
+    assert_eq!([&entries[6]["kind"], &entries[6]["owner_name"]], ["lease expiry", "client-3"]);
+    assert_eq!(entries[7]["proven"]["batches_only_committed"], json!([stretch(9, 12)]));
+
+    let selected = |options: &str| {
+        column(&auditor.json(0, &format!("ledger show ledger {options}")), "/sequence_number")
+    };
+    assert_eq!(selected("--client client-2"), json!([3, 4, 5]));
+    assert_eq!(selected("--prefix k --client client-1"), json!([1, 1]));
+    assert_eq!(selected("--since 2023-11-14 --until 2023-11-15 --from-seq 10"), json!([10, 12]));
+    assert_eq!(selected("--since 2023-11-15"), json!([]));
+    assert!(auditor.text(1, "ledger show ledger --client nobody").contains("no client was named"));
+    let text = auditor.text(0, "ledger show ledger --key k");
+    assert!(!text.contains('\x1b') && !text.contains("\nkind: gap"));
+}
+
+#[test]
+fn change_appears_once_with_its_approvers() {
+    let mut recorder = Recorder::default();
+    let genesis = recorder.solo.genesis.clone();
+    let admin = genesis.admins.names[0].clone();
+    let (name, owner) = ("client-3".parse().expect("a name"), Owner::Party(admin.clone()));
+    let mut signed = SignedProposal::new(Proposal {
+        id: ProposalId { proposer: admin, serial: 1 },
+        expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
+        admins: genesis.admins.clone(),
+        admins_version: 0,
+        changes: vec![Change::Client(ClientChange::Revoke { name, owner })].into(),
+    });
+    signed.vote(Verdict::Approve, &genesis.cluster(), &client_key(99)).expect("an administrator");
+    let vote = Command::Vote(signed).to_operation();
+    let request = recorder.solo.request(0, 1, 0, &[&put("a", "1"), &vote]);
+    recorder.decide(vec![Item::Request(request)]);
+    // Its result says "executed", too.
+    send(&mut recorder, 1, &vote);
+    send(&mut recorder, 3, &put("a", "revoked"));
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("ledger", &recorder.records);
+    let entries = auditor.json(0, "ledger show ledger");
+    assert_eq!(column(&entries, "/change/approved_by"), json!([null, ["admin-0"], null]));
+    assert_eq!(column(&auditor.json(0, "ledger show ledger --changes"), "/index"), json!([1]));
+    auditor.text(0, "ledger show ledger --changes");
+}
+
+#[test]
+fn gaps_and_the_end_are_reported() {
+    let mut recorder = Recorder::default();
+    recorder.fill(16);
+    let state = recorder.state();
+    recorder.fill(25);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("whole", &recorder.records);
+    recorder.records.splice(11..18, state);
+    auditor.store("gap", &recorder.records);
+
+    let report = &auditor.json(0, "ledger verify gap")[0]["proven"];
+    assert_eq!(report["reaches_sequence_number"], 25);
+    assert_eq!(report["missing_batches"], json!([stretch(11, 16)]));
+    assert_eq!(report["batches_certified_by_checkpoints"], json!([stretch(1, 8), stretch(17, 24)]));
+    assert_eq!(report["batches_only_committed"], json!([stretch(9, 10), stretch(25, 25)]));
+    auditor.text(0, "ledger verify gap --require-from 17 --require-through 25");
+    assert!(auditor.text(4, "ledger verify gap --require-from 16").contains("11 to 16"));
+    assert!(auditor.text(4, "ledger verify gap --require-through 26").contains("ends at batch 25"));
+
+    // The state after the gap does not confirm the batches before it.
+    let entries = auditor.json(0, "ledger show gap --key k0 --from-seq 10");
+    assert_eq!(entries[0]["confirmed_by_checkpoint"], Value::Null);
+    assert_eq!(entries[1]["missing_batches"], stretch(11, 16));
+    assert_eq!(entries[1]["key_after_gap"]["value"], "16");
+    assert_eq!(entries[2]["confirmed_by_checkpoint"], 24);
+    assert!(auditor.text(0, "ledger show gap --key other").contains("kind: gap"));
+    assert_eq!(
+        auditor.json(0, "ledger compare gap whole")[0]["proven"]["same_batches_through"],
+        25
+    );
+}
+
+#[test]
+fn forged_ledger_fails_before_its_operations_are_shown() {
+    let mut recorder = Recorder::default();
+    recorder.fill(9);
+    let (cluster, auditor) = (&recorder.solo.cluster, Auditor::of(&recorder.solo));
+    let forge = |name: &str, message: &str, edit: &dyn Fn(&mut Vec<LedgerRecord>)| {
+        let mut records = recorder.records.clone();
+        edit(&mut records);
+        auditor.store(name, &records);
+        assert!(auditor.text(4, &format!("ledger verify {name}")).contains(message));
+        assert_eq!(
+            column(&auditor.json(4, &format!("ledger show {name}")), "/error"),
+            json!(["not_verified"])
+        );
+    };
+    forge("removed", "records were removed", &|records| drop(records.remove(3)));
+    // As with a binary that has another service.
+    forge("diverged", "does not give the state", &|records| {
+        records[8] = LedgerRecord::Checkpoint(cluster.any_stable(8, Digest::of(b"other")));
+    });
+    // Even a quorum cannot invent a request.
+    forge("invented", "ForgedRequest", &|records| {
+        let mut request = cluster.write(0, 4);
+        request.body.operations = vec![put("k0", "invented").into()].into();
+        let batch = Batch::new(Timestamp(0), vec![Item::Request(request)]);
+        records[3] =
+            LedgerRecord::Decided(cluster.any_committed(0, 4, batch.digest()), Some(batch));
+    });
+    forge("prepared", "undecided", &|records| {
+        let batch = recorder.solo.batch(4);
+        records[3] =
+            LedgerRecord::Prepared(cluster.any_prepared(0, 4, batch.digest()), Some(batch));
+    });
+    auditor.text(7, "ledger verify .");
+
+    // The quorum that signed a wrong state is named, although that ledger is invalid.
+    auditor.store("genuine", &recorder.records);
+    let report = &auditor.json(4, "ledger compare genuine diverged")[0]["proven"];
+    assert_eq!(report["differing_checkpoint"], 8);
+    assert_eq!(
+        column(report["signed_both_histories"].as_array().expect("a list"), "/replica"),
+        json!([0, 2])
+    );
+    assert_eq!(auditor.json(4, "ledger compare genuine removed")[0]["error"], "not_verified");
+}
+
+/// A sample of what the fuzzer tries.
+#[test]
+fn edited_records_prove_nothing_false() {
+    let original = Original::default();
+    assert_eq!(original.forge(&[]), 12);
+    let edits = (0..120_u32).map(|seed| Digest::of(&seed.to_le_bytes()));
+    assert!(edits.filter(|edit| original.forge(&edit.0[..5]) < 12).count() > 80);
+}
+
+#[test]
+fn show_follows_a_growing_ledger() {
+    let mut recorder = Recorder::default();
+    recorder.fill(9);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("ledger", &recorder.records[..1]);
+    let mut command = auditor.command("ledger show ledger --follow -o json");
+    let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
+    let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut entries = lines.map_while(|line| serde_json::from_str::<Value>(&line).ok());
+    let mut seen: Vec<Value> = entries.by_ref().take(2).collect();
+    auditor.store("ledger", &recorder.records[1..]);
+    seen.extend(entries.take(9));
+    child.kill().and_then(|()| child.wait()).expect("a child of this test");
+    let numbers = column(&seen, "/sequence_number");
+    let numbers: Vec<u64> =
+        numbers.as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
+    assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+    assert!(seen.iter().any(|entry| entry["confirms_batches"] == stretch(1, 8)), "{seen:?}");
+}
+
+#[test]
+fn snapshot_is_valid_only_as_it_was_written() {
+    let mut recorder = Recorder::default();
+    recorder.fill(10);
+    let auditor = Auditor::of(&recorder.solo);
+    let encode = |records: &[LedgerRecord]| {
+        let header = Header { kind: Kind::Snapshot, cluster: auditor.file.id() };
+        let mut writer = Writer::new(Vec::new(), header).expect("memory");
+        records.iter().for_each(|record| writer.write(record).expect("memory"));
+        writer.finish().expect("memory")
+    };
+    let verify = |code, bytes: &[u8]| {
+        fs::write(auditor.directory.path().join("file"), bytes).expect("a writable disk");
+        auditor.text(code, "snapshot verify file")
+    };
+    let records = [&recorder.state(), &recorder.records[9..]].concat();
+    let file = encode(&records);
+    let report = verify(0, &file);
+    for line in ["reaches sequence number: 10\n", "starts from checkpoint: 8\n", "revision: 11\n"] {
+        assert!(report.contains(line), "{line}");
+    }
+    assert!(verify(4, &file[..file.len() - 40]).contains("cut off"));
+    assert!(verify(4, &[&file[..], b"x"].concat()).contains("continues after its end"));
+    assert!(verify(4, &encode(&records[..1])).contains("state is missing"));
+    assert!(verify(4, b"").contains("not a snapshot"));
+}
+
+/// Replicas 0 and 1 run twice in the second epoch: once with replica 2, and once with replica 3.
+#[test]
+fn compare_names_the_replicas_that_forked_the_history() {
+    let [(first, ours), (_, theirs)] = [(R3, "ours"), (R2, "theirs")].map(|(isolated, value)| {
+        let settings = Settings { eager_batches: u64::MAX, ..Settings::default() };
+        let mut world = World::of(world::Cluster::with_distinct_keys(), settings);
+        world.order(1..=10);
+        world.lose_disk(R3);
+        world.wait("the next epoch", |world| {
+            world.epoch.number().0 == 1 && world.ids().all(|id| world.is_voting(id))
+        });
+        world.order(11..=11);
+        let common = world.executed()[0];
+        world.isolate(isolated);
+        world.submit_to_all(&world.request(1, 1, 0, &[&put("contract", value)]));
+        world.deliver_all();
+        world.order(12..=24);
+        (common, world.ledger(R0))
+    });
+    let auditor = Auditor::of(&world::Cluster::with_distinct_keys());
+    auditor.store("ours", &ours);
+    auditor.store("theirs", &theirs);
+    // Each is valid by itself.
+    assert_eq!(auditor.json(0, "ledger verify theirs")[0]["proven"]["epoch"], 1);
+    auditor.text(0, "ledger compare ours ours");
+    let report = &auditor.json(4, "ledger compare ours theirs")[0]["proven"];
+    assert_eq!(
+        [&report["same_batches_through"], &report["first_differing_batch"]],
+        [first, first + 1]
+    );
+    let faulty = report["signed_both_histories"].as_array().expect("a list");
+    assert_eq!(column(faulty, "/replica"), json!([0, 1]));
+    auditor.text(4, "ledger compare ours theirs --save fork");
+    for replica in [0, 1] {
+        let proof = auditor.json(0, &format!("evidence verify fork/replica-{replica}.evidence"));
+        assert_eq!([&proof[0]["proven"]["replica"], &proof[0]["proven"]["epoch"]], [replica, 1]);
+    }
+}
+
+/// Commits of different views do not conflict, so only a checkpoint can convict their signers.
+#[test]
+fn fork_without_conflicting_votes_names_nobody() {
+    let [mut ours, mut theirs] = [(); 2].map(|()| Recorder::default());
+    let auditor = Auditor::of(&ours.solo);
+    ours.fill(8);
+    send(&mut theirs, 1, &put("contract", "other"));
+    theirs.fill(8);
+    for record in &mut theirs.records {
+        if let LedgerRecord::Decided(certificate, _) = record {
+            *certificate = ours.solo.any_committed(1, certificate.seq().0, certificate.digest());
+        }
+    }
+    auditor.store("ours", &ours.records);
+    let compare = |name: &str, records: &[LedgerRecord]| {
+        auditor.store(name, records);
+        let report = auditor.json(4, &format!("ledger compare ours {name}")).remove(0);
+        let faulty = report["proven"]["signed_both_histories"].as_array().expect("a list").len();
+        (report["proven"]["first_differing_batch"].as_u64(), faulty)
+    };
+    assert_eq!(compare("batches", &theirs.records[..8]), (Some(1), 0));
+    assert_eq!(compare("checkpoint", &theirs.records), (Some(1), 3));
+    assert_eq!(compare("state", &theirs.state()), (None, 3));
+    auditor.store("early", &ours.records[..3]);
+    assert!(auditor.text(1, "ledger compare early state").contains("cannot be compared"));
+}
