@@ -10,7 +10,11 @@ use quorate_message::{
 use quorate_replica::{Executed, Executor};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use quorate_state::{RawService, Tree};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Maximum checkpoints that wait for their certificates. No window has more.
+const MAX_UNCERTIFIED: usize = 4_096;
 
 /// What a valid record has proven.
 pub enum Event {
@@ -22,7 +26,7 @@ pub enum Event {
     State { after: Seq, seq: Seq },
     /// A batch was decided, and has been executed again.
     Batch(Box<ExecutedBatch>),
-    /// A quorum signed the same state as the execution has reached.
+    /// A quorum signed the same state as the execution had at this checkpoint. Later batches may precede it.
     Checkpoint(Verified<CheckpointCertificate>),
     /// A batch was prepared. It may not be decided, and has not been executed.
     Prepared(Verified<PreparedCertificate>, Option<Batch>),
@@ -79,15 +83,16 @@ enum Stage {
     Missing,
 }
 
-/// Verifies the records of a snapshot or ledger, in order. After an error, it must not be used further.
+/// Verifies the records of a snapshot or ledger, in order. A record with an invalid signature,
+/// digest or place changes nothing.
 pub struct Replay<S> {
     verifier: Verifier<S>,
     service: Arc<dyn RawService>,
     stage: Stage,
     /// The number of the last executed batch or complete state.
     reached: Seq,
-    /// The last checkpoint that was executed or loaded, and the digest of its state.
-    checkpoint: Option<(Seq, Digest)>,
+    /// The digests of the executed or loaded checkpoints, from the last certified one on.
+    checkpoints: BTreeMap<Seq, Digest>,
     /// The last checkpoint at which a quorum signed this state.
     certified: Seq,
     epoch_proofs: Vec<EpochProof>,
@@ -105,7 +110,7 @@ impl<S: Scheme + Clone> Replay<S> {
             verifier: Verifier::new(genesis, scheme),
             service,
             reached: Seq::GENESIS,
-            checkpoint: None,
+            checkpoints: BTreeMap::new(),
             certified: Seq::GENESIS,
             epoch_proofs: Vec::new(),
         }
@@ -140,6 +145,19 @@ impl<S: Scheme + Clone> Replay<S> {
             Stage::Ready(executor) => Ok(executor),
             Stage::Loading(..) | Stage::Missing => Err(ReplayError::NoState),
         }
+    }
+
+    /// The state whose parts are arriving.
+    pub fn download(&self) -> Option<&TreeDownload> {
+        match &self.stage {
+            Stage::Loading(_, download) => Some(download),
+            Stage::Ready(_) | Stage::Missing => None,
+        }
+    }
+
+    /// Frees the state, complete or not. Only epoch proofs and another state may follow.
+    pub fn discard_state(&mut self) {
+        self.stage = Stage::Missing;
     }
 
     /// The verifier of the latest epoch.
@@ -187,7 +205,10 @@ impl<S: Scheme + Clone> Replay<S> {
             (None, None) => return Err(ReplayError::NoEpochProof(Epoch::FIRST.next())),
         };
         let seq = certificate.seq();
-        if seq <= self.reached {
+        if seq < self.reached {
+            return Err(ReplayError::Order { after: self.reached, found: seq });
+        }
+        if seq == self.reached {
             self.compare(&certificate)?;
         }
         let download = TreeDownload::new(certificate.digest(), Tree::new());
@@ -196,11 +217,15 @@ impl<S: Scheme + Clone> Replay<S> {
     }
 
     fn add_part(&mut self, path: &Path, part: Part) -> Result<Event, ReplayError> {
-        let Stage::Loading(seq, mut download) = std::mem::replace(&mut self.stage, Stage::Missing)
+        if let Stage::Loading(seq, download) = &mut self.stage {
+            download.accept(path, part).map_err(|why| ReplayError::Part(*seq, why))?;
+        } else {
+            return Err(ReplayError::NoState);
+        }
+        let Stage::Loading(seq, download) = std::mem::replace(&mut self.stage, Stage::Missing)
         else {
             return Err(ReplayError::NoState);
         };
-        download.accept(path, part).map_err(|why| ReplayError::Part(seq, why))?;
         let tree = match download.finish() {
             Ok(tree) => tree,
             Err(download) => {
@@ -208,7 +233,7 @@ impl<S: Scheme + Clone> Replay<S> {
                 return Ok(Event::Part);
             }
         };
-        self.checkpoint = Some((seq, tree.digest()));
+        self.checkpoints = BTreeMap::from([(seq, tree.digest())]);
         let executor = Executor::restore(Arc::clone(&self.service), tree).ok();
         let executor = executor.filter(|executor| executor.executed() == seq);
         self.stage = Stage::Ready(Box::new(executor.ok_or(ReplayError::Unreadable(seq))?));
@@ -235,7 +260,10 @@ impl<S: Scheme + Clone> Replay<S> {
         executor.start_trace();
         let executed = executor.execute(digest, batch.as_ref());
         if let Some(tree) = &executed.checkpoint {
-            self.checkpoint = Some((seq, tree.digest()));
+            self.checkpoints.insert(seq, tree.digest());
+            if self.checkpoints.len() > MAX_UNCERTIFIED {
+                self.checkpoints.pop_first();
+            }
         }
         self.reached = seq;
         let time = executor.agreed().time;
@@ -269,14 +297,15 @@ impl<S: Scheme + Clone> Replay<S> {
         self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))
     }
 
-    /// Compares a verified certificate with the last checkpoint of the execution.
+    /// Compares a verified certificate with that checkpoint of the execution.
     fn compare(&mut self, certificate: &CheckpointCertificate) -> Result<(), ReplayError> {
         let seq = certificate.seq();
-        let own = self.checkpoint.filter(|(own, _)| *own == seq && seq == self.reached);
-        let (_, digest) = own.ok_or(ReplayError::Order { after: self.reached, found: seq })?;
+        let own = self.checkpoints.get(&seq).copied();
+        let digest = own.ok_or(ReplayError::Order { after: self.reached, found: seq })?;
         if digest != certificate.digest() {
             return Err(ReplayError::Diverged(seq));
         }
+        self.checkpoints = self.checkpoints.split_off(&seq);
         self.certified = seq;
         Ok(())
     }

@@ -96,9 +96,10 @@ impl Appender {
     /// Hides the following records until [`Appender::sync`]. If the process ends before, they are all dropped.
     ///
     /// Call it before a state and the epoch proofs that lead to it: a part of them is not a valid ledger.
+    /// A second call drops the hidden records.
     pub fn begin_state(&mut self) -> Result<(), FileError> {
         if self.is_hidden {
-            return Ok(());
+            self.writer = None;
         }
         let mut begin = || -> io::Result<FileWriter> {
             if let Some(writer) = self.writer.take() {
