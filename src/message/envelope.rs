@@ -7,6 +7,7 @@ use super::bodies::{
 };
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use super::epoch::{EpochProof, VerifiedEpochProof};
+use super::ledger::{LedgerQuery, LedgerResponse};
 use super::verified::Verified;
 use super::verified_batch::Proposed;
 use super::vote::{Evidence, SignedVote};
@@ -217,6 +218,8 @@ pub enum ClientMessage {
     EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
     Confirm(Nonce),
+    /// Asks for records of a snapshot or ledger (LG-1).
+    Ledger(Nonce, LedgerQuery),
 }
 
 /// A verified [`ClientMessage`]. Rules that need state are not checked yet.
@@ -229,6 +232,7 @@ pub enum VerifiedClientMessage {
     Receipt(SessionId, RequestNumber),
     EpochProofs(Epoch),
     Confirm(Nonce),
+    Ledger(Nonce, LedgerQuery),
 }
 
 /// A message from a replica to a client.
@@ -285,6 +289,8 @@ pub enum ToClient {
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
+    /// The response to the ledger query with this nonce.
+    Ledger(Nonce, LedgerResponse),
 }
 
 impl ToClient {
@@ -303,6 +309,7 @@ impl ToClient {
             | ToClient::Receipt(..)
             | ToClient::Confirmed(..) => 0,
             ToClient::EpochProofs(epoch_proofs) => wire::size(epoch_proofs),
+            ToClient::Ledger(_, response) => wire::size(response),
         }
     }
 }

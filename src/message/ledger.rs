@@ -1,9 +1,11 @@
-//! The records of snapshots and ledgers.
+//! The records of snapshots and ledgers, and the queries with which clients fetch them (LG).
 
 use super::batch::Batch;
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use super::epoch::EpochProof;
 use bincode::{Decode, Encode};
+use quorate_core::types::{Epoch, Seq};
+use quorate_core::wire::List;
 use quorate_state::tree::{Part, Path};
 
 /// One record of a snapshot or ledger, not verified yet. The null batch has no body.
@@ -17,8 +19,40 @@ pub enum LedgerRecord {
     Part(Path, Part),
     /// The next batch.
     Decided(CommitCertificate, Option<Batch>),
-    /// A quorum signed the state after the previous batch.
+    /// A quorum signed the state after an earlier batch. The certificates are in the order of their numbers.
     Checkpoint(CheckpointCertificate),
     /// A batch from a replica's disk, which may or may not be decided.
     Prepared(PreparedCertificate, Option<Batch>),
+}
+
+/// The approximate size of a part in a response.
+pub const LEDGER_PART_BYTES: usize = 512 << 10;
+
+/// A client's query for records. If it needs epoch proofs first, it gets these instead.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum LedgerQuery {
+    /// The [`LedgerRecord::State`] of the stable checkpoint, for a client that knows this epoch.
+    State(Epoch),
+    /// A part of the state at a checkpoint.
+    Part(Seq, Path),
+    /// Executed batches, and the certificates of their checkpoints.
+    Batches {
+        /// The latest epoch that the client knows.
+        epoch: Epoch,
+        /// The last batch that the client has.
+        after: Seq,
+        /// The last checkpoint for which the client has a certificate.
+        certified: Seq,
+    },
+}
+
+/// The response to a [`LedgerQuery`].
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum LedgerResponse {
+    /// The records; none if the replica does not have them yet.
+    Records(List<LedgerRecord>),
+    /// The replica has deleted or skipped them.
+    Gone,
+    /// The client may not read all keys.
+    Forbidden,
 }

@@ -112,9 +112,12 @@ impl<S: Scheme> Verifier<S> {
 }
 
 impl UnverifiedMessage {
-    /// Whether a replica asks for data.
+    /// Whether the sender asks for data for which a replica may search a whole window.
     pub fn is_question(&self) -> bool {
-        let Received::Peer(_, peer) = &self.content else { return false };
+        let peer = match &self.content {
+            Received::Peer(_, peer) => peer,
+            Received::Client(query) => return matches!(query, VerifiedClientMessage::Ledger(..)),
+        };
         matches!(
             **peer,
             VerifiedPeerMessage::Fetch(_)

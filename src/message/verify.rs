@@ -160,6 +160,7 @@ impl<S: Scheme> Verifier<S> {
             }
             ClientMessage::EpochProofs(epoch) => VerifiedClientMessage::EpochProofs(epoch),
             ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
+            ClientMessage::Ledger(nonce, query) => VerifiedClientMessage::Ledger(nonce, query),
         })
     }
 

@@ -104,11 +104,13 @@ pub enum LogFormat {
 pub struct StorageSettings {
     /// Size of a log file, in bytes. One more file is always allocated in advance.
     pub segment_bytes: u64,
+    /// Bytes of executed batches that the replica keeps for followers of the ledger (LG-2).
+    pub ledger_bytes: u64,
 }
 
 impl Default for StorageSettings {
     fn default() -> StorageSettings {
-        StorageSettings { segment_bytes: 16 << 20 }
+        StorageSettings { segment_bytes: 16 << 20, ledger_bytes: 1 << 30 }
     }
 }
 
@@ -166,7 +168,7 @@ table!(RawLimits of Limits {
     message_timeout: Time > 0,
 });
 
-table!(RawStorage of StorageSettings { segment_bytes: Size });
+table!(RawStorage of StorageSettings { segment_bytes: Size, ledger_bytes: Size });
 
 impl ReplicaConfig {
     /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads

@@ -29,7 +29,7 @@ use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
 use quorate_replica::{
     Durable, Effects, Input, Notice, Outgoing, Participation, Record, Remote, Replica,
 };
-use quorate_storage::{Storage, StorageError};
+use quorate_storage::{Archive, Storage, StorageError};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -79,6 +79,8 @@ pub(super) fn require_version(epoch: &ActiveEpoch) -> Result<(), NodeError> {
 /// The state of the event loop.
 pub(super) struct EventLoop {
     pub(super) replica: Replica,
+    /// Dropped before the storage, which has the lock of the data directory.
+    pub(super) archive: Archive,
     pub(super) storage: Storage,
     pub(super) interceptor: Arc<dyn Interceptor>,
     pub(super) outboxes: Arc<Outboxes>,
@@ -286,6 +288,11 @@ impl EventLoop {
         let now = self.clock.now().instant;
         self.monitor.on_records(now, &parts.records);
         parts.notices.iter().for_each(|notice| self.on_notice(now, notice));
+        self.archive.append(parts.archive, !parts.saves.is_empty());
+        for read in parts.archive_reads {
+            let reader = self.archive.reader();
+            self.answer_worker.submit(read.answer(move |range| reader.read(range)));
+        }
         let must_sync = !parts.after_sync.is_empty()
             || !late.is_empty()
             || parts.compaction.is_some()

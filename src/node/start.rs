@@ -24,7 +24,7 @@ use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, Replica, StartOptions};
 use quorate_storage as storage;
-use quorate_storage::Storage;
+use quorate_storage::{Archive, Storage};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -148,8 +148,10 @@ async fn assemble(
         Arc::clone(&outboxes),
         Arc::clone(&budgets),
     );
+    let archive = Archive::open(&config.data, config.storage.ledger_bytes).map_err(thread_error)?;
     let mut event_loop = EventLoop {
         replica,
+        archive,
         storage,
         interceptor: options.interceptor,
         outboxes: Arc::clone(&outboxes),

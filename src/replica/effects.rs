@@ -9,14 +9,15 @@
 pub use super::outgoing::{Outgoing, To};
 
 use crate::serve::deferred::DeferredAnswer;
+use crate::serve::ledger::ArchiveRead;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
 };
 use quorate_message::{
-    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, NewView,
-    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
+    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, LedgerRecord,
+    NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
     UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
 };
 use quorate_state::Tree;
@@ -323,6 +324,10 @@ pub struct Parts {
     pub notices: Vec<Notice>,
     /// Epoch proofs to write to disk before the records, each with the epoch that it begins.
     pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
+    /// Executed batches and stable checkpoints for the archive (LG-2). Nothing waits for them.
+    pub archive: Vec<LedgerRecord>,
+    /// Queries to answer from the archive.
+    pub archive_reads: Vec<ArchiveRead>,
 }
 
 impl Effects {
@@ -363,6 +368,8 @@ impl Effects {
         self.deferred.extend(later.deferred);
         self.parts.checks.extend(later.parts.checks);
         self.answer_bytes += later.answer_bytes;
+        self.parts.archive.extend(later.parts.archive);
+        self.parts.archive_reads.extend(later.parts.archive_reads);
         self.parts.saves.extend(later.parts.saves);
         self.parts.notices.extend(later.parts.notices);
     }
@@ -454,6 +461,14 @@ impl Effects {
     /// Returns a message to this replica itself after the sync.
     pub(super) fn send_to_self(&mut self, own: Outgoing) {
         self.parts.after_sync.0.push(own);
+    }
+
+    pub(super) fn archive(&mut self, record: LedgerRecord) {
+        self.parts.archive.push(record);
+    }
+
+    pub(super) fn read_archive(&mut self, read: ArchiveRead) {
+        self.parts.archive_reads.push(read);
     }
 
     pub(super) fn check(&mut self, batch: UnverifiedBatch) {

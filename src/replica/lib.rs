@@ -62,6 +62,7 @@ pub use epoch::start::{DiskContents, StartError, StartOptions};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::executor::{Agreed, Executed, Executor, NotAState, OperationReply};
+pub use serve::ledger::{ArchiveRange, ArchiveRead};
 pub use settings::Settings;
 pub use watchdog::MAX_EVIDENCE;
 

@@ -44,6 +44,7 @@ fn counts_members(message: &ToClient) -> bool {
         | ToClient::NotReady(_)
         | ToClient::Receipt(..)
         | ToClient::EpochProofs(_)
+        | ToClient::Ledger(..)
         | ToClient::Confirmed(..) => false,
     }
 }
@@ -289,6 +290,7 @@ impl<S: Scheme> Session<S> {
                 let answer = (result, changed);
                 self.reads.on_answer(now, from, number, operation, answer, &mut self.out)
             }
+            ToClient::Ledger(..) => Err(Reject::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
             ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, receipt),
             ToClient::Proved { number, epoch, certificate, proof, time } => {

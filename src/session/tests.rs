@@ -175,6 +175,7 @@ impl TestClient {
             | ClientMessage::Session(_)
             | ClientMessage::Receipt(..)
             | ClientMessage::EpochProofs(_)
+            | ClientMessage::Ledger(..)
             | ClientMessage::Confirm(_) => None,
         });
         requests.collect()

@@ -1,6 +1,6 @@
 //! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-5).
 //!
-//! One process at a time uses a data directory. It holds three stores:
+//! One process at a time uses a data directory. It holds four stores:
 //!
 //! - `log/`: the **write-ahead log**. [`Storage::append`] collects records. [`Storage::sync`] makes
 //!   them durable with one write and one sync, and returns the [`Durable`] that the messages
@@ -8,6 +8,7 @@
 //! - `states.redb`: the **states** at the stable checkpoint and later ones. A background thread
 //!   writes them, as differences to the previous state.
 //! - `links/`: the **epoch proofs**.
+//! - `ledger/`: the [`Archive`] of executed batches. Only clients need it, so it may lose data.
 //!
 //! Damaged data is refused with an error that names the file, the position and the fix. Only a
 //! record torn by a crash is cut off.
@@ -30,6 +31,7 @@
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
+mod archive;
 mod backlog;
 mod chain;
 mod entry;
@@ -52,6 +54,7 @@ mod synced;
 #[cfg(test)]
 mod tests;
 
+pub use archive::{Archive, ArchiveReader};
 pub use error::StorageError;
 
 use chain::Chain;

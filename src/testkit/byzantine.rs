@@ -9,8 +9,8 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, View};
 use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
-    ActiveEpoch, Commit, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome, ToClient,
-    VerifiedPeerMessage, ViewChange,
+    ActiveEpoch, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
+    ToClient, VerifiedPeerMessage, ViewChange,
 };
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
@@ -228,6 +228,13 @@ pub fn describe_reply(message: &ToClient) -> String {
         }
         ToClient::Proved { certificate, .. } => {
             format!("a proof against checkpoint {}", certificate.seq())
+        }
+        ToClient::Ledger(_, LedgerResponse::Records(records)) => {
+            format!("{} ledger records", records.len())
+        }
+        ToClient::Ledger(_, LedgerResponse::Gone) => "that the ledger records are gone".to_owned(),
+        ToClient::Ledger(_, LedgerResponse::Forbidden) => {
+            "that it may not read the ledger".to_owned()
         }
         ToClient::NotReady(_) => "not ready".to_owned(),
         ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),

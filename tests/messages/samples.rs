@@ -11,8 +11,9 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
     Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof, Evidence, Fetch,
-    Genesis, Item, NewView, PeerMessage, PreparedCertificate, Reply, ReplyOutcome, Signed,
-    SignedVote, SlotStatus, StartAnswer, Status, ToClient, ViewChange,
+    Genesis, Item, LedgerQuery, LedgerRecord, LedgerResponse, NewView, PeerMessage,
+    PreparedCertificate, Reply, ReplyOutcome, Signed, SignedVote, SlotStatus, StartAnswer, Status,
+    ToClient, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::tree::{Part, Path, Proof};
@@ -65,6 +66,7 @@ variants! {
         Receipt(..) => "receipt",
         EpochProofs(_) => "links",
         Confirm(_) => "confirm",
+        Ledger(..) => "ledger",
     }
     name_of_to_client, TO_CLIENT, ToClient, "to-client": {
         Reply(_) => "reply",
@@ -76,6 +78,7 @@ variants! {
         Receipt(..) => "receipt",
         EpochProofs(_) => "links",
         Confirmed(..) => "confirmed",
+        Ledger(..) => "ledger",
     }
     name_of_fetch, FETCH, Fetch, "fetch": {
         Batch(_) => "batch",
@@ -327,6 +330,10 @@ impl Samples {
             ClientMessage::Receipt(world::SESSION, RequestNumber(7)),
             ClientMessage::EpochProofs(Epoch(1)),
             ClientMessage::Confirm(Nonce(7)),
+            ClientMessage::Ledger(
+                Nonce(8),
+                LedgerQuery::Batches { epoch: Epoch(1), after: Seq(9), certified: Seq(8) },
+            ),
         ]
     }
 
@@ -372,6 +379,10 @@ impl Samples {
                     nonce: Nonce(7),
                     by: ReplicaId(1),
                 }),
+            ),
+            ToClient::Ledger(
+                Nonce(8),
+                LedgerResponse::Records(vec![LedgerRecord::Checkpoint(self.stable())].into()),
             ),
         ]
     }

@@ -147,6 +147,7 @@ pub fn to_client(message: &ToClient) -> String {
         ToClient::ReadAnswer { result: bytes, changed, .. } => {
             format!("{}, changed at {changed}", result(bytes))
         }
+        ToClient::Ledger(_, response) => format!("{response:?}"),
         ToClient::NotReady(_) => "not ready".to_string(),
         ToClient::Proved { certificate, .. } => format!("proved at {}", certificate.seq()),
         ToClient::Session { executed, bound, .. } => {

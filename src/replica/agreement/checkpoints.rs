@@ -5,7 +5,9 @@ use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::Missing;
 use crate::{Compaction, Notice, Record, Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
-use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
+use quorate_message::{
+    Checkpoint, CheckpointCertificate, LedgerRecord, PeerMessage, Reject, Signed, Verified,
+};
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 use std::mem;
@@ -24,7 +26,21 @@ const MAX_FETCH_TIME: Span = Span::seconds(600);
 /// A state is no longer kept if the peer has not asked for this time.
 const MAX_FETCH_PAUSE: Span = Span::seconds(30);
 
-/// A state that a peer fetches.
+/// The same for clients. It is shorter, because other clients may wait for the place.
+const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
+
+/// Maximum states that a replica keeps for all clients together (LG-3).
+const MAX_CLIENT_STATES: usize = 2;
+
+/// Who fetches a state.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fetcher {
+    Peer(ReplicaId),
+    /// All clients that download this checkpoint.
+    Clients(Seq),
+}
+
+/// A state that a peer or client fetches.
 struct FetchedState {
     seq: Seq,
     tree: Tree,
@@ -51,7 +67,7 @@ pub(crate) struct Checkpoints {
     /// The oldest is that of the stable checkpoint before the current one.
     own: BTreeMap<Seq, OwnCheckpoint>,
     /// The state that each peer fetches. It shares memory with the own states.
-    fetched: BTreeMap<ReplicaId, FetchedState>,
+    fetched: BTreeMap<Fetcher, FetchedState>,
     /// States that peers no longer fetch, to be freed.
     unused: Vec<FetchedState>,
     /// The votes on checkpoints within the window; at most two for each replica and checkpoint.
@@ -139,25 +155,42 @@ impl Checkpoints {
     /// The state at a checkpoint, for a peer that fetches it. From the first request on, it is kept
     /// for that peer.
     pub(crate) fn state_for(&mut self, peer: ReplicaId, seq: Seq, now: Instant) -> Option<Tree> {
+        self.keep_state(Fetcher::Peer(peer), seq, now)
+    }
+
+    /// The state at a checkpoint, for a client that downloads it. It is kept if there is room.
+    pub(crate) fn state_for_client(&mut self, seq: Seq, now: Instant) -> Option<Tree> {
+        let fetcher = Fetcher::Clients(seq);
+        let kept = self.fetched.range(Fetcher::Clients(Seq::GENESIS)..);
+        if kept.filter(|(other, _)| **other != fetcher).count() >= MAX_CLIENT_STATES {
+            return self.state(seq).cloned();
+        }
+        self.keep_state(fetcher, seq, now)
+    }
+
+    fn keep_state(&mut self, fetcher: Fetcher, seq: Seq, now: Instant) -> Option<Tree> {
         if let Some(own) = self.own.get(&seq) {
             let tree = own.tree.clone();
             let fetched = FetchedState { seq, tree: tree.clone(), held_at: now, asked_at: now };
-            let former = self.fetched.insert(peer, fetched);
+            let former = self.fetched.insert(fetcher, fetched);
             // To free a state that is still an own one costs nothing.
             let is_unused = |former: &FetchedState| !self.own.contains_key(&former.seq);
             self.unused.extend(former.filter(is_unused));
             return Some(tree);
         }
-        let fetched = self.fetched.get_mut(&peer).filter(|fetched| fetched.seq == seq)?;
+        let fetched = self.fetched.get_mut(&fetcher).filter(|fetched| fetched.seq == seq)?;
         fetched.asked_at = now;
         Some(fetched.tree.clone())
     }
 
     /// Takes the states that peers no longer fetch, or have fetched for too long.
     fn take_unused_states(&mut self, now: Instant) -> Vec<FetchedState> {
-        let is_used = |(_, fetched): &(ReplicaId, FetchedState)| {
-            now.since(fetched.held_at) < MAX_FETCH_TIME
-                && now.since(fetched.asked_at) < MAX_FETCH_PAUSE
+        let is_used = |(fetcher, fetched): &(Fetcher, FetchedState)| {
+            let max_pause = match fetcher {
+                Fetcher::Peer(_) => MAX_FETCH_PAUSE,
+                Fetcher::Clients(_) => MAX_CLIENT_PAUSE,
+            };
+            now.since(fetched.held_at) < MAX_FETCH_TIME && now.since(fetched.asked_at) < max_pause
         };
         let fetched = mem::take(&mut self.fetched).into_iter();
         let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) = fetched.partition(is_used);
@@ -405,6 +438,7 @@ impl Replica {
             return;
         }
         let seq = certificate.seq();
+        self.out.archive(LedgerRecord::Checkpoint(CheckpointCertificate::clone(&certificate)));
         self.out.notice(Notice::Stable(seq, certificate.digest()));
         self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
         if self.executed() >= self.window_end() {

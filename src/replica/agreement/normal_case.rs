@@ -8,8 +8,8 @@ use crate::sync::fetches::Missing;
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::{
-    Batch, Commit, CommitCertificate, Item, PeerMessage, PrePrepare, Prepare, Proposed, Reject,
-    Reply, Signed, ToClient, Verified, VerifiedBatch,
+    Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
+    Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
 
 /// A backup holds proposals of this many times `batch_bytes` (NC-13). A correct primary has less than
@@ -393,6 +393,7 @@ impl Replica {
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.out.notice(Notice::Executed(seq, digest));
+        self.out.archive(LedgerRecord::Decided(CommitCertificate::clone(certificate), batch));
         self.mempool.on_executed(&executed, observe!(self));
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.accepted_at) {
             self.watchdog.timeouts.measure_agreement(self.now.instant.since(accepted));

@@ -412,7 +412,10 @@ impl Replica {
 }
 
 /// Returns the epoch proofs that follow an epoch, as many as fit into a message.
-fn epoch_proofs_after(epoch_proofs: &[Arc<EpochProof>], epoch: Epoch) -> Vec<EpochProof> {
+pub(crate) fn epoch_proofs_after(
+    epoch_proofs: &[Arc<EpochProof>],
+    epoch: Epoch,
+) -> Vec<EpochProof> {
     let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
     epoch_proofs
         .iter()

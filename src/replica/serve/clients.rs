@@ -5,7 +5,9 @@ use super::reads::Query;
 use crate::Replica;
 use crate::effects::Notice;
 use crate::observation::observe;
-use quorate_core::types::{ClientProcess, Digest, Epoch, Nonce, RequestNumber, SessionId};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Epoch, Nonce, RequestNumber, SessionId,
+};
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{
@@ -39,6 +41,10 @@ impl Replica {
             }
             VerifiedClientMessage::EpochProofs(epoch) => self.on_client_epoch_proofs(from, epoch),
             VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
+            VerifiedClientMessage::Ledger(nonce, query) => {
+                self.on_ledger_query(from, nonce, query);
+                Ok(())
+            }
         }
     }
 
@@ -157,6 +163,11 @@ impl Replica {
         }
     }
 
+    pub(super) fn may_read_all(&self, client: ClientId) -> bool {
+        let all = Touched::read(KeyRange::all());
+        self.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
+    }
+
     /// Answers a proved read at the stable checkpoint (RD-6).
     fn on_prove(
         &mut self,
@@ -167,8 +178,7 @@ impl Replica {
         let state = self.executor.state();
         let (certificate, epoch) = self.stable_proof();
         // A proof shows parts of other keys, too. The current rights count, not those at the checkpoint.
-        let all = Touched::read(KeyRange::all());
-        let may_read = state.client(from.client).is_some_and(|client| client.rights.allow(&all));
+        let may_read = self.may_read_all(from.client);
         let certificate =
             certificate.filter(|_| may_read && state.proof_range(&operation).is_some());
         let tree =

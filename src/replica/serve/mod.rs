@@ -16,11 +16,13 @@
 //! | `reads` | reads, and when they may be answered (RD) |
 //! | `watches` | the reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
+//! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
 
 pub(crate) mod agreed_timers;
 pub(crate) mod clients;
 pub(crate) mod deferred;
 pub(crate) mod executor;
+pub(crate) mod ledger;
 pub(crate) mod reads;
 mod watches;

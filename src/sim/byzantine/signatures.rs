@@ -285,6 +285,8 @@ impl Visit for ToClient {
             ToClient::Receipt(_, receipt) => receipt.visit(visitor),
             ToClient::EpochProofs(epoch_proofs) => epoch_proofs.visit(visitor),
             ToClient::Confirmed(_, confirmation) => confirmation.visit(visitor),
+            // The ledger's verifier checks these, not a session.
+            ToClient::Ledger(_, _) => false,
             ToClient::Reply(_)
             | ToClient::NotReady(_)
             | ToClient::Refused(_, _, _)

@@ -168,6 +168,7 @@ impl Checker {
             ToClient::NotReady(_)
             | ToClient::Refused(..)
             | ToClient::EpochProofs(_)
+            | ToClient::Ledger(..)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
                 let Receipt { client: whose, number, seq, time, operation, result, by } =

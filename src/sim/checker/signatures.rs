@@ -102,6 +102,7 @@ impl Checker {
             ToClient::Reply(_)
             | ToClient::ReadAnswer { .. }
             | ToClient::NotReady(_)
+            | ToClient::Ledger(..)
             | ToClient::Refused(..)
             | ToClient::Session { .. } => Ok(()),
         };

@@ -34,6 +34,7 @@ impl LatestAnswers {
             ToClient::Session { .. }
             | ToClient::Receipt(..)
             | ToClient::EpochProofs(_)
+            | ToClient::Ledger(..)
             | ToClient::Confirmed(..) => return,
         };
         let highest = self.highest.entry(kind).or_default().entry(from).or_insert(number);

@@ -4,7 +4,7 @@ use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult};
-use quorate_message::{Reply, ReplyOutcome, ToClient};
+use quorate_message::{LedgerRecord, LedgerResponse, Reply, ReplyOutcome, ToClient};
 use quorate_state::Refusal;
 use quorate_state::tree::Proof;
 
@@ -64,9 +64,28 @@ impl Behaviour for WrongResults {
                     view,
                 }]
             }
+            ToClient::Ledger(nonce, LedgerResponse::Records(records)) => {
+                vec![ToClient::Ledger(nonce, false_records(sender, records.0))]
+            }
             other => vec![other],
         }
     }
+}
+
+/// Mostly changes a bit of the first record. Else denies the records, or leaves out the first one.
+fn false_records(sender: &mut ByzantineReplica, mut records: Vec<LedgerRecord>) -> LedgerResponse {
+    match (sender.random.below(8), records.first_mut()) {
+        (0, _) | (_, None) => return LedgerResponse::Gone,
+        (1, _) => return LedgerResponse::Forbidden,
+        // An outdated claim, which keeps this replica a source of parts.
+        (_, Some(LedgerRecord::State(certificate))) => *certificate = None,
+        (2, _) => drop(records.remove(0)),
+        (_, Some(first)) => match forgery::flip_bit(sender, first) {
+            Some(forged) => *first = forged,
+            None => records.clear(),
+        },
+    }
+    LedgerResponse::Records(records.into())
 }
 
 /// Changes a part of each result of the key-value store, so that it is still a possible one.

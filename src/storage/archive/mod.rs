@@ -1,0 +1,153 @@
+//! The archive: executed batches and checkpoint certificates, kept for followers of the ledger (LG-2).
+//!
+//! The replica never waits for the archive, and never reads it for itself. So any failure here only
+//! leaves a gap, for which followers ask other replicas. They verify all records.
+
+mod segment;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use quorate_core::sync::{Mutex, ignore_poison};
+use quorate_core::types::Seq;
+use quorate_core::wire;
+use quorate_message::{LedgerRecord, LedgerResponse};
+use quorate_replica::ArchiveRange;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar};
+use std::thread::JoinHandle;
+use writer::Writer;
+
+/// Maximum bytes that wait for the disk. Further records are dropped.
+const MAX_QUEUED_BYTES: usize = 128 << 20;
+
+/// Bytes from which the queue is written before the next checkpoint.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// The writing end of an archive. Dropping it writes the queued records.
+pub struct Archive {
+    shared: Arc<Shared>,
+    /// None if the archive is disabled.
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Reads an archive on any thread.
+#[derive(Clone)]
+pub struct ArchiveReader(Arc<Shared>);
+
+struct Shared {
+    directory: PathBuf,
+    state: Mutex<State>,
+    due: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    queue: Vec<LedgerRecord>,
+    queued_bytes: usize,
+    /// The number of records that did not fit into the queue.
+    dropped: u64,
+    is_due: bool,
+    is_closed: bool,
+    /// The last batch that was queued.
+    queued: Seq,
+    /// The last batch that was written, or lost in the attempt.
+    written: Seq,
+    /// The size of each segment, by its first batch.
+    segments: BTreeMap<Seq, u64>,
+}
+
+impl Archive {
+    /// Opens the archive in a data directory that this process has locked. It keeps about `max_bytes`.
+    pub fn open(data: &Path, max_bytes: u64) -> io::Result<Archive> {
+        let (state, due) = (Mutex::new(State::default()), Condvar::new());
+        let shared = Arc::new(Shared { directory: data.join("ledger"), state, due });
+        let writer = Writer::open(Arc::clone(&shared), max_bytes);
+        let thread = std::thread::Builder::new().name("archive".to_owned());
+        let thread = (max_bytes > 0).then(|| thread.spawn(move || writer.run())).transpose()?;
+        Ok(Archive { shared, thread })
+    }
+
+    /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon
+    /// be deleted.
+    pub fn append(&self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
+        if self.thread.is_none() || records.is_empty() && !is_checkpoint {
+            return;
+        }
+        let mut state = self.shared.state.lock();
+        records.into_iter().for_each(|record| state.push(record));
+        if is_checkpoint || state.queued_bytes >= WRITE_BYTES {
+            state.is_due = true;
+            self.shared.due.notify_one();
+        }
+    }
+
+    pub fn reader(&self) -> ArchiveReader {
+        ArchiveReader(Arc::clone(&self.shared))
+    }
+}
+
+impl Drop for Archive {
+    fn drop(&mut self) {
+        self.shared.state.lock().is_closed = true;
+        self.shared.due.notify_one();
+        // A panic of the thread has been printed.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl State {
+    fn push(&mut self, record: LedgerRecord) {
+        if self.queued_bytes >= MAX_QUEUED_BYTES {
+            self.dropped += 1;
+            return;
+        }
+        if let LedgerRecord::Decided(certificate, _) = &record {
+            // After a restart, the replica executes batches again.
+            if certificate.seq() <= self.queued {
+                return;
+            }
+            self.queued = certificate.seq();
+        }
+        self.queued_bytes += wire::size(&record);
+        self.queue.push(record);
+    }
+}
+
+impl Shared {
+    /// Waits until the queue is due, and takes it. None once the archive is closed and written.
+    fn take_queue(&self) -> Option<Vec<LedgerRecord>> {
+        let mut state = self.state.lock();
+        while !state.is_due && !state.is_closed {
+            state = ignore_poison(self.due.wait(state));
+        }
+        (state.is_due, state.queued_bytes) = (false, 0);
+        Some(std::mem::take(&mut state.queue))
+            .filter(|queue| !(state.is_closed && queue.is_empty()))
+    }
+}
+
+impl ArchiveReader {
+    /// Reads the first records of a range.
+    pub fn read(&self, range: ArchiveRange) -> LedgerResponse {
+        let first = range.after.next();
+        let mut state = self.0.state.lock();
+        if state.written < first && first <= state.queued {
+            state.is_due = true;
+            self.0.due.notify_one();
+            return LedgerResponse::Records(Vec::new().into());
+        }
+        let segment = state.segments.range(..=first).next_back().map(|(start, _)| *start);
+        drop(state);
+        let records =
+            segment.map(|start| segment::read(&segment::path(&self.0.directory, start), range));
+        let records = records.unwrap_or_default();
+        if records.iter().any(|record| matches!(record, LedgerRecord::Decided(..))) {
+            LedgerResponse::Records(records.into())
+        } else {
+            LedgerResponse::Gone
+        }
+    }
+}
