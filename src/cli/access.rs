@@ -197,7 +197,14 @@ impl CommonArgs {
         &self,
         work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let builder = self.client_builder()?;
+        CommonArgs::with_client_of(self.client_builder()?, work)
+    }
+
+    /// Like [`CommonArgs::with_client`], for a builder that the caller has changed.
+    pub fn with_client_of<T>(
+        builder: ClientBuilder,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         on_runtime(async {
             let client = builder.connect().await?;
             let result = work(&client).await;

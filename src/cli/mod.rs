@@ -22,6 +22,7 @@ mod completions;
 mod config_check;
 mod del;
 mod descendants;
+mod download;
 mod duration;
 mod elect;
 mod evidence;

@@ -125,7 +125,7 @@ impl ClientBuilder {
             client: self.client,
             signer: Box::new(self.keys.signer),
             genesis: Arc::clone(&genesis),
-            service: self.service,
+            service: Arc::clone(&self.service),
             scheme: Ed25519,
         };
         let session = Session::new(setup, self.settings, endpoint.process());
@@ -142,6 +142,14 @@ impl ClientBuilder {
         let wrong_answers = Arc::clone(&driver.wrong_answers);
         let epoch = Arc::clone(&driver.epoch);
         tokio::spawn(driver.run(receiver, frames));
-        Ok(Client { id: self.client, commands, began, timeout, epoch, wrong_answers })
+        Ok(Client {
+            id: self.client,
+            commands,
+            began,
+            timeout,
+            service: self.service,
+            epoch,
+            wrong_answers,
+        })
     }
 }

@@ -11,6 +11,7 @@ use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WrongAnswers,
 };
+use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ pub struct Client {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
+    pub(super) service: Arc<dyn RawService>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
 }

@@ -33,6 +33,7 @@
 //! | read and write keys | [`KeyValueClient`], [`Items`] |
 //! | change several keys atomically | [`Txn`] |
 //! | follow changes | [`Watch`] |
+//! | consume every executed operation, verified and in order | [`Ledger`] |
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
 //! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
 //! | call another service than the key-value store | [`TypedClient`] |
@@ -69,6 +70,7 @@ mod health;
 mod items;
 mod key_value;
 mod lease;
+mod ledger;
 mod survey;
 mod task;
 mod typed;
@@ -83,6 +85,7 @@ pub use key_value::{
     CasResult, KeyValueClient, ListResult, ReadMode, ReadResult, Receipted, Txn, TxnResult, Written,
 };
 pub use lease::{Lease, Lock};
+pub use ledger::{Ledger, LedgerError, LedgerEvent};
 pub use quorate_config::ConfigError;
 pub use quorate_core::types::{Seq, Timestamp};
 pub use quorate_core::wire::Blob;
@@ -90,11 +93,12 @@ pub use quorate_kv::{
     Action, Compare, Content, Delete, Event, Field, Filter, Item, KvOutcome, KvRefusal, Put, Range,
     Relation, Sort, Target,
 };
+pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
 pub use quorate_session::{
     Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
     SubmitError,
 };
-pub use quorate_state::{Denial, KeyRange, Refusal};
+pub use quorate_state::{Cause, Denial, KeyRange, KeyWrite, Refusal};
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 
@@ -104,6 +108,7 @@ pub mod internal {
     pub use crate::config::ClientConfig;
     pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
     pub use crate::lease::Entry;
+    pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, is_refused};
     pub use quorate_message::ActiveEpoch;
 }

@@ -5,13 +5,16 @@ use super::builder::MessageObserver;
 use super::bundling::Bundler;
 use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
+use super::ledger::LedgerQueries;
 use bytes::Bytes;
 use quorate_config::FileFollower;
 use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{ActiveEpoch, ClientMessage, Member, ToClient, VerifiedGenesis};
+use quorate_message::{
+    ActiveEpoch, ClientMessage, LedgerQuery, LedgerResponse, Member, ToClient, VerifiedGenesis,
+};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -49,6 +52,7 @@ const MAX_AT_ONCE: usize = 256;
 pub(super) enum Command {
     Submit { operations: Vec<Blob>, deadline: Instant, reply: ReplyTo<Vec<Done>> },
     Call { call: Call, deadline: Instant },
+    Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
     AwaitLateAnswers(oneshot::Sender<()>),
     Close(oneshot::Sender<()>),
 }
@@ -90,6 +94,7 @@ pub(super) struct Driver {
     observer: Option<MessageObserver>,
     waiting: VecDeque<Waiting>,
     bundler: Bundler,
+    ledger_queries: LedgerQueries,
     in_progress: BTreeMap<Ticket, Pending>,
     /// The tickets in progress that came from the bundler.
     bundles: BTreeSet<Ticket>,
@@ -125,6 +130,7 @@ impl Driver {
             observer,
             waiting: VecDeque::new(),
             bundler: Bundler::new(&genesis.parameters),
+            ledger_queries: LedgerQueries::default(),
             in_progress: BTreeMap::new(),
             bundles: BTreeSet::new(),
             connection_check_due: Instant(0),
@@ -159,6 +165,9 @@ impl Driver {
                             }
                             Command::Call { call, deadline } => {
                                 self.waiting.push_back(Waiting { call, deadline });
+                            }
+                            Command::Ledger(to, query, reply) => {
+                                self.ledger_queries.send(&self.connections.peers, to, query, reply);
                             }
                             Command::AwaitLateAnswers(done) => {
                                 self.await_late_answers(&mut frames).await;
@@ -247,6 +256,9 @@ impl Driver {
         }
         if let Some(observer) = &self.observer {
             observer(from, &message);
+        }
+        if let ToClient::Ledger(nonce, response) = message {
+            return self.ledger_queries.on_response(from, nonce, response);
         }
         let now = self.now();
         if let Err(reject) = self.session.on_message(now, from, message) {

@@ -13,6 +13,7 @@ mod coordination;
 mod disks;
 #[cfg(target_os = "linux")]
 mod floods;
+mod following;
 mod founding;
 #[cfg(feature = "gateway")]
 mod gateway;

@@ -1,5 +1,6 @@
 //! `quorate snapshot`: backups that anyone can verify.
 
+mod save;
 mod verify;
 
 use super::Failure;
@@ -10,14 +11,17 @@ use std::sync::Arc;
 /// Save and verify snapshots of the cluster's state
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
+  quorate snapshot save monday.snapshot --config demo/config/client-0.toml
   quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml")]
 pub enum Command {
+    Save(save::Save),
     Verify(verify::Verify),
 }
 
 impl Command {
     pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
         match self {
+            Command::Save(command) => command.run(service),
             Command::Verify(command) => command.run(service),
         }
     }

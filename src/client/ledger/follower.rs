@@ -1,0 +1,210 @@
+//! Follows the ledger into a directory, and returns what each batch did.
+
+use super::batches::Batches;
+use super::sources::Sources;
+use super::{LedgerError, Pace, Replay, new_replay, state};
+use crate::health::current_epoch;
+use crate::{Client, Error};
+use quorate_core::types::{Seq, Timestamp};
+use quorate_ledger::directory::{Appender, Resume};
+use quorate_ledger::{Event, FileError, LedgerRecord, ReplayError};
+use quorate_message::ExecutedOperation;
+use std::path::Path;
+
+/// The total order of a cluster as a stream: every executed operation, once and in order.
+///
+/// The client needs the right to read all keys. It verifies each batch and executes it again, so it holds the
+/// whole state in memory, and no replica can forge, omit or reorder an operation.
+///
+/// The stream saves the batches in a directory, which `quorate ledger verify` and `show` can read. After a restart
+/// it reads that directory first. Store the number of the last batch that you have processed, and pass it
+/// to [`Ledger::after`].
+///
+/// ```no_run
+/// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
+///
+/// async fn consume(client: &Client, processed: Seq) -> Result<(), LedgerError> {
+///     let mut ledger = Ledger::open(client, "ledger")?.after(processed);
+///     while let Some(event) = ledger.next().await? {
+///         match event {
+///             LedgerEvent::Batch { seq, operations, .. } => println!("{seq}: {operations:?}"),
+///             LedgerEvent::Gap { after, seq } => println!("missed {after} to {seq}"),
+///         }
+///     }
+///     Ok(())
+/// }
+/// ```
+///
+/// Verification and file access block the calling thread, so give a busy stream a thread of its own.
+pub struct Ledger {
+    sources: Sources,
+    replay: Replay,
+    /// The directory while it is read. Then the appender has it.
+    resume: Option<Resume>,
+    appender: Option<Appender>,
+    batches: Batches,
+    /// The number of epoch proofs in the directory.
+    saved_epochs: usize,
+    after: Seq,
+    allows_gaps: bool,
+    end: Option<Seq>,
+    pace: Pace,
+}
+
+/// An item of a [`Ledger`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LedgerEvent {
+    /// The next batch was executed.
+    Batch {
+        /// Its sequence number.
+        seq: Seq,
+        /// The agreed time.
+        time: Timestamp,
+        /// The operations that it executed; possibly none.
+        operations: Vec<ExecutedOperation>,
+    },
+    /// The replicas no longer had some batches, so the ledger continues with a certified state. A new
+    /// ledger may begin like this. Later gaps need [`Ledger::allow_gaps`].
+    Gap {
+        /// The last batch before the gap; 0 for a new ledger.
+        after: Seq,
+        /// The last missing batch.
+        seq: Seq,
+    },
+}
+
+impl Ledger {
+    /// Opens or creates the directory of a ledger, and locks it.
+    pub fn open(client: &Client, directory: impl AsRef<Path>) -> Result<Ledger, LedgerError> {
+        Ok(Ledger {
+            sources: Sources::new(client),
+            replay: new_replay(client),
+            resume: Some(Resume::open(directory.as_ref(), current_epoch(client).cluster())?),
+            appender: None,
+            batches: Batches::default(),
+            saved_epochs: 0,
+            after: Seq::GENESIS,
+            allows_gaps: false,
+            end: None,
+            pace: Pace::default(),
+        })
+    }
+
+    /// Leaves out the events up to this sequence number.
+    #[must_use]
+    pub fn after(self, after: Seq) -> Ledger {
+        Ledger { after, ..self }
+    }
+
+    /// Sets whether the ledger continues after a gap, instead of failing with [`LedgerError::Gap`].
+    #[must_use]
+    pub fn allow_gaps(self, allows_gaps: bool) -> Ledger {
+        Ledger { allows_gaps, ..self }
+    }
+
+    /// Sets how states are downloaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pace(self, pace: Pace) -> Ledger {
+        Ledger { pace, ..self }
+    }
+
+    /// Ends the stream once it has all writes that were acknowledged before this call. Returns that number.
+    pub async fn stop_at_present(&mut self) -> Result<Seq, LedgerError> {
+        let present = self.sources.present().await?;
+        Ok(*self.end.insert(present))
+    }
+
+    /// The last verified batch.
+    pub fn reached(&self) -> Seq {
+        self.replay.reached()
+    }
+
+    /// Whether the stream has read all that the directory had, and now fetches from the replicas.
+    pub fn is_online(&self) -> bool {
+        self.resume.is_none()
+    }
+
+    /// Waits for the next event. None after [`Ledger::stop_at_present`].
+    ///
+    /// It is cancel-safe, and may be called again after an [outage](LedgerError::is_outage). After any other
+    /// error, open the ledger again.
+    pub async fn next(&mut self) -> Result<Option<LedgerEvent>, LedgerError> {
+        loop {
+            tokio::task::consume_budget().await;
+            let event = match self.read_directory()? {
+                Some(event) => event,
+                None if self.end.is_some_and(|end| self.reached() >= end) => {
+                    return self.sync().map(|()| None);
+                }
+                None => self.fetch().await?,
+            };
+            self.saved_epochs = self.replay.epoch_proofs().len();
+            match event {
+                Event::Batch(batch) if batch.seq > self.after => {
+                    let (seq, time, operations) =
+                        (batch.seq, batch.time, batch.executed.operations);
+                    return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
+                }
+                Event::State { after, seq } if seq > self.after.max(after) => {
+                    return Ok(Some(LedgerEvent::Gap { after, seq }));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Makes all batches so far durable. The ledger does that by itself at each checkpoint.
+    pub fn sync(&mut self) -> Result<(), LedgerError> {
+        // An incomplete state stays hidden.
+        let appender = self.appender.as_mut().filter(|_| self.replay.executor().is_ok());
+        Ok(appender.map_or(Ok(()), Appender::sync)?)
+    }
+
+    /// Verifies the next record that the directory already has.
+    fn read_directory(&mut self) -> Result<Option<Event>, FileError> {
+        let Some(reader) = self.resume.as_mut().map(Resume::reader) else { return Ok(None) };
+        let Some(record) = reader.read()? else {
+            self.appender = self.resume.take().map(Resume::into_appender).transpose()?;
+            return Ok(None);
+        };
+        let invalid =
+            |error: ReplayError| FileError { path: reader.path().into(), problem: error.into() };
+        self.replay.apply(record).map(Some).map_err(invalid)
+    }
+
+    /// Verifies and saves the next record, or a whole state.
+    async fn fetch(&mut self) -> Result<Event, LedgerError> {
+        let Ledger { sources, replay, batches, pace, .. } = self;
+        let appender = self.appender.as_mut().ok_or(Error::Closed)?;
+        if replay.executor().is_ok() {
+            if batches.is_drained() {
+                appender.flush()?;
+            }
+            if let Some((record, event)) = batches.next(sources, replay, self.end.is_some()).await?
+            {
+                appender.append(&record)?;
+                if matches!(record, LedgerRecord::Checkpoint(_) | LedgerRecord::Epoch(_)) {
+                    appender.sync()?;
+                }
+                return Ok(event);
+            }
+        }
+        let after = replay.reached();
+        if after > Seq::GENESIS && !self.allows_gaps {
+            return Err(LedgerError::Gap { after });
+        }
+        replay.discard_state();
+        let checkpoint = state::find_checkpoint(sources, replay).await?;
+        appender.begin_state()?;
+        for proof in &replay.epoch_proofs()[self.saved_epochs..] {
+            appender.append(&LedgerRecord::Epoch(proof.clone()))?;
+        }
+        let save = &mut |record: &LedgerRecord| Ok(appender.append(record)?);
+        if !state::download(sources, replay, checkpoint, save, pace).await? {
+            return Err(LedgerError::StateDeleted);
+        }
+        appender.sync()?;
+        Ok(Event::State { after, seq: replay.reached() })
+    }
+}

@@ -1,0 +1,110 @@
+//! Snapshots and the ledger of a running cluster (LG-4 to LG-6). No record is used or saved before
+//! [`quorate_ledger::Replay`] has verified it.
+
+mod batches;
+mod file;
+mod follower;
+mod queries;
+mod snapshot;
+mod sources;
+mod state;
+
+pub use follower::{Ledger, LedgerEvent};
+pub(crate) use queries::LedgerQueries;
+pub use snapshot::{SavedSnapshot, save_snapshot};
+
+use crate::health::current_epoch;
+use crate::{Client, Error};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::Seq;
+use quorate_ledger::{FileError, ReplayError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+type Replay = quorate_ledger::Replay<Ed25519>;
+
+/// Maximum downloads of states that the replicas delete meanwhile.
+const MAX_ATTEMPTS: usize = 4;
+
+/// How fast a state is downloaded, and who learns of the progress.
+pub struct Pace {
+    /// The maximum rate. The default leaves most of a small machine to the cluster's other clients.
+    pub bytes_per_second: u64,
+    /// Receives the downloaded bytes.
+    pub on_progress: Box<dyn Fn(u64) + Send + Sync>,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace { bytes_per_second: 40 << 20, on_progress: Box::new(drop) }
+    }
+}
+
+/// Why a snapshot or the ledger cannot be fetched.
+#[derive(Debug, thiserror::Error)]
+pub enum LedgerError {
+    /// The cluster does not answer, or does not accept the client.
+    #[error(transparent)]
+    Client(#[from] Error),
+    /// The client lacks the right, or has lost it.
+    #[error(
+        "this client may not read all keys, which snapshots and the ledger contain: use a client with \
+         the right 'r:', or grant it with 'quorate client rights'"
+    )]
+    Forbidden,
+    /// The cluster answers reads, but no replica has sent the next record.
+    #[error(
+        "no replica sent the next record in time: they are overloaded, or the network is slow; try \
+         again with a longer timeout"
+    )]
+    Stalled,
+    /// The replicas deleted several states in a row before their downloads were complete.
+    #[error(
+        "the replicas deleted the state during each download: they keep two states for clients, for \
+         ten minutes at most; wait for other downloads to end, or raise the rate"
+    )]
+    StateDeleted,
+    /// The replicas no longer have the next batch. See [`Ledger::allow_gaps`].
+    #[error(
+        "the ledger has a gap: the replicas no longer have the batches after number {after}; raise \
+         'storage.ledger_bytes' to keep them for longer"
+    )]
+    Gap {
+        /// The last batch before the gap.
+        after: Seq,
+    },
+    /// Records that a quorum has signed do not give a valid history.
+    #[error(transparent)]
+    Invalid(#[from] ReplayError),
+    /// The directory of the ledger is invalid, locked or unusable.
+    #[error(transparent)]
+    Directory(#[from] FileError),
+    /// A snapshot cannot be written.
+    #[error("cannot write {} ({error}): check the path, the permissions and the free space", path.display())]
+    Write {
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+}
+
+impl LedgerError {
+    /// Whether the same call may succeed when the cluster is available again.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            LedgerError::Client(error) => error.is_outage(),
+            LedgerError::Stalled | LedgerError::StateDeleted => true,
+            _ => false,
+        }
+    }
+
+    fn at(path: &Path) -> impl FnOnce(io::Error) -> LedgerError {
+        move |error| LedgerError::Write { path: path.to_owned(), error }
+    }
+}
+
+fn new_replay(client: &Client) -> Replay {
+    Replay::new(Arc::clone(current_epoch(client).genesis()), Arc::clone(&client.service), Ed25519)
+}

@@ -1,0 +1,83 @@
+//! Saves a snapshot of a running cluster (LG-6).
+
+use super::batches::Batches;
+use super::file::PartialFile;
+use super::sources::Sources;
+use super::{LedgerError, MAX_ATTEMPTS, Pace, Replay, new_replay, state};
+use crate::Client;
+use crate::health::current_epoch;
+use quorate_core::types::{Epoch, Seq, Timestamp};
+use quorate_ledger::LedgerRecord;
+use quorate_ledger::format::{Header, Kind};
+use std::io;
+use std::path::Path;
+
+/// What a saved snapshot contains.
+#[derive(Clone, Copy, Debug)]
+pub struct SavedSnapshot {
+    /// The checkpoint of its state; 0 if it begins at the genesis.
+    pub checkpoint: Seq,
+    /// Its last batch.
+    pub seq: Seq,
+    /// The agreed time of that batch.
+    pub time: Timestamp,
+    /// The latest epoch that it proves.
+    pub epoch: Epoch,
+    /// The size of the file.
+    pub bytes: u64,
+}
+
+/// Saves a verified snapshot with all writes that were acknowledged before the call. After an error, or
+/// if the future is dropped, an existing file is unchanged.
+pub async fn save_snapshot(
+    client: &Client,
+    path: &Path,
+    pace: &Pace,
+) -> Result<SavedSnapshot, LedgerError> {
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(LedgerError::at(path)(io::Error::other("it is not a regular file")));
+    }
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}.partial", std::process::id()));
+    let header = Header { kind: Kind::Snapshot, cluster: current_epoch(client).cluster() };
+    let mut sources = Sources::new(client);
+    let present = sources.present().await?;
+    for _ in 0..MAX_ATTEMPTS {
+        let mut file = PartialFile::create(temporary.clone().into(), header)?;
+        let mut replay = new_replay(client);
+        if let Some(checkpoint) = fetch(&mut sources, &mut replay, present, &mut file, pace).await?
+        {
+            let (seq, time) = (replay.reached(), replay.executor()?.agreed().time);
+            let epoch = replay.verifier().epoch().number();
+            return Ok(SavedSnapshot { checkpoint, seq, time, epoch, bytes: file.finish(path)? });
+        }
+    }
+    Err(LedgerError::StateDeleted)
+}
+
+/// Writes the latest state and the batches up to `present`. Returns the state's checkpoint; none if the
+/// replicas have deleted something meanwhile.
+async fn fetch(
+    sources: &mut Sources,
+    replay: &mut Replay,
+    present: Seq,
+    file: &mut PartialFile,
+    pace: &Pace,
+) -> Result<Option<Seq>, LedgerError> {
+    let checkpoint = state::find_checkpoint(sources, replay).await?;
+    let seq = checkpoint.seq;
+    for proof in replay.epoch_proofs() {
+        file.write(&LedgerRecord::Epoch(proof.clone()))?;
+    }
+    let save = &mut |record: &LedgerRecord| file.write(record);
+    if seq > Seq::GENESIS && !state::download(sources, replay, checkpoint, save, pace).await? {
+        return Ok(None);
+    }
+    let mut batches = Batches::default();
+    while replay.reached() < present {
+        let Some((record, _)) = batches.next(sources, replay, true).await? else { return Ok(None) };
+        file.write(&record)?;
+        (pace.on_progress)(file.bytes());
+    }
+    Ok(Some(seq))
+}

@@ -1,0 +1,162 @@
+//! The replicas as sources of records: which one to ask next, and which ones to avoid (LG-4).
+
+use super::LedgerError;
+use crate::health::current_epoch;
+use crate::task::Command;
+use crate::{Client, Error};
+use quorate_core::types::{ClientId, Committee, ReplicaId, Seq};
+use quorate_message::{LedgerQuery, LedgerResponse};
+use quorate_state::clients;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Time after which a query no longer occupies its replica, which drops queries that it cannot answer soon.
+const OVERDUE: Duration = Duration::from_secs(3);
+
+/// Time for which an overdue response is still welcome.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time for which a replica is not asked after it had nothing to give.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time for which a replica is not asked after a forged record. Later, another one may have its number.
+const FORGERY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The response of one replica. No response is like one without records.
+pub(super) struct Answer {
+    pub(super) from: ReplicaId,
+    pub(super) query: LedgerQuery,
+    pub(super) response: LedgerResponse,
+}
+
+#[derive(Default)]
+struct Source {
+    /// When each open query was sent.
+    open: Vec<Instant>,
+    asked_at: Option<Instant>,
+    paused_until: Option<Instant>,
+    is_forbidden: bool,
+}
+
+impl Source {
+    fn open_queries(&self) -> usize {
+        self.open.iter().filter(|sent| sent.elapsed() < OVERDUE).count()
+    }
+}
+
+pub(super) struct Sources {
+    pub(super) client: Client,
+    open: JoinSet<(ReplicaId, Instant, LedgerQuery, Option<LedgerResponse>)>,
+    replicas: BTreeMap<ReplicaId, Source>,
+}
+
+impl Sources {
+    pub(super) fn new(client: &Client) -> Sources {
+        Sources { client: client.clone(), open: JoinSet::new(), replicas: BTreeMap::new() }
+    }
+
+    pub(super) fn committee(&self) -> Committee {
+        current_epoch(&self.client).committee()
+    }
+
+    /// The members that may be asked and have fewer open queries than this; the least recently asked first.
+    pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
+        let now = Some(Instant::now());
+        let is_ready =
+            |source: &Source| source.open_queries() < max_open && source.paused_until <= now;
+        let members = self.committee().replicas();
+        let mut ready: Vec<_> =
+            members.filter(|id| self.replicas.get(id).is_none_or(is_ready)).collect();
+        ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.asked_at));
+        ready
+    }
+
+    pub(super) fn open_queries(&self) -> usize {
+        self.replicas.values().map(Source::open_queries).sum()
+    }
+
+    pub(super) fn ask(&mut self, to: ReplicaId, query: LedgerQuery) {
+        let source = self.replicas.entry(to).or_default();
+        let sent = Instant::now();
+        source.open.push(sent);
+        source.asked_at = Some(sent);
+        let commands = self.client.commands.clone();
+        self.open.spawn(async move {
+            let (reply, response) = oneshot::channel();
+            let response = timeout(QUERY_TIMEOUT, async {
+                commands.send(Command::Ledger(to, query.clone(), reply)).await.ok()?;
+                response.await.ok()
+            });
+            let response = response.await.ok().flatten();
+            (to, sent, query, response)
+        });
+    }
+
+    /// Waits for the next answer, at most for this time. Fails once a quorum denies the right to read.
+    pub(super) async fn next_answer(
+        &mut self,
+        wait: Duration,
+    ) -> Result<Option<Answer>, LedgerError> {
+        if self.client.commands.is_closed() {
+            return Err(Error::Closed.into());
+        }
+        if self.open.is_empty() {
+            sleep(wait).await;
+        }
+        let Ok(Some(joined)) = timeout(wait, self.open.join_next()).await else { return Ok(None) };
+        let (from, sent, query, response) = joined.map_err(|_| Error::Closed)?;
+        let source = self.replicas.entry(from).or_default();
+        source.open.retain(|other| *other != sent);
+        if let Some(response) = &response {
+            source.is_forbidden = matches!(response, LedgerResponse::Forbidden);
+        }
+        let committee = self.committee();
+        let denials =
+            self.replicas.iter().filter(|(id, it)| it.is_forbidden && committee.has(**id));
+        if denials.count() >= committee.quorum() {
+            return Err(LedgerError::Forbidden);
+        }
+        let response = response.unwrap_or_else(|| LedgerResponse::Records(Vec::new().into()));
+        Ok(Some(Answer { from, query, response }))
+    }
+
+    pub(super) fn pause(&mut self, replica: ReplicaId, pause: Duration) {
+        let source = self.replicas.entry(replica).or_default();
+        source.paused_until = source.paused_until.max(Some(Instant::now() + pause));
+    }
+
+    /// Avoids a replica that sent a forged record, and counts its wrong answer.
+    pub(super) fn distrust(&mut self, replica: ReplicaId) {
+        self.pause(replica, FORGERY_PAUSE);
+        *self.client.wrong_answers.lock().entry(replica).or_default() += 1;
+        tracing::warn!(%replica, "a replica sent a forged record: it is faulty; tell its operator");
+    }
+
+    pub(super) fn is_faulty(&self, replica: ReplicaId) -> bool {
+        self.client.wrong_answers.lock().contains_key(&replica)
+    }
+
+    /// Reads from a quorum. So the client learns the current members, an outage or its revocation.
+    pub(super) async fn check_cluster(&self) -> Result<(), LedgerError> {
+        self.client.read(clients::question(ClientId(u32::MAX))).await?;
+        Ok(())
+    }
+
+    /// Orders a request without an effect. Every write acknowledged before has at most its number.
+    pub(super) async fn present(&self) -> Result<Seq, LedgerError> {
+        let done = self.client.submit_one(clients::question(ClientId(u32::MAX))).await;
+        Ok(done.map_err(Error::of_read)?.seq)
+    }
+
+    /// Fails if nothing has arrived for the client's timeout.
+    pub(super) async fn require_progress(&self, since: Instant) -> Result<(), LedgerError> {
+        if since.elapsed() < self.client.timeout {
+            return Ok(());
+        }
+        self.check_cluster().await?;
+        Err(LedgerError::Stalled)
+    }
+}
