@@ -527,6 +527,11 @@ fn table(clients: &[(ClientId, ClientRecord)]) -> Table {
     table.load_style(NOTHING).set_header(["CLIENT", "NAME", "OWNER", "RIGHTS", "KEY"]);
     for (id, record) in clients {
         let key = record.keys.first().map_or_else(|| "-".into(), |keys| keys.signing.to_string());
+        // After a restore, previous keys stay valid until the next rotation (RS-5).
+        let key = match record.keys.iter().skip(1).filter(|keys| keys.until.is_none()).count() {
+            0 => key,
+            count => format!("{key} and {count} restored"),
+        };
         let rights = if record.is_revoked { "revoked".into() } else { describe(&record.rights) };
         table.add_row([id.to_string(), text(&record.name), record.owner.to_string(), rights, key]);
     }

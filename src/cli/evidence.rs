@@ -407,6 +407,7 @@ mod tests {
             client_identities: vec![key(200).public()].into(),
             admins: Default::default(),
             parameters: Parameters::default(),
+            origin: None,
         };
         Verifier::new(genesis.checked().expect("a valid genesis"), Ed25519)
     }

@@ -1,12 +1,20 @@
 //! `quorate init`: creates the files of a new cluster.
 
+use super::access::{OUTPUT_HELP, Output};
+use super::restore::{Report, Restore, RestoreArgs};
 use super::{Failure, party};
 use clap::Args;
 use quorate_config as config;
 use quorate_config::party::PartyFile;
-use quorate_config::{InitError, InitOptions, Ports, founding};
+use quorate_config::paths::CONFIG;
+use quorate_config::{ClusterFile, InitError, InitOptions, Ports, base_file, founding};
+use quorate_core::name::Name;
 use quorate_core::types::Committee;
-use std::path::PathBuf;
+use quorate_message::Parameters;
+use quorate_state::RawService;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Create a new cluster, from party files or for a trial
 ///
@@ -15,12 +23,17 @@ use std::path::PathBuf;
 ///
 /// Without --party, writes the configuration and private keys of all replicas and clients. This machine
 /// then has every key, so use that only for trials. Existing files are never overwritten.
+///
+/// With --restore, the new cluster starts with the keys, clients, leases and parameters of an old one. It verifies
+/// all inputs, and also writes `base.state`, which has all data. Stop the old cluster and its lock holders first:
+/// see "Backup and restore" in docs/operations.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate init --name trade --party *.party --dir out
   quorate init --dir demo
   quorate init --dir demo --replicas 7 --clients 20 --name payments
   quorate init --dir demo --host 10.0.0.5 --base-port 9000
+  quorate init --dir new --restore backup.snapshot --cluster old/cluster.toml
 
 In a trial, replica N listens on port BASE + N; its admin port is 100 higher.")]
 pub struct Init {
@@ -55,14 +68,44 @@ pub struct Init {
     /// Parameter that differs from its default, e.g. window=1024; may be repeated
     #[arg(long, value_name = "NAME=VALUE", requires = "party")]
     set: Vec<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
+    output: Output,
+    #[command(flatten)]
+    restore: RestoreArgs,
 }
 
 impl Init {
     /// Runs the command. As the last step, it suggests running a command with these arguments as a client.
-    pub fn run(&self, (command, arguments): (&str, &str)) -> Result<(), Failure> {
-        if !self.party.is_empty() {
-            return self.assemble();
+    pub fn run(
+        &self,
+        service: &Arc<dyn RawService>,
+        first_request: (&str, &str),
+    ) -> Result<(), Failure> {
+        let (text, json) = if self.party.is_empty() {
+            self.create_trial(service, first_request)?
+        } else {
+            self.assemble(service)?
+        };
+        self.output.print(&text, &json)
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or("demo")
+    }
+
+    fn create_trial(
+        &self,
+        service: &Arc<dyn RawService>,
+        (command, arguments): (&str, &str),
+    ) -> Result<(String, Value), Failure> {
+        // A restore may take long, so this is checked first.
+        let cluster = self.dir.join(CONFIG).join("cluster.toml");
+        if cluster.exists() {
+            return Err(Failure::local(InitError::Exists(cluster)));
         }
+        let restore = self.restore.run(service)?;
+        let names = Name::sequence("client", self.clients as usize);
         let options = InitOptions {
             directory: self.dir.clone(),
             name: self.name().into(),
@@ -70,6 +113,8 @@ impl Init {
             clients: self.clients,
             host: self.host.clone(),
             ports: Ports::From(self.base_port),
+            parameters: parameters(restore.as_ref()),
+            origin: restore.as_ref().map(|restore| restore.origin(&names)),
             ..InitOptions::default()
         };
         let layout = config::init(&options).map_err(|error| match error {
@@ -78,45 +123,70 @@ impl Init {
             }
             other => Failure::local(other),
         })?;
+        let (mut text, mut json) = (String::new(), json!({ "cluster": layout.id.0.to_string() }));
+        if let Some(restore) = &restore {
+            Report { text, json } = restore.report(&ClusterFile::load(&layout.cluster)?)?;
+            text += &format!("\n{}\n", store_base(&layout.cluster, restore)?);
+        }
         let committee = Committee::new(self.replicas).expect("clap checked the range");
-        say!(
-            "Created cluster {} ({}): {} replicas, tolerates {} faulty, {} clients.",
+        text += &format!(
+            "Created cluster {} ({}): {} replicas, tolerates {} faulty, {} clients.\n",
             layout.id.0.short(),
             self.name(),
             self.replicas,
             committee.faults(),
             self.clients,
         );
-        say!("\nNext steps:");
-        let dir = layout.directory.display();
-        say!("  quorate config check {dir}/config/*.toml");
+        text += "\nNext steps:\n";
+        text += &format!("  quorate config check {}/config/*.toml\n", layout.directory.display());
         for replica in &layout.replicas {
-            say!("  quorate node --config {}", replica.display());
+            text += &format!("  quorate node --config {}\n", replica.display());
         }
         if let Some(client) = layout.clients.first() {
-            say!("  quorate {command} --config {}{arguments}", client.display());
+            text += &format!("  quorate {command} --config {}{arguments}\n", client.display());
         }
-        say!(
-            "\nThis machine has all private keys, so use this cluster only for trials. For \
-             production,\n\
-             see 'quorate party --help'."
-        );
-        Ok(())
+        text += "\nThis machine has all private keys, so use this cluster only for trials. For production,\n\
+                 see 'quorate party --help'.\n";
+        Ok((text, json))
     }
 
-    fn name(&self) -> &str {
-        self.name.as_deref().unwrap_or("demo")
-    }
-
-    fn assemble(&self) -> Result<(), Failure> {
+    fn assemble(&self, service: &Arc<dyn RawService>) -> Result<(String, Value), Failure> {
         let parties = self.party.iter().map(|path| PartyFile::load(path).map_err(party::unusable));
         let parties = parties.collect::<Result<Vec<_>, _>>()?;
-        let (path, file) =
-            founding::assemble(&self.dir, self.name(), &parties, self.admin_signatures, &self.set)?;
-        say!("{}", party::describe(&file, None));
-        say!("\nWrote {}. It contains no secrets.", path.display());
-        say!("\nNext step, for each party on its own host:");
-        say!("  quorate party join {} --dir DIR", path.display());
-        Ok(())
+        let assemble = |parameters| {
+            founding::assemble(self.name(), &parties, self.admin_signatures, parameters, &self.set)
+        };
+        let restore = self.restore.run(service)?;
+        let mut file = assemble(parameters(restore.as_ref()))?;
+        let (mut restored, mut json) = (None, json!({ "cluster": file.id().0.to_string() }));
+        if let Some(restore) = &restore {
+            restore.require_new_parties(&file)?;
+            file.origin = Some(restore.origin(file.clients.iter().map(|client| &client.name)));
+            let report = restore.report(&file)?;
+            (restored, json) = (Some(report.text), report.json);
+        }
+        let path = founding::publish(&self.dir, &file)?;
+        let mut text = party::describe(&file, None, restored.as_deref());
+        text += &format!("\n\nWrote {}. It contains no secrets.\n", path.display());
+        if let Some(restore) = &restore {
+            text += &store_base(&path, restore)?;
+        }
+        text += "\nNext step, for each party on its own host:\n";
+        text += &format!("  quorate party join {} --dir DIR\n", path.display());
+        Ok((text, json))
     }
+}
+
+/// A restored cluster keeps its parameters: its data and its clients may need the limits.
+fn parameters(restore: Option<&Restore>) -> Parameters {
+    restore.map_or_else(Parameters::default, |restore| restore.restored.parameters)
+}
+
+/// Writes the base, and returns a line about it.
+fn store_base(cluster: &Path, restore: &Restore) -> Result<String, Failure> {
+    let path = base_file::store(cluster, &restore.restored.base).map_err(Failure::local)?;
+    Ok(format!(
+        "Wrote {}. It has all data, and each replica needs it until the first checkpoint.\n",
+        path.display()
+    ))
 }

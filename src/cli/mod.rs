@@ -41,6 +41,7 @@ mod party;
 mod proposal;
 mod put;
 mod receipt;
+mod restore;
 mod serve;
 mod signals;
 mod snapshot;
@@ -158,8 +159,8 @@ impl ClusterCommand {
     /// Runs the command. `first_request` is the command with its arguments that `init` suggests.
     fn run(self, service: Arc<dyn RawService>, first_request: (&str, &str)) -> Result<(), Failure> {
         match self {
-            ClusterCommand::Init(command) => command.run(first_request),
-            ClusterCommand::Party(command) => command.run(),
+            ClusterCommand::Init(command) => command.run(&service, first_request),
+            ClusterCommand::Party(command) => command.run(&*service),
             ClusterCommand::Config(Config::Check(command)) => command.run(),
             ClusterCommand::Node(command) => command.run(service),
             ClusterCommand::Status(command) => command.run(None),

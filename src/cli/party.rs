@@ -3,16 +3,18 @@
 use super::clients::warn_about_wildcard;
 use super::member::{find, planned, set_needed};
 use super::proposal::{Context, Proposing, exchange};
+use super::restore::describe_base;
 use super::{Failure, files};
 use clap::{Args, Subcommand};
 use quorate_config::founding::{self, FoundingError, PartyOptions};
 use quorate_config::party::{PartyFile, default_grants};
-use quorate_config::{ClusterFile, ConfigError, Grant, keys};
+use quorate_config::{ClusterFile, ConfigError, Grant, base_file, keys};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::command::MAX_COMMAND_BYTES;
 use quorate_message::{Change, CommandRefusal, Overview, Parameters, ReplicaRef, describe};
+use quorate_state::{Base, RawService};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
@@ -245,11 +247,11 @@ pub struct Join {
 }
 
 impl Command {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, service: &dyn RawService) -> Result<(), Failure> {
         match self {
             Command::New(command) => command.run(),
             Command::Sign(command) => command.run(),
-            Command::Join(command) => command.run(),
+            Command::Join(command) => command.run(service),
             Command::Add(command) => command.run(None),
             Command::Remove(command) => command.run(),
             Command::Replace(Replace { leaving, new }) => new.run(Some(leaving)),
@@ -341,12 +343,29 @@ impl Sign {
 }
 
 impl Join {
-    fn run(&self) -> Result<(), Failure> {
+    /// The checked base of a restored cluster. A party that joins later fetches the state instead.
+    fn load_base(&self, file: &ClusterFile) -> Result<Option<Base>, Failure> {
+        let Some(origin) = file.origin.as_ref().filter(|_| self.replica.is_none()) else {
+            return Ok(None);
+        };
+        let missing = || {
+            Failure::local(format!(
+                "this cluster starts from a restored state, but {} is missing: copy it together with the \
+                 cluster file, or run the same 'quorate init --restore' yourself",
+                base_file::path(&self.cluster).display()
+            ))
+        };
+        base_file::load(&self.cluster, origin).map_err(unusable)?.ok_or_else(missing).map(Some)
+    }
+
+    fn run(&self, service: &dyn RawService) -> Result<(), Failure> {
         let file = ClusterFile::load(&self.cluster).map_err(unusable)?;
         let data = self.data.as_ref().map(std::path::absolute).transpose();
         let data = data.map_err(|error| Failure::usage(format!("invalid --data: {error}")))?;
         let data = data.map(|path| path.display().to_string());
         let admitted = self.replica.zip(self.client);
+        let base = self.load_base(&file)?;
+        let restored = base.as_ref().map(|base| describe_base(&file, base, service)).transpose()?;
         let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref(), admitted)?;
         if admitted.is_some() {
             say!("Wrote the configuration of {} for cluster {}.", joined.name, file.id().0);
@@ -360,7 +379,10 @@ impl Join {
         // A repeated join keeps the installed file, whose addresses may differ.
         let installed = joined.replica.with_file_name("cluster.toml");
         let file = ClusterFile::load(&installed).map_err(unusable)?;
-        say!("{}", describe(&file, Some(&joined.name)));
+        if let Some(base) = &base {
+            base_file::store(&installed, base).map_err(Failure::local)?;
+        }
+        say!("{}", describe(&file, Some(&joined.name), restored.as_deref()));
         if joined.is_repeated {
             say!("\n{} has already joined this cluster: its files were kept.", joined.name);
         }
@@ -375,8 +397,8 @@ impl Join {
     }
 }
 
-/// Says in plain words what the parties agree to.
-pub(super) fn describe(file: &ClusterFile, own: Option<&Name>) -> String {
+/// Says in plain words what the parties agree to. `restored` describes the base and all clients of a restored cluster.
+pub(super) fn describe(file: &ClusterFile, own: Option<&Name>, restored: Option<&str>) -> String {
     let count = file.replicas.len();
     let committee = u16::try_from(count).ok().and_then(Committee::new);
     let committee = committee.expect("a loaded cluster file is valid");
@@ -399,15 +421,25 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>) -> String {
         warnings.push("faulty parties can block every change, even their own removal".into());
     }
 
-    text += "\nFirst clients:\n";
+    if let Some((origin, restored)) = file.origin.as_ref().zip(restored) {
+        text += &format!(
+            "\nThe cluster continues cluster {}\nafter its sequence number {}. To prove that, each party runs the same \
+             'quorate init --restore'.\n\n{restored}",
+            origin.cluster.0, origin.seq
+        );
+    } else {
+        text += "\nFirst clients:\n";
+        for client in &file.clients {
+            text += &format!("  {} {}\n", client.name, describe::rights(&client.rights()));
+        }
+    }
     for client in &file.clients {
         let (name, allow) = (&client.name, &client.allow);
-        text += &format!("  {name} {}\n", describe::rights(&client.rights()));
         if allow.iter().any(|grant| grant.writes_outside(&format!("{name}/"))) {
             warnings.push(format!("the client of {name} may write outside \"{name}/\""));
         }
     }
-    if file.clients.iter().any(|client| client.max_bytes.is_none()) {
+    if restored.is_none() && file.clients.iter().any(|client| client.max_bytes.is_none()) {
         text +=
             "  A client without a quota can fill the store: see 'quorate party new --max-bytes'.\n";
     }

@@ -126,6 +126,7 @@ impl From<NodeError> for Failure {
             | NodeError::Version(_)
             | NodeError::Removed(_)
             | NodeError::Start(_)
+            | NodeError::Base(_)
             | NodeError::Endpoint(_) => Exit::Local,
             NodeError::DiskFullAtStart(_)
             | NodeError::DiskFullAtStop(_)

@@ -670,6 +670,7 @@ mod tests {
             clients: vec![key(9).public()].into(),
             client_identities: vec![key(30).public()].into(),
             parameters: Parameters::default(),
+            origin: None,
         };
         genesis.checked().expect("a valid genesis")
     }

@@ -4,11 +4,12 @@ use super::parse::{Kind, parse};
 use super::text::{Size, Time, table};
 use super::{ConfigError, Grant, read, template, wrong};
 use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::hex::unhex;
 use quorate_core::name::Name;
-use quorate_core::types::{Epoch, ReplicaId};
-use quorate_message::Admins;
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
 use quorate_message::address::is_address;
 use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
+use quorate_message::{Admins, Origin};
 use quorate_net::{Directory, Listed};
 use quorate_state::Rights;
 use serde::Deserialize;
@@ -30,6 +31,8 @@ pub struct ClusterFile {
     pub joined: Vec<(ReplicaId, Listed)>,
     /// The epoch in which the joined replicas were members.
     pub epoch: Epoch,
+    /// The restored state with which the cluster started.
+    pub origin: Option<Origin>,
 }
 
 /// An entry for a replica.
@@ -91,6 +94,15 @@ struct RawCluster {
     joined: Vec<RawJoined>,
     #[serde(default)]
     epoch: u64,
+    restored: Option<RawOrigin>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawOrigin {
+    from_cluster: String,
+    seq: u64,
+    base: String,
 }
 
 #[derive(Deserialize)]
@@ -180,6 +192,7 @@ impl ClusterFile {
             client_identities: self.clients.iter().map(|client| client.tls_key).collect(),
             admins: self.admins.clone(),
             parameters: self.parameters,
+            origin: self.origin.clone(),
         }
     }
 
@@ -255,7 +268,10 @@ impl RawCluster {
             return Err(format!("name must have 1 to {MAX_NAME_BYTES} bytes"));
         }
         require_numbered("replica", self.replica.iter().map(|replica| u64::from(replica.id)))?;
-        require_numbered("client", self.client.iter().map(|client| u64::from(client.id)))?;
+        let origin = self.restored.map(|origin| origin.checked(&self.client)).transpose()?;
+        if origin.is_none() {
+            require_numbered("client", self.client.iter().map(|client| u64::from(client.id)))?;
+        }
         // Later, another replica may have the address of one that has left.
         if self.epoch == 0 {
             require_distinct_addresses(&self.replica)?;
@@ -276,6 +292,7 @@ impl RawCluster {
             clients: clients.collect::<Result<_, _>>()?,
             joined: self.joined.into_iter().map(RawJoined::checked).collect::<Result<_, _>>()?,
             epoch: Epoch(self.epoch),
+            origin,
         })
     }
 }
@@ -316,6 +333,21 @@ impl RawReplica {
             address: self.address,
             key: signing_key,
             tls_key,
+        })
+    }
+}
+
+impl RawOrigin {
+    fn checked(self, clients: &[RawClient]) -> Result<Origin, String> {
+        let digest = |field: &str, text: &str| {
+            let bytes = unhex(text).and_then(|bytes| bytes.try_into().ok());
+            bytes.map(Digest).ok_or(format!("restored.{field} must have 64 hexadecimal digits"))
+        };
+        Ok(Origin {
+            cluster: ClusterId(digest("from_cluster", &self.from_cluster)?),
+            seq: Seq(self.seq),
+            base: digest("base", &self.base)?,
+            client_ids: clients.iter().map(|client| ClientId(client.id)).collect(),
         })
     }
 }

@@ -182,16 +182,16 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
     Ok(PartyFile::new(Founder { replica, admin_key, client }, &secrets))
 }
 
-/// Writes `cluster.toml` to a directory. Its bytes do not depend on the order of the parties.
+/// Builds the cluster file. Its bytes do not depend on the order of the parties.
 ///
-/// By default, a quorum of the parties must approve a change. Each of `parameters` has the form `name=value`.
+/// By default, a quorum of the parties must approve a change. Each of `changes` has the form `name=value`.
 pub fn assemble(
-    directory: &Path,
     name: &str,
     parties: &[PartyFile],
     approvals: Option<u16>,
-    parameters: &[String],
-) -> Result<(PathBuf, ClusterFile), FoundingError> {
+    parameters: Parameters,
+    changes: &[String],
+) -> Result<ClusterFile, FoundingError> {
     if let Some(party) = parties.iter().find(|party| !party.is_complete()) {
         return Err(FoundingError::Unsigned(party.founder().name().clone()));
     }
@@ -200,7 +200,7 @@ pub fn assemble(
     let quorum = u16::try_from(check_founders(name, &founders)?.quorum());
     let mut file = ClusterFile {
         name: name.to_string(),
-        parameters: Parameters::default(),
+        parameters,
         admins: Admins {
             keys: founders.iter().map(|founder| founder.admin_key).collect(),
             names: founders.iter().map(|founder| founder.name().clone()).collect(),
@@ -210,13 +210,19 @@ pub fn assemble(
         clients: founders.iter().map(|founder| founder.client.clone()).collect(),
         joined: Vec::new(),
         epoch: Epoch::FIRST,
+        origin: None,
     };
-    let changed = file.changed_parameters(&file.parameters, parameters);
+    let changed = file.changed_parameters(&file.parameters, changes);
     file.parameters = changed.map_err(FoundingError::Option)?;
     file.directory().map_err(|error| FoundingError::Option(error.to_string()))?;
+    Ok(file)
+}
+
+/// Writes `cluster.toml` to a directory, and returns its path.
+pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, FoundingError> {
     let path = directory.join("cluster.toml");
     write_once(&path, &file.to_text())?;
-    Ok((path, file))
+    Ok(path)
 }
 
 /// The rules that both [`assemble`] and [`join`] check: a party does not trust whoever ran [`assemble`].
@@ -293,7 +299,10 @@ pub fn join(
     let (own, name) = (own.founder(), own.founder().name().clone());
     let mut file = file.clone();
     let (id, client_id, address) = match admitted {
-        None => require_listed(own, &file).map(|id| (id, id.into(), None))?,
+        None => {
+            let id = require_listed(own, &file)?;
+            (id, file.genesis().client_ids()[usize::from(id)].0, None)
+        }
         Some((id, _)) if usize::from(id) < file.replicas.len() => {
             return Err(InitError::FirstReplica(id).into());
         }

@@ -6,9 +6,9 @@ use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
 use quorate_core::types::{Epoch, MAX_REPLICAS, MIN_REPLICAS};
-use quorate_message::Admins;
 use quorate_message::address::is_host;
 use quorate_message::genesis::Parameters;
+use quorate_message::{Admins, Origin};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,8 @@ pub struct InitOptions {
     pub ports: Ports,
     /// Parameters of the cluster.
     pub parameters: Parameters,
+    /// The restored state with which it starts. The caller stores the base.
+    pub origin: Option<Origin>,
 }
 
 /// The ports of the replicas.
@@ -57,6 +59,7 @@ impl Default for InitOptions {
             host: "127.0.0.1".to_string(),
             ports: Ports::From(7100),
             parameters: Parameters::default(),
+            origin: None,
         }
     }
 }
@@ -203,8 +206,8 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     for ((id, party), (_, admin)) in (0..).zip(&replicas).zip(&ports) {
         layout.replicas.push(party.store(directory, &template::replica(id, *admin))?);
     }
-    for (id, party) in (0..).zip(&clients) {
-        layout.clients.push(party.store(directory, &template::client(id, &party.stem))?);
+    for (id, party) in parsed.genesis().client_ids().iter().zip(&clients) {
+        layout.clients.push(party.store(directory, &template::client(id.0, &party.stem))?);
     }
     Ok(layout)
 }
@@ -296,6 +299,7 @@ impl InitOptions {
             clients: (0..).zip(clients).map(client).collect(),
             joined: Vec::new(),
             epoch: Epoch::default(),
+            origin: self.origin.clone(),
         }
     }
 }

@@ -13,6 +13,7 @@
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
+pub mod base_file;
 pub mod cluster;
 mod follower;
 pub mod founding;

@@ -3,7 +3,7 @@
 
 use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -54,4 +54,24 @@ pub fn replace(path: &Path, bytes: &[u8], other_owner: OtherOwner) -> io::Result
     }
     file.sync_all()?;
     std::fs::rename(&new, path)
+}
+
+/// Writes a large file that other users cannot read. It gets its name only when it is complete and on disk.
+pub fn replace_private(
+    path: &Path,
+    write: impl FnOnce(&mut BufWriter<&File>) -> io::Result<()>,
+) -> io::Result<()> {
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
+    }
+    let mut new = path.as_os_str().to_owned();
+    new.push(format!(".{}.partial", std::process::id()));
+    let _ = std::fs::remove_file(&new);
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    let mut out = BufWriter::new(&file);
+    let written = write(&mut out).and_then(|()| out.flush()).and_then(|()| file.sync_all());
+    written.and_then(|()| std::fs::rename(&new, path)).inspect_err(|_| {
+        let _ = std::fs::remove_file(&new);
+    })?;
+    File::open(super::beside(path, Path::new(".")))?.sync_all()
 }

@@ -8,7 +8,7 @@
 use super::text::written;
 use super::{ClusterFile, Grant};
 use quorate_core::types::Epoch;
-use quorate_message::Admins;
+use quorate_message::{Admins, Origin};
 use quorate_net::Listed;
 
 /// Quotes a text for TOML.
@@ -101,6 +101,19 @@ recovery_spacing = \"{recovery_spacing}\"
         time_tolerance = written(parameters.time_tolerance),
         recovery_spacing = written(parameters.recovery_spacing),
     );
+    if let Some(Origin { cluster, seq, base, .. }) = &file.origin {
+        text += &format!(
+            "
+# This cluster started with the data and clients of another one, as of that sequence number.
+# `base` is the digest of that state, which the first start reads from base.state.
+[restored]
+from_cluster = \"{}\"
+seq = {seq}
+base = \"{base}\"
+",
+            cluster.0
+        );
+    }
     text += "
 # The replicas, with their addresses and public keys: `tls_key` is permanent, `key`
 # verifies the votes of the first epoch. Later voting keys are in the replicated state.
@@ -116,7 +129,7 @@ recovery_spacing = \"{recovery_spacing}\"
         );
     }
     text += "\n# The first clients, with their rights and public keys. The commands 'quorate client' change the\n# clients.\n";
-    for (id, client) in file.clients.iter().enumerate() {
+    for (id, client) in file.genesis().client_ids().iter().zip(&file.clients) {
         text += &format!("\n[[client]]\nid = {id}\nname = \"{}\"\n", client.name);
         text += &format!("allow = {}\n", quoted_list(&client.allow));
         text.extend(client.limits().map(|(field, value)| format!("{field} = {value}\n")));

@@ -492,6 +492,17 @@ pub(super) fn remove_old_changes(
     }
 }
 
+/// Deletes the whole history at once. The caller compacts at a later revision.
+pub(super) fn clear(data: &mut Data<'_>) {
+    for region in [DELETED, CHANGES] {
+        let all = KeyRange::prefix(&[region]);
+        let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
+        keys.iter().for_each(|key| drop(data.remove(key)));
+    }
+    let before = Summary::of(&data.snapshot());
+    save(data, &before, &Summary { history_bytes: 0, ..before });
+}
+
 /// Removes a change. If it deleted the key, also removes the record of the deleted key. Returns their bytes.
 fn remove_change(data: &mut Data<'_>, change: &[u8]) -> u64 {
     let key = &change[13..];

@@ -107,6 +107,15 @@ impl RawService for KeyValue {
         ]
     }
 
+    fn revision(&self, data: &Snapshot<'_>) -> Option<u64> {
+        Some(Summary::of(data).revision)
+    }
+
+    fn restore(&self, revision: u64, data: &mut Data<'_>) {
+        history::clear(data);
+        raise_revision(data, revision).expect("a restore limits the revision");
+    }
+
     fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
         match counted(operation, data).ok()? {
             KvOperation::Watch(watch) => history::awaited(data, &watch),

@@ -9,10 +9,12 @@ mod audit;
 mod compare;
 mod coverage;
 pub mod directory;
+pub mod disk;
 mod file;
 pub mod format;
 mod prefetch;
 mod replay;
+pub mod restore;
 
 pub use audit::Audit;
 pub use compare::{Comparison, Fork, compare};

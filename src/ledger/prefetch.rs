@@ -66,7 +66,7 @@ pub(crate) enum Input {
 }
 
 impl Input {
-    fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
+    pub(crate) fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
         match self {
             Input::Snapshot(path, reader) => reader.read().map_err(|it| FileError::new(path, it)),
             Input::Ledger(reader) => reader.read(),
@@ -80,7 +80,7 @@ impl Input {
         }
     }
 
-    fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         match self {
             Input::Snapshot(_, reader) => reader.offset(),
             Input::Ledger(reader) => reader.bytes_read(),

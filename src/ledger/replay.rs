@@ -79,7 +79,7 @@ enum Stage {
     Ready(Box<Executor>),
     /// The state of this checkpoint is arriving.
     Loading(Seq, Box<TreeDownload>),
-    /// An epoch has begun at a later state.
+    /// An epoch has begun at a later state, or the cluster began with a restored one (RS-6).
     Missing,
 }
 
@@ -105,8 +105,9 @@ impl<S: Scheme + Clone> Replay<S> {
         service: Arc<dyn RawService>,
         scheme: S,
     ) -> Replay<S> {
+        let first = Box::new(Executor::genesis(&genesis, Arc::clone(&service)));
         Replay {
-            stage: Stage::Ready(Box::new(Executor::genesis(&genesis, Arc::clone(&service)))),
+            stage: if first.lacks_base() { Stage::Missing } else { Stage::Ready(first) },
             verifier: Verifier::new(genesis, scheme),
             service,
             reached: Seq::GENESIS,
@@ -158,6 +159,14 @@ impl<S: Scheme + Clone> Replay<S> {
     /// Frees the state, complete or not. Only epoch proofs and another state may follow.
     pub fn discard_state(&mut self) {
         self.stage = Stage::Missing;
+    }
+
+    /// Like [`Replay::executor`], to execute further batches.
+    pub(crate) fn into_executor(self) -> Result<Executor, ReplayError> {
+        match self.stage {
+            Stage::Ready(executor) => Ok(*executor),
+            Stage::Loading(..) | Stage::Missing => Err(ReplayError::NoState),
+        }
     }
 
     /// The verifier of the latest epoch.

@@ -3,6 +3,7 @@
 //! All nodes have the same genesis. Its digest is the id of the cluster.
 
 use super::admins::Admins;
+use super::origin::Origin;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::name::Name;
@@ -119,6 +120,9 @@ pub enum BadGenesis {
         "the name {0} is listed twice: each replica needs its own name, and so does each client"
     )]
     DuplicateName(Name),
+    /// Two first clients have the same number, or one has none.
+    #[error("each first client needs its own id")]
+    ClientIds,
     /// The rights of a client exceed the limits.
     #[error("client {0} has too many rights: the maximum is 64 ranges")]
     Rights(Name),
@@ -165,7 +169,7 @@ pub struct Genesis {
     pub identities: List<PublicKey>,
     /// The replicas' names, by replica number.
     pub replica_names: List<Name>,
-    /// The signing keys of the first clients, by client number.
+    /// The signing keys of the first clients, in the order of [`Genesis::client_ids`].
     pub clients: List<PublicKey>,
     /// Their TLS keys.
     pub client_identities: List<PublicKey>,
@@ -175,12 +179,30 @@ pub struct Genesis {
     pub admins: Admins,
     /// The shared parameters.
     pub parameters: Parameters,
+    /// The restored state with which the cluster starts, if it does not start empty.
+    pub origin: Option<Origin>,
 }
 
 impl Genesis {
     /// The id of the cluster.
     pub fn cluster(&self) -> ClusterId {
-        ClusterId(Digest::of_parts(&[b"quorate1 genesis", &wire::encode(self)]))
+        let Genesis {
+            name,
+            replicas,
+            identities,
+            replica_names,
+            clients,
+            client_identities,
+            client_profiles,
+            admins,
+            parameters,
+            origin,
+        } = self;
+        let replicas = (replicas, identities, replica_names);
+        let clients = (clients, client_identities, client_profiles);
+        let members = wire::encode(&(name, replicas, clients, admins, parameters));
+        let origin = origin.as_ref().map(wire::encode).unwrap_or_default();
+        ClusterId(Digest::of_parts(&[b"quorate1 genesis", &members, &origin]))
     }
 
     /// Checks the members, the keys and the parameters.
@@ -198,6 +220,10 @@ impl Genesis {
     fn check_members(&self) -> Result<Committee, BadGenesis> {
         if self.clients.len() > MAX_CLIENTS {
             return Err(BadGenesis::Clients(self.clients.len()));
+        }
+        let ids = self.client_ids();
+        if ids.len() != self.clients.len() || BTreeSet::from_iter(&ids).len() != ids.len() {
+            return Err(BadGenesis::ClientIds);
         }
         u16::try_from(self.replicas.len())
             .ok()
@@ -233,7 +259,7 @@ impl Genesis {
         for (id, key) in keys.chain((0..).map(ReplicaId).zip(&self.identities)) {
             key.listed().map_err(|reason| BadGenesis::ReplicaKey(id, reason))?;
         }
-        let clients = (0..).map(ClientId);
+        let clients = self.client_ids().into_iter();
         let keys = clients.clone().zip(&self.clients).chain(clients.zip(&self.client_identities));
         for (id, key) in keys {
             key.listed().map_err(|reason| BadGenesis::ClientKey(id, reason))?;

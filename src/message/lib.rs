@@ -22,6 +22,7 @@ mod executed;
 pub mod genesis;
 mod ledger;
 pub mod new_view;
+pub mod origin;
 pub mod proposal;
 mod reject;
 mod requests;
@@ -53,6 +54,7 @@ pub use evidence::SavedEvidence;
 pub use executed::ExecutedOperation;
 pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
 pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse};
+pub use origin::Origin;
 pub use proposal::{
     AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,
     ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,

@@ -118,7 +118,8 @@ impl Directory {
         let mut parties = BTreeMap::new();
         let replica_keys = (0..).map(|id| Party::Replica(ReplicaId(id)));
         let replica_keys = replica_keys.zip(replicas.iter().map(|replica| replica.tls_key));
-        let clients = (0..).map(ClientId).zip(genesis.client_identities.iter().copied());
+        let clients =
+            genesis.client_ids().into_iter().zip(genesis.client_identities.iter().copied());
         let client_keys = clients.clone().map(|(id, key)| (Party::Client(id), key));
         let signing: BTreeSet<PublicKey> =
             genesis.replicas.iter().chain(&genesis.clients).copied().collect();

@@ -25,6 +25,9 @@ pub enum NodeError {
     /// The replica cannot start with the data on its disk.
     #[error(transparent)]
     Start(#[from] StartError),
+    /// The base of a restored cluster is unusable.
+    #[error(transparent)]
+    Base(#[from] quorate_config::ConfigError),
     /// The TLS key is unusable.
     #[error(transparent)]
     Endpoint(#[from] net::endpoint::BadEndpoint),

@@ -16,7 +16,7 @@ use super::monitor::Monitor;
 use super::outboxes::Outboxes;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
-use quorate_config::FileFollower;
+use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Verifier};
@@ -109,12 +109,17 @@ async fn assemble(
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis))));
-    let disk =
+    let mut disk =
         DiskContents::verify(genesis, found.records, found.epoch_proofs, found.states, |epoch| {
             verifier.follow(epoch);
             Verifier::clone(&verifier.get())
         })?;
     require_version(disk.epoch())?;
+    if let Some(origin) = disk.wanted_base()
+        && let Some(base) = base_file::load(&config.cluster_path, origin)?
+    {
+        disk.set_base(base);
+    }
     let committee = disk.epoch().committee();
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let nonce = getrandom::u64()

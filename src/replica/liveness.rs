@@ -6,7 +6,7 @@
 use crate::epoch::next_epoch::NextEpoch;
 use crate::observation::observe;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
-use quorate_core::types::{Instant, ReplicaId, View};
+use quorate_core::types::{Instant, ReplicaId, Seq, View};
 use quorate_message::{Evidence, Item, PeerMessage, Reject, Verified};
 
 impl Replica {
@@ -121,15 +121,25 @@ impl Replica {
     pub(crate) fn needs_empty_batches(&self) -> bool {
         match self.epoch_end() {
             Some(end) => end > self.checkpoints.highest_certified(),
+            None if self.lacks_first_checkpoint(self.executed()) => true,
             // While the end waits for keys, only batches let the agreed time pass.
             None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
         }
     }
 
+    /// Whether this cluster was restored, and needs batches after this number to certify a state (RS-6).
+    fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
+        self.epoch.genesis().origin.is_some()
+            && self.checkpoints.highest_certified() == Seq::GENESIS
+            && seq.0 < self.epoch.parameters.checkpoint_interval
+    }
+
     /// Returns when this primary may propose an empty batch, if one is needed.
     fn empty_batch_deadline(&self) -> Option<Instant> {
         let is_needed = self.needs_empty_batches() && self.next_seq_to_propose().is_some();
-        if self.epoch_end().is_some() {
+        if self.epoch_end().is_some()
+            || is_needed && self.lacks_first_checkpoint(self.highest_proposed())
+        {
             return is_needed.then_some(self.watchdog.last_progress());
         }
         // While the epoch waits for keys, one batch at a time lets the agreed time pass.

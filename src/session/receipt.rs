@@ -218,12 +218,13 @@ pub fn verify<S: Scheme>(
     let key =
         request.body.key.listed().map_err(|_| InvalidReceipt::Request(Reject::BadSignature))?;
     let epoch = verifier.epoch();
-    let key = match epoch.genesis().clients.get(certified_for.0 as usize) {
+    let first = epoch.genesis().client_ids().iter().position(|id| *id == certified_for);
+    let key = match first.and_then(|index| epoch.genesis().clients.get(index)) {
         Some(listed) if *listed == key => SigningKey::Listed(key),
         Some(_) => SigningKey::Different(key),
         None => SigningKey::Unlisted(key),
     };
-    let profile = epoch.genesis().client_profiles.get(certified_for.0 as usize);
+    let profile = first.and_then(|index| epoch.genesis().client_profiles.get(index));
     let profile = profile.filter(|_| matches!(key, SigningKey::Listed(_)));
     Ok(ProvedOperation {
         cluster: epoch.cluster(),

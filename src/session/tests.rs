@@ -74,6 +74,7 @@ fn genesis(replicas: u16) -> Genesis {
         clients: vec![client_key().public()].into(),
         client_identities: vec![client_key().public()].into(),
         parameters,
+        origin: None,
     }
 }
 

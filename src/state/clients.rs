@@ -16,6 +16,9 @@ use std::collections::BTreeSet;
 /// The price of comparing the keys of an operation with one range of the client's rights.
 const RIGHT: Work = Work(10);
 
+/// Maximum keys of a client: the current ones, and previous ones that are still valid.
+pub const MAX_KEYS: usize = 4;
+
 /// The prefix of the clients' entries.
 const CLIENTS: &[u8] = b"service/client/";
 
@@ -107,6 +110,13 @@ impl ClientRecord {
                 Err(Denial::Forbidden { keys, is_write: is_written })
             }
         }
+    }
+
+    /// The record after a revocation. Its quota still slows down the expiry of its leases (WK-3).
+    pub fn revoked(self) -> ClientRecord {
+        let max_bytes = self.rights.max_bytes;
+        let rights = Rights { keys: List::default(), max_bytes, ..Rights::default() };
+        ClientRecord { keys: List::default(), rights, is_revoked: true, ..self }
     }
 
     /// Whether this is the client that has its party's name. It is revoked only with the party (CM-11).
@@ -232,7 +242,7 @@ fn all_clients() -> KeyRange {
     KeyRange::prefix(&key_in(SYSTEM, &[CLIENTS]))
 }
 
-fn client_key(client: ClientId) -> Vec<u8> {
+pub(super) fn client_key(client: ClientId) -> Vec<u8> {
     key_in(SYSTEM, &[CLIENTS, &client.0.to_be_bytes()])
 }
 

@@ -9,6 +9,7 @@
 //! for byte.
 
 mod accounts;
+mod base;
 pub mod clients;
 pub mod data;
 mod denial;
@@ -24,6 +25,7 @@ pub mod timers;
 pub mod tree;
 pub mod work;
 
+pub use base::{Base, BaseError};
 pub use clients::{ClientKeys, ClientRecord, Owner};
 pub use data::{Data, Snapshot, Value};
 pub use denial::Denial;
@@ -147,6 +149,15 @@ pub trait RawService: Send + Sync {
     /// A timer never ends before its time has passed since the operation that started it. It may end
     /// seconds later. No client has caused this: [`Context::client`] is [`ClientId::NONE`].
     fn timer_ended(&self, _context: &Context, _timer: u64, _data: &mut Data<'_>) {}
+
+    /// The latest revision, if the service gives its clients numbers that must never go back.
+    fn revision(&self, _data: &Snapshot<'_>) -> Option<u64> {
+        None
+    }
+
+    /// Prepares restored data for a new cluster, which continues at this revision, at most 2^62 (RS-3). It is called only if the
+    /// service has a [`RawService::revision`].
+    fn restore(&self, _revision: u64, _data: &mut Data<'_>) {}
 
     /// Numbers about the service's data, with short names, for operators.
     fn statistics(&self, _data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {

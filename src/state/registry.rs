@@ -1,18 +1,17 @@
 //! A draft of the clients and of the protocol's own entries, which a command changes.
 
-use super::clients::{self, ClientKeys, ClientRecord, Owner, client_in, id_in, put_client};
+use super::clients::{
+    self, ClientKeys, ClientRecord, MAX_KEYS, Owner, client_in, id_in, put_client,
+};
 use super::rights::{MAX_MANAGED_CLIENTS, MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, MAX_CLIENTS, Span, Timestamp};
-use quorate_core::wire::{Blob, List};
+use quorate_core::wire::Blob;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-
-/// Maximum keys of a client: the current ones, and previous ones that are still valid.
-const MAX_KEYS: usize = 4;
 
 /// Why the clients cannot be changed, whoever asks.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
@@ -161,16 +160,7 @@ impl<'a> Registry<'a> {
     /// Revokes a client forever, unless it is revoked already.
     pub fn revoke(&mut self, client: ClientId) {
         let Ok(record) = self.client(client) else { return };
-        // The quota still slows down the expiry of its leases (WK-3).
-        let rights = Rights {
-            keys: List::default(),
-            max_bytes: record.rights.max_bytes,
-            ..Rights::default()
-        };
-        self.put(
-            client,
-            &ClientRecord { keys: List::default(), rights, is_revoked: true, ..record },
-        );
+        self.put(client, &record.revoked());
     }
 
     fn put(&mut self, client: ClientId, record: &ClientRecord) {
@@ -196,6 +186,7 @@ fn require_valid(rights: Rights) -> Result<Rights, ClientRefusal> {
 mod tests {
     use super::*;
     use quorate_core::types::Seq;
+    use quorate_core::wire::List;
 
     /// WK-3
     #[test]

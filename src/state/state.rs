@@ -44,7 +44,7 @@ use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
-use super::{Context, QueryOutput, RawService, Space};
+use super::{Base, Context, QueryOutput, RawService, Space};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
@@ -161,6 +161,13 @@ impl State {
         for client in clients {
             state.set_client(client, ClientRecord::default(), Seq::GENESIS);
         }
+        state
+    }
+
+    /// The state of a restored cluster. The caller sets all clients, which also creates their indexes.
+    pub fn on_base(service: Arc<dyn RawService>, limits: Limits, base: Base) -> State {
+        let mut state = State::with_tree(service, limits, base.into_tree());
+        state.set_limits(limits, Seq::GENESIS);
         state
     }
 

@@ -28,6 +28,7 @@
 //! | `panic_guard` | turns panics over a damaged file into errors |
 //! | `store` | the database file that holds the states |
 //! | `file_system` | the file operations that log and states need |
+//! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
@@ -45,6 +46,7 @@ pub mod log;
 mod manifest;
 mod panic_guard;
 mod preallocation;
+mod read_only;
 mod replay;
 mod state_writer;
 mod states;
@@ -252,6 +254,27 @@ impl Storage {
     pub fn states_waiting(&self) -> usize {
         self.state_writer.waiting()
     }
+}
+
+/// The content of a stopped replica's data directory.
+pub struct Inspected {
+    pub identity: Identity,
+    pub found: Found,
+    /// Whether a start has found that the directory is an old copy (ST-5).
+    pub is_rolled_back: bool,
+}
+
+/// Reads the data directory of a stopped replica without changing it. None if it has no log.
+pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
+    let _lock = Lock::share(directory)?;
+    let files = Arc::new(read_only::ReadOnly);
+    let Some(manifest) = manifest::Manifest::read(&*files, &directory.join("log"))? else {
+        return Ok(None);
+    };
+    let identity = manifest.name.identity;
+    let options = Options { segment_bytes: 1 << 16, has_threads: false, ..Options::default() };
+    let (_, found) = Storage::open_on(files, directory, identity, options, Box::new(|_| ()))?;
+    Ok(Some(Inspected { identity, found, is_rolled_back: directory.join(ROLLED_BACK).exists() }))
 }
 
 /// Creates a directory and its parents, durably.

@@ -37,24 +37,42 @@ impl Lock {
         let mut open = OpenOptions::new();
         let file = open.create(true).truncate(false).read(true).write(true).open(&path);
         let mut file = file.map_err(|error| StorageError::from_io("opening", &path, error))?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let mut process = String::new();
-                let _ = file.read_to_string(&mut process);
-                let holder = match process.trim() {
-                    "" => "another process".to_owned(),
-                    process => format!("process {process}"),
-                };
-                return Err(StorageError::InUse { path: directory.to_owned(), holder });
-            }
-            Err(TryLockError::Error(error)) => {
-                return Err(StorageError::fatal("locking", &path, error));
-            }
-        }
+        require_locked(directory, &file, file.try_lock())?;
         // For the error message of another process. The lock holds without it.
         let _ = file.set_len(0).and_then(|()| file.rewind());
         let _ = writeln!(file, "{}", std::process::id());
         Ok(Lock { _file: file })
     }
+
+    /// Keeps replicas out of the directory, without writing to it. None if no replica has ever used it.
+    pub(super) fn share(directory: &Path) -> Result<Option<Lock>, StorageError> {
+        let path = directory.join("lock");
+        let file = match File::open(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(|error| StorageError::fatal("opening", &path, error))?,
+        };
+        require_locked(directory, &file, file.try_lock_shared())?;
+        Ok(Some(Lock { _file: file }))
+    }
+}
+
+fn require_locked(
+    directory: &Path,
+    mut file: &File,
+    locked: Result<(), TryLockError>,
+) -> Result<(), StorageError> {
+    locked.map_err(|error| match error {
+        TryLockError::WouldBlock => {
+            let mut process = String::new();
+            let _ = file.read_to_string(&mut process);
+            let holder = match process.trim() {
+                "" => "another process".to_owned(),
+                process => format!("process {process}"),
+            };
+            StorageError::InUse { path: directory.to_owned(), holder }
+        }
+        TryLockError::Error(error) => {
+            StorageError::fatal("locking", &directory.join("lock"), error)
+        }
+    })
 }

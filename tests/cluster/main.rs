@@ -23,6 +23,7 @@ mod members;
 mod multi_core;
 mod operators;
 mod recipes;
+mod restore;
 mod sessions;
 mod stalls;
 mod support;

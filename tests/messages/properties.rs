@@ -411,6 +411,7 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             client_identities: List(clients.clone()),
             clients: List(clients),
             parameters,
+            origin: None,
         }
     })
 }

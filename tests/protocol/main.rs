@@ -24,6 +24,7 @@ mod reads;
 mod receipts;
 mod rejects;
 mod restart;
+mod restore;
 mod safety;
 mod sessions;
 mod shared_checks;

@@ -53,6 +53,7 @@ impl Cluster {
             client_identities: vec![client_key()].into(),
             admins: Default::default(),
             parameters: Parameters::default(),
+            origin: None,
         };
         let verifier = Verifier::new(genesis.checked().expect("a valid genesis"), Model);
         Cluster { epoch: Arc::clone(verifier.epoch()), verifier, epoch_proofs: List::default() }

@@ -180,6 +180,7 @@ impl Cluster {
             clients: (0..clients).map(|id| client_key(id).public()).collect(),
             client_identities: (0..clients).map(|id| client_key(id).public()).collect(),
             parameters,
+            origin: None,
         };
         let genesis = genesis.checked().expect("the genesis is valid");
         Cluster::of_epoch(ActiveEpoch::first(genesis), signatures)

@@ -1,5 +1,6 @@
 //! `quorate snapshot`: backups that anyone can verify.
 
+mod from_data;
 mod save;
 mod verify;
 

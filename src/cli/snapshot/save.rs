@@ -1,7 +1,8 @@
-//! `quorate snapshot save`: saves a verified snapshot of a running cluster.
+//! `quorate snapshot save`: saves a verified snapshot of a running cluster, or the disk of a stopped replica.
 
+use super::from_data;
 use crate::cli::Failure;
-use crate::cli::access::CommonArgs;
+use crate::cli::access::{CommonArgs, OUTPUT_HELP, Output, parse_timeout};
 use crate::cli::download::{self, Rate};
 use clap::Args;
 use quorate_client::internal::{SavedSnapshot, save_snapshot};
@@ -9,29 +10,54 @@ use quorate_state::RawService;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Save a snapshot of a running cluster
+/// Save a snapshot of a running cluster, or of a stopped replica
 ///
 /// The snapshot contains every write that was acknowledged before the command began. It is verified
 /// while it arrives, so a lying replica cannot change it. The client needs the right to read all
 /// keys. An existing FILE is replaced only by a complete snapshot.
+///
+/// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
+/// docs/operations.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot save backup.snapshot --config demo/config/client-0.toml
-  quorate snapshot save backup.snapshot --max-rate 200 -o json | jq .seq")]
+  quorate snapshot save backup.snapshot --max-rate 200 -o json | jq .seq
+  quorate snapshot save acme.snapshot --from-data /var/lib/quorate")]
 pub struct Save {
     /// The file to write
     file: PathBuf,
     #[command(flatten)]
     rate: Rate,
-    #[command(flatten)]
-    common: CommonArgs,
+    /// Read the data directory of a stopped replica instead, without changing it
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["max_rate", "timeout"])]
+    from_data: Option<PathBuf>,
+    /// Client configuration file
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "QUORATE_CONFIG",
+        required_unless_present = "from_data"
+    )]
+    config: Option<PathBuf>,
+    /// How long to wait for the replicas, e.g. 30s [default: from the configuration file]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
+    output: Output,
 }
 
 impl Save {
     pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        let common = match (&self.from_data, &self.config) {
+            (Some(data), _) => return from_data::save(data, &self.file, self.output),
+            (None, Some(config)) => CommonArgs::of(config).with(self.timeout, self.output),
+            (None, None) => unreachable!("clap requires one of the two"),
+        };
         let file = self.file.display();
-        let saved = download::run(&self.common, service, async |client, bar, stops| {
+        let saved = download::run(&common, service, async |client, bar, stops| {
             let pace = self.rate.pace(bar);
             tokio::select! {
                 saved = save_snapshot(client, &self.file, &pace) => Ok(saved?),
@@ -50,6 +76,6 @@ impl Save {
             "epoch": epoch.0,
             "bytes": bytes,
         });
-        self.common.output().print(&text, &json)
+        self.output.print(&text, &json)
     }
 }

@@ -49,7 +49,8 @@ impl Cause {
         match self {
             Cause::KeysLost(lost) => format!(
                 "replicas {} report that they have lost their voting keys, and the rest is no \
-                 quorum. This does not end by itself: see \"Lost or restored disk\" in docs/operations.md",
+                 quorum. This does not end by itself: stop them and put their data back, or \
+                 follow \"Lost quorum\" in docs/operations.md",
                 replicas.names(lost.iter().copied())
             ),
             Cause::Partition(sides) => {

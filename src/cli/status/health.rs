@@ -16,7 +16,9 @@ use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Wire};
 use quorate_message::{ActiveEpoch, CheckpointCertificate, EpochProof, Verifier};
-use quorate_net::status::{ChangeStatus, ClientsStatus, NotReady, Status, highest_credible};
+use quorate_net::status::{
+    ChangeStatus, ClientsStatus, NotReady, Participation, Status, highest_credible,
+};
 use quorate_session::WrongAnswers;
 use quorate_session::epoch_proofs::verifier_after;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +76,10 @@ const STALLED_ADVICE: &str = "check the load, the disks and the logs of the repl
 /// Advice if no replica answers at all.
 const OLD_FILE_ADVICE: &str = "if replicas were replaced or moved, this cluster.toml may be too old: \
                                replace it with that of a running replica";
+
+/// Advice if more than `f` replicas are unreachable or have no voting key.
+const LOST_QUORUM_ADVICE: &str = "if the data of these replicas is gone for good, do not touch the other \
+                                  disks, and follow \"Lost quorum\" in docs/operations.md";
 
 /// Health of the cluster.
 pub(super) struct Health {
@@ -162,8 +168,16 @@ impl Health {
         if verdict == Verdict::Stalled && matches!(causes[..], [] | [Cause::NoProgress(_)]) {
             advice.push(STALLED_ADVICE.to_owned());
         }
+        let may_be_lost = |row: &&Row| match &row.answer {
+            Ok(status) => status.participation == Participation::AwaitingNextEpoch,
+            Err(silence) => !silence.is_refusal,
+        };
         if rows.iter().all(|row| row.answer.is_err()) {
             advice.push(OLD_FILE_ADVICE.to_owned());
+        } else if verdict == Verdict::NoQuorum
+            && rows.iter().filter(may_be_lost).count() + committee.quorum() > committee.size()
+        {
+            advice.push(LOST_QUORUM_ADVICE.to_owned());
         }
         let diagnosis = if is_probe_executed && has_quorum {
             Vec::new()
@@ -359,6 +373,7 @@ mod tests {
             clients: keys(9..10),
             client_identities: keys(9..10),
             parameters: Parameters::default(),
+            origin: None,
         };
         let genesis = genesis.checked().expect("a valid genesis");
         let verifier = Verifier::new(genesis, Ed25519);
@@ -416,6 +431,7 @@ mod tests {
         let health = judge(observed);
         assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 2));
         assert_eq!(health.causes, []);
+        assert_eq!(health.advice.last().map(String::as_str), Some(LOST_QUORUM_ADVICE));
     }
 
     #[test]

@@ -82,6 +82,7 @@ impl TestCluster {
             clients: (50..50 + CLIENTS).map(public).collect(),
             client_identities: client_keys.into(),
             parameters: self.parameters,
+            origin: None,
         };
         let listed = self.addresses.iter().cloned().zip(replica_keys);
         let listed = listed.map(|(address, tls_key)| Listed { address, tls_key }).collect();

@@ -388,7 +388,8 @@ impl Replica {
         if self.checkpoints.diverged || self.transfer.is_some() || !is_in_epoch {
             return false;
         }
-        let Some(certificate) = self.entries.executable(seq) else { return false };
+        let executable = self.entries.executable(seq).filter(|_| !self.executor.lacks_base());
+        let Some(certificate) = executable else { return false };
         let digest = certificate.digest();
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());

@@ -17,12 +17,13 @@ use crate::watchdog::Watchdog;
 use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, To, VerifiedRecord};
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
     ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
     PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified, VerifiedGenesis,
     VerifiedStartAnswer, Verifier, Vote, VoteId, VoteKind,
 };
-use quorate_state::{RawService, Tree};
+use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ pub struct DiskContents {
     /// The epoch proofs from epoch 0 to `epoch`.
     epoch_proofs: Vec<Arc<EpochProof>>,
     states: BTreeMap<Seq, Tree>,
+    base: Option<Base>,
 }
 
 impl DiskContents {
@@ -80,7 +82,17 @@ impl DiskContents {
         };
         let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
         let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
-        Ok(DiskContents { epoch, records, epoch_proofs, states })
+        Ok(DiskContents { epoch, records, epoch_proofs, states, base: None })
+    }
+
+    /// The origin of a restored cluster, if the disk has no state to continue from (RS-6).
+    pub fn wanted_base(&self) -> Option<&Origin> {
+        self.epoch.genesis().origin.as_ref().filter(|_| self.states.is_empty())
+    }
+
+    /// Adds the base that [`DiskContents::wanted_base`] names.
+    pub fn set_base(&mut self, base: Base) {
+        self.base = Some(base);
     }
 
     /// The epoch of the log; epoch 0 for a new log.
@@ -116,6 +128,15 @@ pub enum StartError {
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]
     State(#[from] NotAState),
+    /// A restored cluster has no checkpoint yet, and the replica has no base.
+    #[error(
+        "this cluster starts from a restored state, but base.state is missing: put the file that \
+         'quorate init --restore' wrote beside this replica's cluster.toml"
+    )]
+    NoBase,
+    /// The genesis does not fit its base.
+    #[error("the cluster file does not fit base.state: {0}")]
+    Base(#[from] ClientConflict),
     /// The saved state belongs to another number.
     #[error(
         "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
@@ -154,7 +175,10 @@ impl Replica {
     ) -> Result<(Replica, Effects), StartError> {
         let committee = disk.epoch.committee();
         let executor = match disk.states.last_key_value() {
-            None => Executor::genesis(disk.epoch.genesis(), options.service),
+            None => match disk.base {
+                Some(base) => Executor::on_base(disk.epoch.genesis(), options.service, base)?,
+                None => Executor::genesis(disk.epoch.genesis(), options.service),
+            },
             Some((seq, tree)) => {
                 let executor = Executor::restore(options.service, tree.clone())?;
                 let found = executor.executed();
@@ -223,6 +247,10 @@ impl Replica {
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
         replica.restore(disk.records, disk.states);
+        // A replica that may vote also answers reads, unless it is fetching a state (RS-6).
+        if has_key && replica.executor.lacks_base() && replica.transfer.is_none() {
+            return Err(StartError::NoBase);
+        }
         if replica.is_state_ahead_of_log() {
             replica.halt();
         } else {

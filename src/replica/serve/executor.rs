@@ -11,16 +11,17 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Timestamp,
 };
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire;
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
+use quorate_message::origin::ClientConflict;
 use quorate_message::{
     Batch, ChangeRecord, Command, Configuration, ExecutedOperation, Item, NextKey, Parameters,
     Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis,
 };
 use quorate_state::{
-    Cause, ClientKeys, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, Owner,
-    RawService, Registry, RequestRef, State, Step, Tree,
+    Base, Cause, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
+    Registry, RequestRef, State, Step, Tree,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -102,15 +103,45 @@ pub struct Executor {
     /// The configuration of the epoch to which the next batch belongs. The state has it under
     /// [`CONFIGURATION`].
     configuration: Configuration,
+    lacks_base: bool,
 }
 
 impl Executor {
-    /// Creates the state of a new cluster.
+    /// Creates the state of a new cluster. For a restored one, it is only a placeholder: see [`Executor::lacks_base`].
     pub fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
+        let state = State::genesis(Arc::clone(&service), limits(&genesis.parameters), []);
+        let lacks_base = genesis.origin.is_some();
+        let clients = if lacks_base { Ok(Vec::new()) } else { genesis.clients_at_start(&[]) };
+        let clients = clients.expect("only restored clients conflict with the first ones");
+        Executor { lacks_base, ..Executor::first(genesis, service, state, clients) }
+    }
+
+    /// Creates the first state of a restored cluster (RS-5). The base has the digest that the genesis names.
+    pub(crate) fn on_base(
+        genesis: &VerifiedGenesis,
+        service: Arc<dyn RawService>,
+        base: Base,
+    ) -> Result<Executor, ClientConflict> {
+        let named = genesis.origin.as_ref().map(|origin| origin.base);
+        assert_eq!(named, Some(base.digest()), "the caller has checked the base");
+        let clients = genesis.clients_at_start(base.clients())?;
+        let state = State::on_base(Arc::clone(&service), limits(&genesis.parameters), base);
+        Ok(Executor::first(genesis, service, state, clients))
+    }
+
+    /// Whether the cluster was restored, and this is not its state. Then nothing may be executed on it (RS-6).
+    pub fn lacks_base(&self) -> bool {
+        self.lacks_base
+    }
+
+    fn first(
+        genesis: &VerifiedGenesis,
+        service: Arc<dyn RawService>,
+        mut state: State,
+        clients: Vec<ClientRecord>,
+    ) -> Executor {
         let configuration = Configuration::first(genesis);
-        let parameters = genesis.parameters;
-        let mut state = State::genesis(Arc::clone(&service), limits(&parameters), []);
-        for (client, record) in first_clients(genesis) {
+        for (client, record) in (0..).map(ClientId).zip(clients) {
             state.set_client(client, record, Seq::GENESIS);
         }
         entries::begin(&mut state, &genesis.admins);
@@ -121,7 +152,7 @@ impl Executor {
             next_epoch: NextEpoch::new(&configuration),
             changes: 0,
         };
-        let mut executor = Executor { service, state, agreed, configuration };
+        let mut executor = Executor { service, state, agreed, configuration, lacks_base: false };
         executor.store_configuration();
         executor
     }
@@ -133,7 +164,7 @@ impl Executor {
         let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| NotAState)?;
         let configuration = state.system(CONFIGURATION).ok_or(NotAState)?;
         let configuration = wire::decode(configuration, wire::MAX_BYTES).map_err(|_| NotAState)?;
-        Ok(Executor { service, state, agreed, configuration })
+        Ok(Executor { service, state, agreed, configuration, lacks_base: false })
     }
 
     /// Creates an executor for another state, after a state transfer.
@@ -357,20 +388,6 @@ impl Executor {
         let bytes = wire::encode(&self.configuration);
         self.state.set_system(CONFIGURATION, bytes.into(), self.agreed.seq);
     }
-}
-
-/// The clients of the genesis.
-fn first_clients(genesis: &VerifiedGenesis) -> impl Iterator<Item = (ClientId, ClientRecord)> {
-    let keys = genesis.clients.iter().zip(&genesis.client_identities);
-    (0..).map(ClientId).zip(keys).zip(&genesis.client_profiles).map(
-        |((id, (signing, tls)), profile)| {
-            let keys = ClientKeys { signing: *signing, tls: *tls, until: None };
-            let (name, rights) = (Blob::from(profile.name.as_str()), profile.rights.clone());
-            let owner = profile.owner.clone().filter(|owner| genesis.admins.names.contains(owner));
-            let owner = owner.map_or(Owner::Nobody, Owner::Party);
-            (id, ClientRecord { name, owner, keys: vec![keys].into(), rights, is_revoked: false })
-        },
-    )
 }
 
 fn limits(parameters: &Parameters) -> Limits {

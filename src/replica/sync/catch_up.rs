@@ -327,6 +327,10 @@ impl Replica {
         Ok(())
     }
 
+    fn can_execute_next(&self) -> bool {
+        !self.executor.lacks_base() && self.entries.executable(self.executed().next()).is_some()
+    }
+
     // Checkpoints.
 
     /// Handles a checkpoint certificate from a peer.
@@ -345,7 +349,7 @@ impl Replica {
             && is_answer
             && self.transfer.is_none()
             && best.seq() > self.executed()
-            && self.entries.executable(self.executed().next()).is_none()
+            && !self.can_execute_next()
         {
             self.begin_transfer(best);
             return Ok(());

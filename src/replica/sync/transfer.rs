@@ -193,8 +193,8 @@ impl Replica {
             Some(transfer) => transfer.retarget(target),
             None => {
                 let (digest, own) = (target.digest(), self.executor.state().tree().clone());
-                let download =
-                    if self.checkpoints.diverged { TreeDownload::new } else { TreeDownload::later };
+                let is_unrelated = self.checkpoints.diverged || self.executor.lacks_base();
+                let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
             }
         });

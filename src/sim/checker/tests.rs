@@ -50,6 +50,7 @@ fn genesis() -> Genesis {
             bundle_operations: 8,
             ..Parameters::default()
         },
+        origin: None,
     }
 }
 

@@ -399,6 +399,7 @@ fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
         clients: all[replicas..].to_vec().into(),
         client_identities: all[replicas..].to_vec().into(),
         parameters: plan.parameters,
+        origin: None,
     };
     genesis.checked().expect("a plan has a valid genesis")
 }

@@ -1,0 +1,117 @@
+//! `quorate init --restore`: turns snapshots, disks and ledgers into the base of a new cluster.
+
+mod inputs;
+mod report;
+
+pub(super) use report::{Report, describe_base};
+
+use super::Failure;
+use clap::Args;
+use quorate_config::ClusterFile;
+use quorate_core::crypto::{ClusterId, Ed25519};
+use quorate_core::name::Name;
+use quorate_core::types::{Seq, Timestamp};
+use quorate_ledger::restore::{self, Options, REVISION_MARGIN, RestoreError, Restored, Until};
+use quorate_message::{Origin, origin};
+use quorate_state::{Base, ClientRecord, RawService};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+#[derive(Args)]
+#[command(next_help_heading = "Restore")]
+pub struct RestoreArgs {
+    /// Start with the keys, clients and leases of an old cluster: its snapshot files and ledger directories
+    #[arg(long, value_name = "FILE", num_args = 1.., requires = "cluster")]
+    restore: Vec<PathBuf>,
+    /// Any cluster.toml of the old cluster, to verify the inputs
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    cluster: Option<PathBuf>,
+    /// Stop after the batch with this sequence number, as 'quorate ledger show' prints it
+    #[arg(long, value_name = "N", requires = "restore", conflicts_with = "until_time")]
+    until_seq: Option<u64>,
+    /// Stop after the last batch at or before this time in UTC, e.g. 2030-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", requires = "restore", value_parser = parse_time)]
+    until_time: Option<Timestamp>,
+    /// How far the revision rises above the highest one in the inputs; it must exceed the number of
+    /// writes that they may lack
+    #[arg(long, value_name = "N", requires = "restore", default_value_t = REVISION_MARGIN,
+          value_parser = clap::value_parser!(u64).range(1..))]
+    revision_margin: u64,
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, String> {
+    let time = humantime::parse_rfc3339_weak(text).ok();
+    let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let micros = since.and_then(|since| u64::try_from(since.as_micros()).ok());
+    micros
+        .map(Timestamp)
+        .ok_or_else(|| "expected a time in UTC, such as 2030-01-31T12:00:00Z".into())
+}
+
+/// A verified restore that is not written yet.
+pub(super) struct Restore {
+    pub(super) restored: Restored,
+    /// The id of the old cluster.
+    old: ClusterId,
+    /// How many inputs are disks.
+    disks: usize,
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Failure {
+        use RestoreError as E;
+        match error {
+            E::Gap { .. } | E::BeyondEnd(_) | E::Revision => Failure::usage(error),
+            E::Invalid { .. } | E::Conflict { .. } | E::NoState | E::BeyondWindow { .. } => {
+                Failure::not_verified(error)
+            }
+        }
+    }
+}
+
+impl RestoreArgs {
+    /// Verifies and combines the inputs. None without `--restore`.
+    pub(super) fn run(&self, service: &Arc<dyn RawService>) -> Result<Option<Restore>, Failure> {
+        let Some(path) = &self.cluster else { return Ok(None) };
+        let genesis = Arc::clone(ClusterFile::load(path)?.directory_of(path)?.genesis());
+        let old = genesis.cluster();
+        let until = self.until_seq.map(Seq).map(Until::Seq).or(self.until_time.map(Until::Time));
+        let options =
+            Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
+        let (inputs, disks) = inputs::open(&self.restore, old)?;
+        let restored = restore::restore(genesis, service, Ed25519, inputs, options)?;
+        Ok(Some(Restore { restored, old, disks }))
+    }
+}
+
+impl Restore {
+    /// The origin of a new cluster whose first clients have these names.
+    pub(super) fn origin<'a>(&self, clients: impl IntoIterator<Item = &'a Name>) -> Origin {
+        let Restored { base, seq, .. } = &self.restored;
+        let client_ids = origin::number_clients(clients, base.clients());
+        Origin { cluster: self.old, seq: *seq, base: base.digest(), client_ids }
+    }
+
+    /// Refuses party files of the old cluster. Their voting keys are gone, and their client keys may have been
+    /// replaced since (RS-5).
+    pub(super) fn require_new_parties(&self, file: &ClusterFile) -> Result<(), Failure> {
+        let old = &self.restored.old_replicas;
+        match file.replicas.iter().find(|replica| old.contains(&replica.tls_key)) {
+            None => Ok(()),
+            Some(replica) => Err(Failure::usage(format!(
+                "the party file of {0} has the keys of a replica of the old cluster: {0} must run \
+                 'quorate party new' with a new --dir, and send the new file",
+                replica.name
+            ))),
+        }
+    }
+}
+
+/// The clients with which a restored cluster starts.
+pub(super) fn clients_at_start(
+    file: &ClusterFile,
+    base: &Base,
+) -> Result<Vec<ClientRecord>, Failure> {
+    file.genesis().clients_at_start(base.clients()).map_err(Failure::not_verified)
+}

@@ -1,0 +1,106 @@
+//! Turns the content of a replica's data directory into a snapshot (RS-1).
+
+use crate::state_records;
+use quorate_core::types::{Digest, Seq};
+use quorate_message::batch::NULL;
+use quorate_message::{
+    Batch, CheckpointCertificate, EpochProof, LedgerRecord, PreparedCertificate,
+};
+use quorate_replica::Record;
+use quorate_state::Tree;
+use std::collections::BTreeMap;
+
+/// The part of a disk that a restore needs. It has no secret, and its signatures are not verified yet.
+pub struct DiskSnapshot {
+    epoch_proofs: Vec<EpochProof>,
+    /// The stable checkpoint, unless it is the start of the epoch.
+    certificate: Option<CheckpointCertificate>,
+    /// None before the first checkpoint.
+    state: Option<Tree>,
+    stable: Seq,
+    prepared: Vec<(PreparedCertificate, Option<Batch>)>,
+}
+
+/// Why a disk gives no snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DiskError {
+    #[error("the proof of its epoch is missing")]
+    NoEpochProof,
+    #[error("the state of its stable checkpoint {0} is damaged, or was still being fetched")]
+    NoState(Seq),
+    #[error("its log lacks the prepared batch {0}")]
+    NoBatch(Seq),
+}
+
+impl DiskSnapshot {
+    /// Takes the stable state, and for each later number the prepared certificate of the highest view (VC-5).
+    pub fn new(
+        log: Vec<Record>,
+        mut epoch_proofs: Vec<EpochProof>,
+        mut states: BTreeMap<Seq, Tree>,
+    ) -> Result<DiskSnapshot, DiskError> {
+        let epoch = usize::try_from(Record::epoch_of(&log).0).unwrap_or(usize::MAX);
+        // A crash may have come between the last proof and the log of its epoch.
+        epoch_proofs.truncate(epoch);
+        if epoch_proofs.len() < epoch {
+            return Err(DiskError::NoEpochProof);
+        }
+        let (mut certificates, mut all_prepared) = (Vec::new(), Vec::new());
+        let mut batches: BTreeMap<Digest, Batch> = BTreeMap::new();
+        for record in log {
+            let batch = match record {
+                Record::Stable(certificate) => {
+                    certificates.push(certificate);
+                    None
+                }
+                Record::Prepared(certificate, batch) => {
+                    all_prepared.push(certificate);
+                    batch
+                }
+                Record::PrePrepare(_, batch) => batch,
+                _ => None,
+            };
+            batches.extend(batch.map(|batch| (batch.digest(), batch)));
+        }
+        let certificate = certificates.into_iter().max_by_key(CheckpointCertificate::seq);
+        let latest = certificate.as_ref().or(epoch_proofs.last().map(|proof| &proof.certificate));
+        let stable = latest.map_or(Seq::GENESIS, CheckpointCertificate::seq);
+        let state = latest.map(|latest| {
+            let state = states.remove(&stable).filter(|tree| tree.digest() == latest.digest());
+            state.ok_or(DiskError::NoState(stable))
+        });
+        let state = state.transpose()?;
+        // Of the certificates for one number, the last one stays.
+        all_prepared.sort_by_key(PreparedCertificate::view);
+        let open = all_prepared.into_iter().filter(|certificate| certificate.seq() > stable);
+        let highest: BTreeMap<Seq, _> = open.map(|it| (it.seq(), it)).collect();
+        let prepared = highest.into_iter().map(|(seq, certificate)| {
+            let batch = batches.get(&certificate.digest()).cloned();
+            let is_complete = batch.is_some() || certificate.digest() == NULL;
+            is_complete.then_some((certificate, batch)).ok_or(DiskError::NoBatch(seq))
+        });
+        let prepared = prepared.collect::<Result<_, _>>()?;
+        Ok(DiskSnapshot { epoch_proofs, certificate, state, stable, prepared })
+    }
+
+    /// The stable checkpoint.
+    pub fn stable(&self) -> Seq {
+        self.stable
+    }
+
+    /// The number of prepared batches above the stable checkpoint.
+    pub fn prepared(&self) -> usize {
+        self.prepared.len()
+    }
+
+    /// The records of a file of the kind [`Disk`](crate::format::Kind::Disk).
+    pub fn records(&self) -> impl Iterator<Item = LedgerRecord> {
+        let proofs = self.epoch_proofs.iter().cloned().map(LedgerRecord::Epoch);
+        let state = self.state.iter().flat_map(|tree| {
+            std::iter::once(LedgerRecord::State(self.certificate.clone()))
+                .chain(state_records(tree))
+        });
+        let prepared = self.prepared.iter().cloned();
+        proofs.chain(state).chain(prepared.map(|(it, batch)| LedgerRecord::Prepared(it, batch)))
+    }
+}

@@ -1,0 +1,48 @@
+//! Opens the inputs of a restore.
+
+use crate::directory::DirectoryReader;
+use crate::format::Kind;
+use crate::prefetch::Input;
+use crate::{FileError, LedgerRecord, file};
+use quorate_core::crypto::ClusterId;
+use std::path::Path;
+
+/// The unverified records of a snapshot file or a ledger directory.
+pub struct InputFile {
+    input: Input,
+    /// What the header says.
+    pub kind: Kind,
+    /// The size when it was opened.
+    pub total_bytes: u64,
+}
+
+impl InputFile {
+    /// Opens a snapshot or ledger of this cluster.
+    pub fn open(path: &Path, cluster: ClusterId) -> Result<InputFile, FileError> {
+        let metadata = path.metadata().map_err(|error| FileError::new(path, error))?;
+        Ok(if metadata.is_dir() {
+            let reader = DirectoryReader::open(path, cluster)?;
+            let total_bytes = reader.total_bytes();
+            InputFile { input: Input::Ledger(reader), kind: Kind::Ledger, total_bytes }
+        } else {
+            let reader = file::open(path, cluster, false)?;
+            let (kind, total_bytes) = (reader.header().kind, metadata.len());
+            InputFile { input: Input::Snapshot(path.to_owned(), reader), kind, total_bytes }
+        })
+    }
+
+    /// Reads the next record; none at the end.
+    pub fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
+        match self.input.read()? {
+            Some(LedgerRecord::Prepared(..)) if self.kind != Kind::Disk => {
+                Err(FileError::new(self.input.path(), crate::Problem::Undecided))
+            }
+            record => Ok(record),
+        }
+    }
+
+    /// The bytes of the records so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.input.bytes_read()
+    }
+}

@@ -1,0 +1,127 @@
+//! The origin of a restored cluster, and the clients with which any cluster starts (RS-5).
+
+use super::genesis::Genesis;
+use bincode::{Decode, Encode};
+use quorate_core::crypto::ClusterId;
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Digest, MAX_CLIENTS, Seq};
+use quorate_core::wire::{Blob, List};
+use quorate_state::clients::MAX_KEYS;
+use quorate_state::{ClientKeys, ClientRecord, Owner};
+use std::collections::BTreeSet;
+
+/// The state that a restored cluster continues.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Origin {
+    /// The earlier cluster.
+    pub cluster: ClusterId,
+    /// The last of its batches that was restored.
+    pub seq: Seq,
+    /// The digest of the [`Base`](quorate_state::Base).
+    pub base: Digest,
+    /// The number of each first client.
+    pub client_ids: List<ClientId>,
+}
+
+/// Why the first clients of a genesis do not fit the restored clients.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ClientConflict {
+    #[error(
+        "the first clients do not have the numbers that follow from the restored clients: create the \
+         cluster file again with 'quorate init --restore'"
+    )]
+    Numbers,
+    #[error(
+        "a restored client of another owner has the name {0}: choose another name for that party"
+    )]
+    Name(Name),
+    #[error(
+        "a restored client has a key of {0}: create new keys with 'quorate party new' in a new --dir"
+    )]
+    Key(Name),
+}
+
+/// Numbers first clients with these names. Each gets the number of the restored client with its name, or a new one.
+pub fn number_clients<'a>(
+    names: impl IntoIterator<Item = &'a Name>,
+    restored: &[ClientRecord],
+) -> List<ClientId> {
+    let mut unused = restored.len()..;
+    let number = |name: &Name| {
+        let known = restored.iter().position(|record| *record.name == *name.as_str().as_bytes());
+        known.or_else(|| unused.next()).and_then(|id| u32::try_from(id).ok())
+    };
+    names.into_iter().map(number).map(|id| id.map_or(ClientId::NONE, ClientId)).collect()
+}
+
+impl Genesis {
+    /// The number of each first client.
+    pub fn client_ids(&self) -> Vec<ClientId> {
+        match &self.origin {
+            Some(origin) => origin.client_ids.to_vec(),
+            None => (0..).map(ClientId).take(self.clients.len()).collect(),
+        }
+    }
+
+    /// All clients of the first state, by number. `restored` are those of the base, if there is one.
+    pub fn clients_at_start(
+        &self,
+        restored: &[ClientRecord],
+    ) -> Result<Vec<ClientRecord>, ClientConflict> {
+        let ids = number_clients(self.client_profiles.iter().map(|it| &it.name), restored);
+        if *ids != *self.client_ids() || ids.iter().any(|id| id.0 as usize >= MAX_CLIENTS) {
+            return Err(ClientConflict::Numbers);
+        }
+        let keys = restored.iter().flat_map(|record| &record.keys);
+        let used: BTreeSet<_> = keys.flat_map(|keys| [keys.signing, keys.tls]).collect();
+        let mut clients = self.with_owners(restored);
+        for (id, (name, first)) in ids.iter().zip(self.first_clients()) {
+            if first.keys.iter().any(|it| used.contains(&it.signing) || used.contains(&it.tls)) {
+                return Err(ClientConflict::Key(name.clone()));
+            }
+            match clients.get_mut(id.0 as usize) {
+                None => clients.push(first),
+                Some(known) if known.is_revoked => *known = first,
+                Some(known) if known.owner == first.owner => {
+                    known.keys =
+                        first.keys.iter().chain(&known.keys).take(MAX_KEYS).copied().collect();
+                }
+                Some(_) => return Err(ClientConflict::Name(name.clone())),
+            }
+        }
+        Ok(clients)
+    }
+
+    fn first_clients(&self) -> impl Iterator<Item = (&Name, ClientRecord)> {
+        let keys = self.clients.iter().zip(&self.client_identities);
+        keys.zip(&self.client_profiles).map(|((signing, tls), profile)| {
+            let keys = vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into();
+            let (name, rights) = (Blob::from(profile.name.as_str()), profile.rights.clone());
+            let owner = profile.owner.clone().filter(|owner| self.admins.names.contains(owner));
+            let owner = owner.map_or(Owner::Nobody, Owner::Party);
+            (&profile.name, ClientRecord { name, owner, keys, rights, is_revoked: false })
+        })
+    }
+
+    /// Gives the restored clients to the new administrators, and revokes those whose owner is gone (CM-11).
+    fn with_owners(&self, restored: &[ClientRecord]) -> Vec<ClientRecord> {
+        let mut active = BTreeSet::new();
+        // A manager has a lower number than its clients.
+        let adopt = |record: &ClientRecord| {
+            let owner = match (&record.owner, &self.admins.names[..]) {
+                (Owner::Manager(name), _) => {
+                    active.contains(name.as_str().as_bytes()).then(|| record.owner.clone())
+                }
+                (_, [only]) => Some(Owner::Party(only.clone())),
+                (Owner::Party(name), all) => all.contains(name).then(|| record.owner.clone()),
+                (Owner::Nobody, _) => Some(Owner::Nobody),
+            };
+            let Some(owner) = owner.filter(|_| !record.is_revoked) else {
+                return record.clone().revoked();
+            };
+            active.insert(record.name.to_vec());
+            ClientRecord { owner, ..record.clone() }
+        };
+        restored.iter().map(adopt).collect()
+    }
+}

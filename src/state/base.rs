@@ -1,0 +1,172 @@
+//! The **base**: what a restored cluster keeps of an earlier cluster's state (RS-3).
+//!
+//! It has the service's data, the clients' records and the timers, all stamped 0. Its file is a magic
+//! line, and then the entries in the order of their keys. Each key and value follows its length, which has four
+//! little-endian bytes. The genesis names the digest of the tree, so the file needs no checksum.
+
+use super::clients::{self, ClientRecord};
+use super::data::Data;
+use super::namespace::DATA;
+use super::timers::{self, Timer};
+use super::tree::{Entry, KeyRange, Stamps, Tree};
+use super::work::Meter;
+use super::{RawService, Snapshot};
+use quorate_core::types::{ClientId, Digest, MAX_CLIENTS, Seq};
+use quorate_core::wire::{self, Blob, MAX_BYTES};
+use std::io::{self, BufRead, Read, Write};
+
+const MAGIC: &[u8] = b"quorate base 1\n";
+
+/// The data, clients and timers with which a restored cluster starts.
+#[derive(Clone, Debug)]
+pub struct Base {
+    tree: Tree,
+    clients: Vec<ClientRecord>,
+}
+
+/// Why a file is not the expected base.
+#[derive(Debug, thiserror::Error)]
+pub enum BaseError {
+    #[error("it is damaged, or no base state")]
+    Malformed,
+    #[error("it was changed, or belongs to another cluster")]
+    Digest,
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl From<io::Error> for BaseError {
+    fn from(error: io::Error) -> BaseError {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => BaseError::Malformed,
+            _ => BaseError::Io(error),
+        }
+    }
+}
+
+impl Base {
+    /// Takes the data and timers of a state, and these clients, by number. The service continues at `revision`.
+    pub fn new(
+        service: &dyn RawService,
+        mut state: Tree,
+        clients: Vec<ClientRecord>,
+        revision: Option<u64>,
+    ) -> Base {
+        if let Some(revision) = revision {
+            let (seq, meter, mut changes) = (Seq(u64::MAX), Meter::without_cap(), Vec::new());
+            let mut data = Data::new(&mut state, &mut changes, &meter, seq, ClientId::NONE);
+            service.restore(revision, &mut data);
+        }
+        let records = (0..).map(ClientId).zip(&clients);
+        let records = records.map(|(id, it)| (clients::client_key(id), wire::encode(it)));
+        let timers = timers::changed_since(&state, None).map(|(id, Timer { owner, span, .. })| {
+            (timers::key_of(id), wire::encode(&Timer::new(owner, span, Seq::GENESIS)))
+        });
+        let system = records.chain(timers).map(|(key, value)| entry(&key, value.into()));
+        let data = state.range(&KeyRange::prefix(&[DATA]));
+        let data = data.map(|(key, stored)| entry(key, stored.value.clone()));
+        let tree = Tree::rebuild(system.chain(data), &Stamps::new());
+        Base {
+            tree: tree.expect("clients, timers and data are in the order of their keys"),
+            clients,
+        }
+    }
+
+    /// Reads the file of the base with this digest.
+    pub fn read(mut input: impl BufRead, digest: Digest) -> Result<Base, BaseError> {
+        let mut magic = [0; MAGIC.len()];
+        input.read_exact(&mut magic)?;
+        if magic != MAGIC {
+            return Err(BaseError::Malformed);
+        }
+        let mut result = Ok(());
+        let entries = std::iter::from_fn(|| {
+            read_entry(&mut input).map_err(|error| result = Err(error)).ok().flatten()
+        });
+        let tree = Tree::rebuild(entries, &Stamps::new());
+        result?;
+        let tree = tree.map_err(|_| BaseError::Malformed)?;
+        if tree.digest() != digest {
+            return Err(BaseError::Digest);
+        }
+        let clients = valid_clients(&tree).ok_or(BaseError::Malformed)?;
+        Ok(Base { tree, clients })
+    }
+
+    /// Writes the file.
+    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        out.write_all(MAGIC)?;
+        for (key, entry) in self.tree.range(&KeyRange::all()) {
+            for bytes in [key, &entry.value] {
+                let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+                out.write_all(&length.to_le_bytes())?;
+                out.write_all(bytes)?;
+            }
+        }
+        out.flush()
+    }
+
+    pub fn digest(&self) -> Digest {
+        self.tree.digest()
+    }
+
+    /// The clients by number, revoked ones included.
+    pub fn clients(&self) -> &[ClientRecord] {
+        &self.clients
+    }
+
+    /// The service's data.
+    pub fn data(&self) -> Snapshot<'_> {
+        Snapshot::new(&self.tree)
+    }
+
+    pub(super) fn into_tree(self) -> Tree {
+        self.tree
+    }
+}
+
+fn entry(key: &[u8], value: Blob) -> (Box<[u8]>, Entry) {
+    (key.into(), Entry { value, changed: Seq::GENESIS })
+}
+
+type Keyed = (Box<[u8]>, Entry);
+
+fn read_entry(input: &mut impl BufRead) -> io::Result<Option<Keyed>> {
+    if input.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let key = read_field(input)?;
+    Ok(Some(entry(&key, read_field(input)?.into())))
+}
+
+fn read_field(input: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let length = u32::from_le_bytes(length) as usize;
+    let mut bytes = Vec::with_capacity(length.min(MAX_BYTES));
+    if input.take(length as u64).read_to_end(&mut bytes)? < length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
+}
+
+/// The clients of a tree that has only the entries of a base. Another party may have made it by hand.
+fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
+    let mut records = Vec::new();
+    let after_data = KeyRange { from: Blob::from(&[DATA + 1][..]), until: None };
+    for (key, entry) in tree.range(&KeyRange::between(&[], &[DATA])).chain(tree.range(&after_data))
+    {
+        if key == clients::client_key(ClientId(u32::try_from(records.len()).ok()?)) {
+            let record: ClientRecord = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            let name = std::str::from_utf8(&record.name).ok()?;
+            name.parse::<quorate_core::name::ClientName>().ok()?;
+            records.push(Some(record).filter(|record| record.rights.are_valid())?);
+        } else {
+            let timer: Timer = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            let is_timer = key == timers::key_of(u64::from_be_bytes(*key.last_chunk()?));
+            (is_timer && timer == Timer::new(timer.owner, timer.span, Seq::GENESIS))
+                .then_some(())?;
+        }
+    }
+    (records.len() <= MAX_CLIENTS).then_some(records)
+}

@@ -1,0 +1,289 @@
+//! Two of four disks are destroyed, and the two others found a new cluster: rules RS-1 to RS-6.
+
+use crate::support::{
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, expect_exit, frequent_checkpoints,
+    start_processes, status_of, until,
+};
+use quorate_client::{ClientBuilder, Error, KeyValueClient};
+use quorate_config::{ClusterFile, Layout, ports};
+use quorate_core::types::{ClientId, Span};
+use quorate_kv::{KvRefusal, LeaseOperation};
+use quorate_testkit::internal::Processes;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const RESTORE: &str = "--restore a.snap b.snap --cluster config/cluster.toml";
+const LONG_LEASE: u64 = 7;
+const SHORT_LEASE: u64 = 8;
+
+async fn client(config: &Path) -> KeyValueClient {
+    let builder = ClientBuilder::from_file(config).expect("a valid configuration");
+    connect(builder.timeout(TEST_TIMEOUT)).await
+}
+
+/// Writes keys one after another. Returns the last revision.
+async fn write(client: &KeyValueClient, keys: std::ops::Range<u8>) -> u64 {
+    let mut revision = 0;
+    for key in keys {
+        revision = client.put(&[b'k', key], &[key]).await.expect("a quorum").revision;
+    }
+    revision
+}
+
+async fn require_keys(client: &KeyValueClient, keys: std::ops::Range<u8>) {
+    for key in keys {
+        let item = client.get(&[b'k', key]).await.expect("a quorum").found;
+        assert_eq!(item.map(|item| item.value.to_vec()), Some(vec![key]), "key {key}");
+    }
+}
+
+/// The content of all files below a directory.
+fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let entries = fs::read_dir(directory).expect("a directory");
+    let paths = entries.map(|entry| entry.expect("a name").path());
+    let read = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => BTreeMap::from([(path, bytes)]),
+        Err(_) => content(&path),
+    };
+    paths.flat_map(read).collect()
+}
+
+/// Kills all replicas, destroys the disks of 0 and 2, and saves those of 1 and 3.
+fn lose_quorum(old: &mut ReplicaProcesses) {
+    let layout = old.layout().clone();
+    let refusal = expect_exit(&layout, 7, "snapshot save a.snap --from-data data/replica-1");
+    assert!(refusal.contains("stop the replica"), "{refusal}");
+    old.ids().for_each(|id| old.kill(id));
+    let data = layout.directory.join("data");
+    for id in [0, 2] {
+        fs::remove_dir_all(data.join(format!("replica-{id}"))).expect("the replica has run");
+    }
+    let before = content(&data);
+    expect_exit(&layout, 0, "snapshot save a.snap --from-data data/replica-1");
+    expect_exit(&layout, 0, "snapshot save b.snap --from-data data/replica-3");
+    assert!(content(&data) == before, "saving a disk has changed it");
+}
+
+fn start(layout: Layout) -> ReplicaProcesses {
+    let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
+    let mut processes = ReplicaProcesses(processes.expect("a valid configuration"));
+    processes.ids().for_each(|id| processes.start(id).expect("the replica starts"));
+    processes
+}
+
+/// Gives the replicas of a trial cluster free ports.
+fn trial_layout(directory: &Path) -> Layout {
+    let layout = quorate_testkit::internal::existing_layout(directory).expect("valid files");
+    let layout = layout.expect("a cluster");
+    let mut file = ClusterFile::load(&layout.cluster).expect("a valid file");
+    for (id, (port, admin)) in ports::free(4).into_iter().enumerate() {
+        file.replicas[id].address = format!("127.0.0.1:{port}");
+        let text = fs::read_to_string(&layout.replicas[id]).expect("a file");
+        let text = text.replace(&format!(":{}", 7200 + id), &format!(":{admin}"));
+        fs::write(&layout.replicas[id], text).expect("a writable disk");
+    }
+    fs::write(&layout.cluster, file.to_text()).expect("a writable disk");
+    layout
+}
+
+async fn lose_disk(cluster: &mut ReplicaProcesses, id: u16) {
+    cluster.kill(id);
+    let data = cluster.layout().directory.join(format!("data/replica-{id}"));
+    fs::remove_dir_all(data).expect("the replica has run");
+    cluster.start_with(id, &["--recover"]).expect("the replica starts");
+    until("all replicas vote in the next epoch", async || {
+        let mut are_voting = true;
+        for id in cluster.ids() {
+            let status = status_of(cluster, id).await;
+            are_voting &= status.epoch > 0 && status.is_voting();
+        }
+        are_voting
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
+    let files = Cluster::create_files(frequent_checkpoints());
+    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    let writer = files.client(0).await;
+    write(&writer, 0..3).await;
+    old.expect(0, "client add billing --dir billing --allow rw:b/ --admin-key keys/admin-0.key");
+    old.expect(0, "client revoke client-1 --admin-key keys/admin-0.key");
+    lose_disk(&mut old, 1).await;
+    write(&writer, 3..13).await;
+    old.expect(0, "put paid yes --receipt old.receipt");
+    for (lease, ttl) in [(LONG_LEASE, 3_600), (SHORT_LEASE, 3)] {
+        writer.lease(LeaseOperation::Grant(lease, Span::seconds(ttl))).await.expect("a quorum");
+    }
+    // On a slow machine, the short lease may expire early. Otherwise, only the new cluster can delete this key.
+    let _ = writer.put_with_lease(b"short", b"", SHORT_LEASE).await;
+    let revision =
+        writer.put_with_lease(b"long", b"", LONG_LEASE).await.expect("a quorum").revision;
+    lose_quorum(&mut old);
+
+    expect_exit(layout, 0, "snapshot verify a.snap --cluster config/cluster.toml");
+    let good = fs::read(layout.directory.join("b.snap")).expect("a snapshot");
+    let mut bad = good.clone();
+    bad[good.len() / 2] ^= 1;
+    fs::write(layout.directory.join("b.snap"), bad).expect("a writable disk");
+    let refusal = expect_exit(layout, 4, &format!("init --dir new {RESTORE}"));
+    assert!(refusal.contains("b.snap") && refusal.contains("changed"), "{refusal}");
+    assert!(!layout.directory.join("new").exists());
+    fs::write(layout.directory.join("b.snap"), good).expect("a writable disk");
+    let report = expect_exit(layout, 0, &format!("init --dir new --clients 1 {RESTORE} -o json"));
+    let report: Value = serde_json::from_str(&report).expect("one object");
+    let clients = report["clients"].as_array().expect("a list").iter();
+    let clients: Vec<_> = clients.map(|it| (it["name"].as_str(), it["revoked"] == true)).collect();
+    assert_eq!(
+        clients,
+        [(Some("client-0"), false), (Some("client-1"), true), (Some("billing"), false)]
+    );
+    let raised = report["revision"].as_u64().expect("a revision");
+    assert!(raised >= revision + 1_000_000_000, "{report}");
+
+    let layout = trial_layout(&layout.directory.join("new"));
+    let base = layout.directory.join("config/base.state");
+    let content = fs::read(&base).expect("a base");
+    fs::remove_file(&base).expect("a base");
+    let node = "node --config config/replica-0.toml";
+    assert!(expect_exit(&layout, 7, node).contains("base.state is missing"));
+    fs::write(&base, &content[..content.len() - 1]).expect("a writable disk");
+    assert!(expect_exit(&layout, 7, node).contains("not the state that the cluster file names"));
+    fs::write(&base, content).expect("a writable disk");
+    let mut new = start(layout.clone());
+    for id in new.ids() {
+        until("an idle cluster certifies its base", async || status_of(&new, id).await.stable > 0)
+            .await;
+    }
+    fs::remove_file(&base).expect("a base");
+
+    let reader = client(&layout.clients[0]).await;
+    require_keys(&reader, 0..13).await;
+    let past = reader.get_at(b"paid", revision).await;
+    assert!(matches!(past, Err(Error::Service(KvRefusal::Compacted))), "{past:?}");
+    expect_exit(&layout, 4, "receipt verify ../old.receipt --cluster config/cluster.toml");
+    // An application keeps its keys and its rights, and needs only the new cluster file.
+    fs::copy(&layout.cluster, files.layout.directory.join("billing/config/cluster.toml"))
+        .expect("a copy");
+    let billing = client(&files.layout.directory.join("billing/config/billing.toml")).await;
+    assert!(billing.put(b"b/1", b"").await.expect("its own prefix").revision > raised);
+    assert!(billing.put(b"other", b"").await.is_err());
+    let (_, _, keys) = reader.lease(LeaseOperation::Info(LONG_LEASE)).await.expect("a lease");
+    assert_eq!(keys, ["long".into()]);
+    until("the short lease expires", async || {
+        reader.get(b"short").await.expect("a quorum").found.is_none()
+    })
+    .await;
+
+    new.ids().for_each(|id| new.kill(id));
+    new.ids().for_each(|id| new.start(id).expect("the replica starts"));
+    write(&reader, 13..14).await;
+    lose_disk(&mut new, 2).await;
+    new.kill(0);
+    require_keys(&reader, 0..14).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
+    let files = Cluster::create_files(frequent_checkpoints());
+    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    write(&files.client(0).await, 0..3).await;
+    lose_quorum(&mut old);
+    let one = "init --dir one --restore a.snap --cluster config/cluster.toml";
+    assert!(expect_exit(layout, 0, one).contains("WARNING: acknowledged writes may be missing"));
+
+    let (parties, ports) = (["acme", "bolt", "cora", "dune"], ports::free(4));
+    for (name, (port, _)) in parties.iter().zip(&ports) {
+        expect_exit(
+            layout,
+            0,
+            &format!("party new {name} --address 127.0.0.1:{port} --dir {name}"),
+        );
+    }
+    let init = "init --name trade --party acme.party bolt.party cora.party dune.party";
+    let report = expect_exit(layout, 0, &format!("{init} --dir out {RESTORE}"));
+    assert!(report.contains("its owner is not in the new cluster"), "{report}");
+    let swapped = RESTORE.replace("a.snap b.snap", "b.snap a.snap");
+    expect_exit(layout, 0, &format!("{init} --dir again {swapped}"));
+    let [out, again] =
+        ["out", "again"].map(|name| content(&layout.directory.join(name)).into_values());
+    assert!(out.eq(again), "each party gets the same bytes");
+    fs::write(layout.directory.join("again/base.state"), "other").expect("a writable disk");
+    expect_exit(layout, 4, "party join again/cluster.toml --dir acme");
+    for (name, (_, admin)) in parties.iter().zip(&ports) {
+        let join = format!("party join out/cluster.toml --dir {name} --admin-port {admin}");
+        assert!(expect_exit(layout, 0, &join).contains("bolt (id 3, owner bolt)"));
+    }
+    let configs = |file| parties.map(|name| layout.directory.join(name).join("config").join(file));
+    let (replicas, clients) = (configs("replica.toml").to_vec(), configs("client.toml").to_vec());
+    let mut new = start(Layout { replicas, clients: clients.clone(), ..layout.clone() });
+    let bolt = client(&clients[1]).await;
+    require_keys(&bolt, 0..3).await;
+    bolt.put(b"bolt/1", b"").await.expect("its own prefix");
+
+    // The restored cluster can be restored, too, but only with new keys.
+    until("a checkpoint", async || status_of(&new, 1).await.stable > 0).await;
+    new.terminate_all();
+    expect_exit(layout, 0, "snapshot save c.snap --from-data bolt/data/replica");
+    let second = format!("{init} --dir second --restore c.snap --cluster out/cluster.toml");
+    assert!(
+        expect_exit(layout, 2, &second).contains("has the keys of a replica of the old cluster")
+    );
+    let refusal =
+        expect_exit(layout, 4, "init --dir x --restore a.snap --cluster out/cluster.toml");
+    assert!(refusal.contains("belongs to cluster"), "{refusal}");
+    for (name, (port, _)) in parties.iter().zip(&ports) {
+        fs::remove_file(layout.directory.join(format!("{name}.party"))).expect("a party file");
+        expect_exit(
+            layout,
+            0,
+            &format!("party new {name} --address 127.0.0.1:{port} --dir {name}2"),
+        );
+    }
+    assert!(expect_exit(layout, 0, &second).contains("the old ones stay valid"));
+    let file = ClusterFile::load(&layout.directory.join("second/cluster.toml")).expect("a file");
+    assert_eq!(file.genesis().client_ids(), [2, 3, 4, 5].map(ClientId));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
+    let files = Cluster::create_files(frequent_checkpoints());
+    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    let writer = files.client(0).await;
+    write(&writer, 0..10).await;
+    old.expect(0, "snapshot save early.snap");
+    old.expect(0, "ledger follow ledger --once");
+    write(&writer, 10..12).await;
+    let (mistake, _) = writer.delete(&[b'k', 3]).await.expect("a quorum");
+    old.expect(0, "client revoke client-1 --admin-key keys/admin-0.key");
+    // More than a window, so the latest state is after the mistake.
+    let revision = write(&writer, 12..50).await;
+    old.expect(0, "ledger follow ledger --once");
+    old.expect(0, "snapshot save late.snap");
+    old.ids().for_each(|id| old.kill(id));
+
+    let options =
+        format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq.0 - 1);
+    let refusal = expect_exit(layout, 2, &format!("init --dir new --restore late.snap {options}"));
+    assert!(refusal.contains("cannot stop there"), "{refusal}");
+    let report = expect_exit(
+        layout,
+        0,
+        &format!("init --dir new --restore late.snap ledger early.snap {options}"),
+    );
+    assert!(report.contains("it was revoked later"), "{report}");
+    let layout = trial_layout(&layout.directory.join("new"));
+    let new = start(layout.clone());
+    // These wait for the first checkpoint, because the batches before it need the base.
+    new.expect(0, "snapshot save first.snap");
+    new.expect(0, "ledger follow ledger --once");
+    expect_exit(&layout, 0, "snapshot verify first.snap --cluster config/cluster.toml");
+    expect_exit(&layout, 0, "ledger verify ledger --cluster config/cluster.toml");
+    let reader = client(&layout.clients[0]).await;
+    require_keys(&reader, 0..12).await;
+    assert!(reader.get(&[b'k', 12]).await.expect("a quorum").found.is_none());
+    assert_eq!(reader.revision().await.expect("a quorum"), revision + 1_000_000_000);
+}
