@@ -52,9 +52,9 @@ const RENEWAL_BYTES: usize = 16;
 /// A malformed operation counts as one action for so many bytes, because it may fail to decode at its very end.
 const BYTES_PER_MALFORMED_PART: usize = 32;
 
-/// The highest revision that [`raise_revision`] accepts. etcd's revisions are signed, and no store can write often
-/// enough to get from here to 2^63.
-const MAX_RESTORED_REVISION: u64 = 1 << 62;
+/// The highest revision that [`raise_revision`] accepts. No store can write often enough to get from here to 2^53,
+/// above which jq and JavaScript round the revisions in JSON.
+const MAX_RESTORED_REVISION: u64 = 1 << 52;
 
 /// The key-value store.
 #[derive(Clone, Copy, Debug, Default)]

@@ -32,7 +32,7 @@ pub const MAX_BLOCKS: usize = 64;
 pub const MAX_OPERATION_BYTES: usize = 2 << 20;
 
 /// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later restores.
-pub const MAX_RAISED_REVISION: u64 = 1 << 60;
+pub const MAX_RAISED_REVISION: u64 = 1 << 50;
 
 /// An operation of the key-value store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// The highest revision with which a cluster may start. etcd's revisions are signed, and must be able to grow.
-const MAX_REVISION: u64 = 1 << 62;
+const MAX_REVISION: u64 = 1 << 52;
 
 /// A snapshot, a disk or a ledger.
 pub struct Input<'a, E> {
@@ -79,7 +79,7 @@ pub enum RestoreError {
         "the inputs end at number {0}: choose an earlier one, or add a ledger that reaches further"
     )]
     BeyondEnd(Seq),
-    #[error("the revision would exceed 2^62: choose a lower margin")]
+    #[error("the revision would exceed 2^52: choose a lower margin")]
     Revision,
 }
 
