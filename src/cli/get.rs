@@ -45,7 +45,7 @@ pub struct Get {
     /// Read the value at this revision [default: the latest]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     revision: u64,
-    /// Also show which client wrote the value, in a line before it
+    /// Also show which client last changed the key, in a line before it
     #[arg(long)]
     writer: bool,
     /// Write the receipt of an ordered read, or the proof of a proved read, to this new file

@@ -47,7 +47,7 @@ pub struct List {
     /// Print only the keys, one per line
     #[arg(long)]
     keys_only: bool,
-    /// Also show which client wrote each value
+    /// Also show which client last changed each key
     #[arg(long, conflicts_with = "keys_only")]
     writer: bool,
     /// Read consistency
