@@ -50,6 +50,7 @@ require_equal() { cmp <(content old) <(content new) || fail "$1: the stores diff
 
 # Starts an import in the background: its options.
 start_import() {
+    rm -f "$folder/log-import"
     "$QUORATE" import --from-etcd "$url" "${tls[@]}" "$@" >"$folder/log-import" 2>&1 &
     pids[13]=$!
 }
@@ -70,10 +71,14 @@ certify() {
         -keyout "$folder/$1.key" -out "$folder/$1.crt" "${@:2}" 2>/dev/null
 }
 
+etcd_listens() { (: <>"/dev/tcp/127.0.0.1/$((base_port + 10))"); }
+
 start_tls_etcd() {
     start_etcd "$url" --cert-file "$folder/etcd.crt" --key-file "$folder/etcd.key" --client-cert-auth \
         --trusted-ca-file "$folder/ca.crt" --max-txn-ops 1000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
         --heartbeat-interval 20 --election-timeout 200
+    # etcdctl waits a second after a refused connection.
+    await "etcd listens" 60 etcd_listens
     await "etcd serves" 60 old endpoint health
 }
 
@@ -95,6 +100,9 @@ test_mistakes() {
     expect 2 'add --cacert' "$QUORATE" import --from-etcd "$url"
     expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --cacert "$folder/other.crt"
     expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --cacert "$folder/ca.crt"
+    expect 2 '"...@host"' "$QUORATE" import --from-etcd https://root:secret@host
+    expect 2 'without TLS' "$QUORATE" import --from-etcd "${url#https://}" --user root:secret
+    expect 1 "$((1 << 50))" import --prefix none --revision-margin "$((1 << 53))"
     long=x$(printf '%01000d' 0) day=$(grant 90000)
     head -c 1100000 /dev/zero | old put x-large >/dev/null
     old put "$long" 1 --lease "$day" >/dev/null
@@ -110,6 +118,7 @@ test_mistakes() {
 test_copy() {
     local began=${EPOCHREALTIME/./}
     expect 0 'the stores are equal' import
+    grep -q 'can renew the imported leases' "$folder/output" || fail "the rights for leases were not named"
     say "$keys keys were checked, copied and compared in $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
     require_equal "the first import"
     expect 0 'TTL(700s)' new lease timetolive "$unused"
@@ -153,6 +162,7 @@ test_following() {
     await "the import renews a lease" 60 was_renewed "$short"
     end 14 KILL
     old lease revoke "$short" >/dev/null 2>&1 || true
+    await "a revocation deletes its keys" 60 lacks_lease "$short"
     # The import's watch breaks, and the revisions that it needs next are compacted.
     kill -STOP "${pids[13]}"
     end 10 KILL
@@ -165,6 +175,38 @@ test_following() {
     old put last 1 >/dev/null
     expect 0 'the stores are equal' stop_import
     require_equal "following"
+}
+
+# Applications start too early, with the import's own client: a command for the store.
+write_during_import() {
+    start_import --follow --overwrite --prefix early/
+    await "the import follows" 600 grep -q '^Following' "$folder/log-import"
+    new put outside 1 >/dev/null
+    old put early/signal "$1" >/dev/null
+    await "the import accepts a change of another key" 60 has early/signal "$1"
+    new "$@" >/dev/null
+    expect 4 "another client changed \"$2\"" stop_import
+}
+
+test_early_applications() {
+    old put early/key etcd >/dev/null
+    write_during_import put early/key newer
+    has early/key newer || fail "the import has reverted a write"
+    write_during_import del early/key
+    has early/key '' || fail "the import has reverted a deletion"
+}
+
+# Whether an import fails because of a write to etcd while it ran.
+notices_late_write() { import --prefix late --overwrite; (($? == 4)); }
+
+test_late_application() {
+    old put late 0 >/dev/null
+    while [[ -d $folder && ! -e $folder/stop ]]; do old put late "$EPOCHREALTIME" >/dev/null; done &
+    pids[14]=$!
+    await "an import fails while etcd's client writes" 120 notices_late_write
+    touch "$folder/stop"
+    wait "${pids[14]}"
+    unset 'pids[14]'
 }
 
 test_password() {
@@ -196,5 +238,7 @@ test_mistakes
 test_copy
 test_repetition
 test_following
+test_early_applications
+test_late_application
 test_password >/dev/null
 say "the import works"

@@ -30,7 +30,8 @@ use std::time::Duration;
   quorate import --from-etcd https://10.0.0.7:2379 --cacert ca.crt --cert client.crt --key client.key
 
 Exits with 1 if etcd's data exceeds a limit or would replace other data, with 3 if etcd is unreachable,
-with 4 if the stores differ in the end, and with 8 if a signal interrupts it.")]
+with 4 if the stores differ in the end or another client writes the imported keys,
+and with 8 if a signal interrupts it.")]
 pub struct Command {
     /// Client URL of an etcd member
     #[arg(long, value_name = "URL")]
@@ -140,8 +141,8 @@ impl Command {
         } else {
             unless_stopped(stops, import.compare(revision)).await?
         };
-        let summary = unless_stopped(stops, import.finish(self.revision_margin)).await?;
-        Ok((plan, Some((comparison, summary))))
+        let result = unless_stopped(stops, import.finish(comparison, self.revision_margin)).await?;
+        Ok((plan, Some(result)))
     }
 
     /// Requires that etcd's data fits, and replaces nothing without permission.
@@ -179,16 +180,22 @@ async fn unless_stopped<T>(
 fn judge(comparison: &Comparison, summary: &Summary) -> Result<(), Failure> {
     if !comparison.is_equal() {
         return Err(Failure::not_verified(
-            "the stores differ, because another client wrote to the store or a lease expired: stop its other \
+            "the stores differ, because a client still writes to etcd or a lease expired: stop etcd's \
              clients, and repeat the import with --overwrite",
         ));
     }
     if summary.etcd_revision > comparison.revision {
         note!(
             "quorate: warning: etcd has reached revision {}, and no change after revision {} was \
-             imported: stop its clients, and repeat the import with --overwrite",
+             imported: if a client still writes these keys, stop it and repeat the import with --overwrite",
             summary.etcd_revision,
             comparison.revision
+        );
+    }
+    if summary.leases > 0 {
+        note!(
+            "Only clients with all rights ('--allow rw:') can renew the imported leases. If the gateway's \
+             client has fewer, the leases expire with their keys."
         );
     }
     Ok(())
@@ -317,15 +324,19 @@ impl Drop for Bar {
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Failure {
         match error {
-            ImportError::Url(_) | ImportError::NoAuthority | ImportError::UnusedCertificates => {
-                Failure::usage(error)
-            }
+            ImportError::Url(_)
+            | ImportError::NoAuthority
+            | ImportError::PlainPassword
+            | ImportError::UnusedCertificates => Failure::usage(error),
             ImportError::Certificate { .. } => Failure::local(error),
             ImportError::Unreachable { .. } => Failure::no_quorum(error),
             ImportError::Refused(_)
             | ImportError::Compacted
             | ImportError::Rights
             | ImportError::Limit(_) => Failure::refused(error),
+            ImportError::OtherWriter(_) | ImportError::HistoryLost | ImportError::Expired => {
+                Failure::not_verified(error)
+            }
             ImportError::Cluster(error) => {
                 let failure = Failure::from(error);
                 let message = format!("{}; a repeated import continues", failure.message);

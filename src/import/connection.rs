@@ -71,14 +71,18 @@ fn host_of(authority: &Authority) -> &str {
 
 impl Connector {
     pub(crate) fn new(Source { url, tls, user }: Source) -> Result<Connector, ImportError> {
-        let invalid = || ImportError::Url(url.clone());
+        // What precedes an `@` may be a password.
+        let shown =
+            url.rsplit_once('@').map_or_else(|| url.clone(), |(_, host)| format!("...@{host}"));
+        let invalid = || ImportError::Url(shown.clone());
         let uri: Uri = url.parse().map_err(|_| invalid())?;
         let authority = uri.authority().ok_or_else(invalid)?.clone();
         let has_bad_port = authority.port().is_none() && authority.as_str() != authority.host();
-        if has_bad_port || authority.as_str().contains([',', '@']) || uri.path().len() > 1 {
+        if has_bad_port || url.contains([',', '@']) || uri.path().len() > 1 {
             return Err(invalid());
         }
         let tls = match (uri.scheme_str(), tls) {
+            (None, None) if user.is_some() => return Err(ImportError::PlainPassword),
             (None | Some("http"), None) => None,
             (None | Some("https"), Some(files)) => {
                 let name = ServerName::try_from(host_of(&authority).to_owned());

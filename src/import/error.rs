@@ -1,6 +1,7 @@
 //! Why an import stops.
 
 use crate::Problem;
+use quorate_client::Blob;
 use std::path::PathBuf;
 
 /// Why an import stopped. What it has written stays, and a repeated import continues from there.
@@ -17,6 +18,11 @@ pub enum ImportError {
     /// The URL has `http`, and there are certificates.
     #[error("certificates were given, but the URL does not use TLS: write https://, or omit them")]
     UnusedCertificates,
+    /// There is a password, and neither a scheme nor certificates.
+    #[error(
+        "the password would be sent without TLS: add --cacert FILE, or confirm it with an http:// URL"
+    )]
+    PlainPassword,
     /// A key or certificate cannot be used.
     #[error("cannot use the certificate or key in {}: {reason}", file.display())]
     Certificate { file: PathBuf, reason: String },
@@ -46,6 +52,25 @@ pub enum ImportError {
     /// A change in etcd after the plan exceeds a limit.
     #[error("{0}; correct that in etcd, and repeat the import with --overwrite")]
     Limit(Problem),
+    /// Another client has changed an imported key, which is named if it is known.
+    #[error(
+        "another client changed {} in the store, so the import stopped, and etcd's latest changes may be \
+         missing: stop that client; repeating the import with --overwrite discards its writes",
+        .0.as_ref().map_or_else(|| "a key".to_owned(), |key| format!("\"{}\"", key.escape_ascii()))
+    )]
+    OtherWriter(Option<Blob>),
+    /// The store has had other writes, and their history is gone.
+    #[error(
+        "the store's history was compacted, so the import cannot tell whether another client changed the \
+         imported keys: make sure that none does, and repeat the import"
+    )]
+    HistoryLost,
+    /// Keys have expired in the store after the comparison began.
+    #[error(
+        "a lease expired with its keys during the comparison, because its renewals were delayed: repeat \
+         the import"
+    )]
+    Expired,
     /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] quorate_client::Error),

@@ -6,7 +6,7 @@ use crate::{ImportError, Problem};
 use quorate_client::{Error, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
-use quorate_kv::{KvOperation, LeaseOperation};
+use quorate_kv::{KvOperation, KvOutcome, LeaseOperation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,13 +71,22 @@ impl Leases {
     /// Revokes the leases that have ended in etcd. If `adopts_all`, also holds those that are new there.
     ///
     /// A revocation may delete a key that etcd has moved to another lease. That change is still to be copied.
-    pub(crate) async fn mirror(&self, etcd: &Etcd, adopts_all: bool) -> Result<(), ImportError> {
-        let Some(listed) = etcd.leases().await? else { return Ok(()) };
+    /// Returns the revisions in which it deleted keys.
+    pub(crate) async fn mirror(
+        &self,
+        etcd: &Etcd,
+        adopts_all: bool,
+    ) -> Result<Vec<u64>, ImportError> {
+        let mut revisions = Vec::new();
+        let Some(listed) = etcd.leases().await? else { return Ok(revisions) };
         let mut ended: Vec<u64> = self.held.lock().keys().copied().collect();
         ended.retain(|lease| !listed.contains(lease));
         for lease in ended {
             self.held.lock().remove(&lease);
             match execute(&self.client, KvOperation::Lease(LeaseOperation::Revoke(lease))).await {
+                Ok((at, KvOutcome::Lease { keys, .. })) if !keys.is_empty() => {
+                    revisions.push(at.revision)
+                }
                 Ok(_) | Err(Error::Service(KvRefusal::NoLease { .. })) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -85,11 +94,11 @@ impl Leases {
         for lease in listed.into_iter().filter(|_| adopts_all) {
             self.require(etcd, lease).await?;
         }
-        Ok(())
+        Ok(revisions)
     }
 
     /// Renews all leases for the last time, so that none expires earlier than in etcd. Returns their number.
-    pub(crate) async fn release(self) -> Result<u64, ImportError> {
+    pub(crate) async fn release(&self) -> Result<u64, ImportError> {
         let all: Vec<u64> = self.held.lock().keys().copied().collect();
         renew_all(&self.client, &self.held, &all).await?;
         Ok(all.len() as u64)
@@ -104,7 +113,7 @@ async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
             *at = next_renewal(*ttl);
             due.push(*lease);
         }
-        // The next renewal may succeed. If a lease expires, the final comparison misses its keys.
+        // The next renewal may succeed. If a lease expires, the final comparison or the guard notices it.
         let _ = renew_all(&client, &held, &due).await;
     }
 }

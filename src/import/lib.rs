@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `connection`, `etcd` | TLS and authentication; the calls to etcd, with retries |
 //! | `changes` | the watch of etcd |
+//! | `guard` | the search for writes of other clients, which the import must not undo |
 //! | `pairs` | the walk through both stores |
 //! | `plan` | the checks before the first write |
 //! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
@@ -18,6 +19,7 @@ mod changes;
 mod connection;
 mod error;
 mod etcd;
+mod guard;
 mod leases;
 mod pairs;
 mod plan;
@@ -30,6 +32,7 @@ pub use plan::{Plan, Problem};
 
 use changes::Changes;
 use etcd::Etcd;
+use guard::Guard;
 use leases::Leases;
 use pairs::{Pair, Pairs};
 use quorate_client::{Error, KeyRange, KeyValueClient};
@@ -65,6 +68,7 @@ pub struct Import<'a> {
     client: KeyValueClient,
     keys: KeyRange,
     leases: Leases,
+    guard: Guard,
     progress: &'a dyn Progress,
     written: u64,
     deleted: u64,
@@ -95,12 +99,14 @@ impl<'a> Import<'a> {
         let keys = KeyRange::prefix(prefix);
         let etcd = Etcd::connect(source, &keys).await?;
         let leases = Leases::new(client.clone());
-        Ok(Import { etcd, client, keys, leases, progress, written: 0, deleted: 0 })
+        let guard = Guard::new(client.clone(), keys.clone());
+        Ok(Import { etcd, client, keys, leases, guard, progress, written: 0, deleted: 0 })
     }
 
     /// Reads both stores, and checks etcd's data against the limits of this client. Writes nothing.
-    pub async fn plan(&self, id: ClientId) -> Result<Plan, ImportError> {
+    pub async fn plan(&mut self, id: ClientId) -> Result<Plan, ImportError> {
         let limits = plan::Limits::of(&self.client, id).await?;
+        self.guard.start().await?;
         let revision = self.etcd.revision().await?;
         let mut survey = plan::Survey::new(revision, limits);
         let mut pairs = self.begin_pass(Stage::Checking, revision).await?;
@@ -135,20 +141,22 @@ impl<'a> Import<'a> {
                 next = changes.next() => Some(next),
             };
             match next {
-                None => self.leases.mirror(&self.etcd, self.has_all_keys()).await?,
+                None => self.mirror_leases().await?,
                 Some(Err(ImportError::Compacted)) => {
                     let latest = self.etcd.revision().await?;
+                    self.guard.check().await?;
                     self.write_differences(Stage::Copying, latest).await?;
                     changes = Changes::after(&self.etcd, latest);
                     self.progress.begin(Stage::Following, None);
                 }
                 Some(changed) => {
-                    let (changed, mut writer) = (changed?, Writer::new(&self.client));
+                    self.guard.check().await?;
+                    let (changed, mut writer) = (changed?, self.writer());
                     self.progress.advance(changed.len() as u64);
                     for (key, entry) in changed {
                         self.write(&mut writer, &key, entry).await?;
                     }
-                    writer.finish().await?;
+                    self.guard.own.extend(writer.finish().await?);
                 }
             }
         }
@@ -156,14 +164,16 @@ impl<'a> Import<'a> {
 
     /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
     pub async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
-        self.leases.mirror(&self.etcd, self.has_all_keys()).await?;
+        self.mirror_leases().await?;
         let latest = self.etcd.revision().await?;
+        self.guard.check().await?;
         let found = self.write_differences(Stage::Comparing, latest).await?;
         if found.is_equal() { Ok(found) } else { self.compare(latest).await }
     }
 
     /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
-    pub async fn compare(&self, revision: u64) -> Result<Comparison, ImportError> {
+    pub async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
+        self.guard.check().await?;
         let mut comparison = Comparison::at(revision);
         let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
         while let Some(pair) = self.next_pair(&mut pairs).await? {
@@ -172,18 +182,40 @@ impl<'a> Import<'a> {
         Ok(comparison)
     }
 
+    /// Requires that neither store has changed since the last comparison began, and returns the final comparison.
+    ///
     /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
-    pub async fn finish(self, margin: u64) -> Result<Summary, ImportError> {
+    pub async fn finish(
+        mut self,
+        mut comparison: Comparison,
+        margin: u64,
+    ) -> Result<(Comparison, Summary), ImportError> {
+        if comparison.is_equal() && self.etcd.revision().await? > comparison.revision {
+            // Leases expire in etcd even after its clients have stopped. No other change is copied any more.
+            self.mirror_leases().await?;
+            let latest = self.etcd.revision().await?;
+            comparison = self.compare(latest).await?;
+        }
+        let leases = self.leases.release().await?;
+        if self.guard.check().await? && comparison.is_equal() {
+            return Err(ImportError::Expired);
+        }
         let etcd_revision = self.etcd.revision().await?;
         let revision = self.raise_above(etcd_revision, margin).await?;
-        let leases = self.leases.release().await?;
-        Ok(Summary {
-            written: self.written,
-            deleted: self.deleted,
-            leases,
-            revision,
-            etcd_revision,
-        })
+        let Import { written, deleted, .. } = self;
+        Ok((comparison, Summary { written, deleted, leases, revision, etcd_revision }))
+    }
+
+    async fn mirror_leases(&mut self) -> Result<(), ImportError> {
+        // A revocation would delete the keys that another client has attached to the lease.
+        self.guard.check().await?;
+        let revisions = self.leases.mirror(&self.etcd, self.has_all_keys()).await?;
+        self.guard.own.extend(revisions);
+        Ok(())
+    }
+
+    fn writer(&self) -> Writer {
+        Writer::new(&self.client, self.guard.checked)
     }
 
     /// Leases without keys belong to no prefix, so they are imported only with all keys.
@@ -192,7 +224,7 @@ impl<'a> Import<'a> {
     }
 
     /// Makes the store refuse each watch that continues from etcd. Returns the store's revision.
-    async fn raise_above(&self, etcd_revision: u64, margin: u64) -> Result<u64, ImportError> {
+    async fn raise_above(&mut self, etcd_revision: u64, margin: u64) -> Result<u64, ImportError> {
         let (at, KvOutcome::Size { first, .. }) = execute(&self.client, KvOperation::Size).await?
         else {
             return Err(Error::Unreadable.into());
@@ -203,7 +235,9 @@ impl<'a> Import<'a> {
             return Ok(at.revision);
         }
         let raised = etcd_revision.saturating_add(margin).max(lowest).max(at.revision + 1);
-        Ok(execute(&self.client, KvOperation::RaiseRevision(raised)).await?.0.revision)
+        let (at, _) = execute(&self.client, KvOperation::RaiseRevision(raised)).await?;
+        self.guard.raised = raised;
+        Ok(at.revision)
     }
 
     async fn begin_pass(&self, stage: Stage, revision: u64) -> Result<Pairs, ImportError> {
@@ -223,14 +257,14 @@ impl<'a> Import<'a> {
         stage: Stage,
         revision: u64,
     ) -> Result<Comparison, ImportError> {
-        let (mut found, mut writer) = (Comparison::at(revision), Writer::new(&self.client));
+        let (mut found, mut writer) = (Comparison::at(revision), self.writer());
         let mut pairs = self.begin_pass(stage, revision).await?;
         while let Some(pair) = self.next_pair(&mut pairs).await? {
             if found.add(&pair).is_some() {
                 self.write(&mut writer, &pair.key, pair.etcd).await?;
             }
         }
-        writer.finish().await?;
+        self.guard.own.extend(writer.finish().await?);
         Ok(found)
     }
 

@@ -3,7 +3,7 @@
 use crate::ImportError;
 use crate::pairs::Entry;
 use quorate_client::{Action, Denial, Error, KeyValueClient, KvOutcome, KvRefusal, Put, Written};
-use quorate_kv::{Block, KvOperation, MAX_KEY_BYTES, MAX_LIST};
+use quorate_kv::{Block, Compare, KvOperation, MAX_KEY_BYTES, MAX_LIST, Relation};
 use tokio::task::JoinSet;
 
 /// Maximum bytes of the keys and values of a transaction, unless it has only one.
@@ -38,25 +38,31 @@ pub(crate) async fn execute(
 /// Transactions may be executed in any order, so one writer must not change a key twice.
 pub(crate) struct Writer {
     client: KeyValueClient,
-    actions: Vec<Action>,
+    /// The writer fails instead of replacing a key that has changed after this revision.
+    checked: u64,
+    actions: Vec<(Compare, Action)>,
     bytes: usize,
-    in_progress: JoinSet<Result<(), Error>>,
+    in_progress: JoinSet<Result<Vec<u64>, ImportError>>,
+    revisions: Vec<u64>,
 }
 
 impl Writer {
-    pub(crate) fn new(client: &KeyValueClient) -> Writer {
+    pub(crate) fn new(client: &KeyValueClient, checked: u64) -> Writer {
         Writer {
             client: client.clone(),
+            checked,
             actions: Vec::new(),
             bytes: 0,
             in_progress: JoinSet::new(),
+            revisions: Vec::new(),
         }
     }
 
     pub(crate) async fn put(&mut self, key: &[u8], entry: Entry) -> Result<(), ImportError> {
         let bytes = key.len() + entry.value.len();
-        let (key, value, lease) = (key.into(), Some(entry.value), Some(entry.lease));
-        self.add(Action::Put(Put { key, value, lease, returns_previous: false }), bytes).await
+        let (value, lease) = (Some(entry.value), Some(entry.lease));
+        let put = Put { key: key.into(), value, lease, returns_previous: false };
+        self.add(key, Action::Put(put), bytes).await
     }
 
     pub(crate) async fn delete(&mut self, key: &[u8]) -> Result<(), ImportError> {
@@ -64,21 +70,26 @@ impl Writer {
         if key.len() > MAX_KEY_BYTES {
             return Ok(());
         }
-        self.add(Action::delete(key), key.len()).await
+        self.add(key, Action::delete(key), key.len()).await
     }
 
-    /// Waits until all changes are written.
-    pub(crate) async fn finish(mut self) -> Result<(), ImportError> {
+    /// Waits until all changes are written. Returns the revisions that they made.
+    pub(crate) async fn finish(mut self) -> Result<Vec<u64>, ImportError> {
         self.send();
-        self.wait_for_at_most(0).await
+        self.wait_for_at_most(0).await?;
+        Ok(self.revisions)
     }
 
-    async fn add(&mut self, action: Action, bytes: usize) -> Result<(), ImportError> {
+    async fn add(&mut self, key: &[u8], action: Action, bytes: usize) -> Result<(), ImportError> {
         if self.actions.len() >= MAX_LIST || self.bytes + bytes > MAX_TRANSACTION_BYTES {
             self.send();
             self.wait_for_at_most(MAX_IN_PROGRESS - 1).await?;
         }
-        self.actions.push(action);
+        let unchanged = Compare {
+            relation: Relation::Less,
+            ..Compare::modified(key, self.checked.saturating_add(1))
+        };
+        self.actions.push((unchanged, action));
         self.bytes += bytes;
         Ok(())
     }
@@ -95,23 +106,38 @@ impl Writer {
         while self.in_progress.len() > count
             && let Some(ended) = self.in_progress.join_next().await
         {
-            ended.unwrap_or(Err(Error::Closed))?;
+            self.revisions.extend(ended.map_err(|_| Error::Closed)??);
         }
         Ok(())
     }
 }
 
 /// Executes actions. Splits them if they are too much work together, because they replace large values (WK-1).
-async fn commit(client: &KeyValueClient, actions: &[Action]) -> Result<(), Error> {
-    let mut parts = vec![actions];
+async fn commit(
+    client: &KeyValueClient,
+    actions: &[(Compare, Action)],
+) -> Result<Vec<u64>, ImportError> {
+    let (mut parts, mut revisions) = (vec![actions], Vec::new());
     while let Some(part) = parts.pop() {
-        let block = Block { then: part.to_vec().into(), ..Block::default() };
+        let (compares, then): (Vec<_>, Vec<_>) = part.iter().cloned().unzip();
+        let block = Block { compares: compares.into(), then: then.into(), ..Block::default() };
         match execute(client, KvOperation::Txn(vec![block].into())).await {
             Err(Error::Service(KvRefusal::TooMuch)) if part.len() > 1 => {
                 parts.extend(part.chunks(part.len().div_ceil(2)));
             }
-            result => drop(result?),
+            result => revisions.extend(revision_of(result?)?),
         }
     }
-    Ok(())
+    Ok(revisions)
+}
+
+/// The revision that a transaction made. If it changed nothing, the latest revision may be another client's.
+fn revision_of((at, outcome): (Written, KvOutcome)) -> Result<Option<u64>, ImportError> {
+    let KvOutcome::Txn(blocks) = outcome else { return Err(Error::Unreadable.into()) };
+    let block = blocks.first().ok_or(Error::Unreadable)?;
+    if !block.has_matched {
+        return Err(ImportError::OtherWriter(None));
+    }
+    let is_change = |outcome: &KvOutcome| !matches!(outcome, KvOutcome::Deleted { count: 0, .. });
+    Ok(block.outcomes.iter().any(is_change).then_some(at.revision))
 }
