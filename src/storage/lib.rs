@@ -25,7 +25,6 @@
 //! | `chain` | the epoch proofs |
 //! | `states`, `state_writer` | the states, and the thread that writes them |
 //! | `backlog` | the bounded queue of that thread |
-//! | `panic_guard` | turns panics over a damaged file into errors |
 //! | `store` | the database file that holds the states |
 //! | `file_system` | the file operations that log and states need |
 //! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
@@ -44,7 +43,6 @@ mod frame;
 mod lock;
 pub mod log;
 mod manifest;
-mod panic_guard;
 mod preallocation;
 mod read_only;
 mod replay;
