@@ -227,7 +227,7 @@ fn changed_receipt_of_write_is_invalid_or_true() {
         let put = Put { key: key.into(), value: None, lease: None, returns_previous: true };
         KvOperation::Do(Action::Put(put))
     };
-    let kept = "value: unchanged lease: unchanged returns previous: yes";
+    let kept = "value: unchanged lease: unchanged returns previous: yes keeps value: yes";
     store.check(
         keep("a/1"),
         &format!(r#"type: put key: "a/1" {kept}"#),

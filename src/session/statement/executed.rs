@@ -113,6 +113,9 @@ impl Describe for KeyWrite {
         let KeyWrite { key, previous, value } = self;
         Value::Fields(fields! {
             key,
+            // In JSON, a value that is not UTF-8 is null, too.
+            is_created: previous.is_none() && value.is_some(),
+            is_deleted: value.is_none(),
             value: or_else(value, "deleted"),
             previous: or_else(previous, "the key did not exist"),
         })

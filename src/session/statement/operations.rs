@@ -95,7 +95,9 @@ fn describe_action(action: &Action) -> Fields {
             value: or_else(value, "unchanged"),
             lease: or_else(&lease.map(Value::Lease), "unchanged"),
             returns_previous,
-        },
+        }
+        // In JSON, a value that is not UTF-8 is null, too.
+        .and_if(value.is_none(), fields! { keeps_value: true }),
         Action::Delete(Delete { keys, returns_previous }) => {
             fields! { type: "delete", range: keys, returns_previous }
         }
