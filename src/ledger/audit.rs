@@ -6,6 +6,7 @@ use crate::file::{self, FileError, Problem};
 use crate::format::Kind;
 use crate::prefetch::{self, Cached, Fetched, Group, Input};
 use crate::{Event, LedgerRecord, Replay};
+use quorate_core::types::Seq;
 use quorate_message::VerifiedGenesis;
 use quorate_replica::Executor;
 use quorate_state::RawService;
@@ -26,6 +27,7 @@ pub struct Audit {
     bytes_read: u64,
     total_bytes: u64,
     coverage: Coverage,
+    last_prepared: Option<Seq>,
 }
 
 impl Audit {
@@ -64,7 +66,17 @@ impl Audit {
         let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()));
         let groups = groups.map_err(|error| FileError::new(&path, error))?;
         let (fetched, coverage) = (Vec::new().into_iter(), Coverage::default());
-        Ok(Audit { replay, kind, groups, fetched, path, bytes_read: 0, total_bytes, coverage })
+        Ok(Audit {
+            replay,
+            kind,
+            groups,
+            fetched,
+            path,
+            bytes_read: 0,
+            total_bytes,
+            coverage,
+            last_prepared: None,
+        })
     }
 
     /// Verifies the next record. None at the current end; a ledger may have more records later.
@@ -89,16 +101,28 @@ impl Audit {
 
     pub(crate) fn apply(&mut self, record: LedgerRecord) -> Result<Event, FileError> {
         let event = self.replay.apply(record).map_err(|error| FileError::new(&self.path, error))?;
+        self.check_place(&event).map_err(|problem| FileError::new(&self.path, problem))?;
         match &event {
             Event::Batch(batch) => self.coverage.extend(batch.seq, Status::Decided),
             Event::State { seq, .. } => self.coverage.extend(*seq, Status::Missing),
-            Event::Prepared(..) if self.kind != Kind::Disk => {
-                return Err(FileError::new(&self.path, Problem::Undecided));
-            }
-            Event::Prepared(..) | Event::Epoch(_) | Event::Part | Event::Checkpoint(_) => {}
+            Event::Prepared(certificate, _) => self.last_prepared = Some(certificate.seq()),
+            Event::Epoch(_) | Event::Part | Event::Checkpoint(_) => {}
         }
         self.coverage.certify(self.replay.certified());
         Ok(event)
+    }
+
+    /// Refuses a valid record that this kind of file cannot have here.
+    fn check_place(&self, event: &Event) -> Result<(), Problem> {
+        let reached = self.coverage.reached();
+        let is_in_place = match event {
+            Event::Prepared(..) if self.kind != Kind::Disk => return Err(Problem::Undecided),
+            Event::Prepared(it, _) => it.seq() > self.last_prepared.unwrap_or(reached),
+            _ if self.last_prepared.is_some() => false,
+            Event::State { .. } => self.kind == Kind::Ledger || reached == Seq::GENESIS,
+            Event::Batch(_) | Event::Epoch(_) | Event::Part | Event::Checkpoint(_) => true,
+        };
+        is_in_place.then_some(()).ok_or(Problem::Misplaced)
     }
 
     /// The state after the records so far. The input is complete only if this succeeds at its end.

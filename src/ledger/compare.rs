@@ -1,29 +1,37 @@
 //! Compares two ledgers, and finds evidence against the replicas that forked them.
 //!
 //! Only facts that do not depend on the service are compared: the hash chain of the batches, and
-//! certificates. So a wrong binary can cause an error, but never a fork.
+//! certificates. So a wrong binary can cause an error, but never a fork. Certificates are verified
+//! apart from the re-execution, so an invalid record does not hide those in or after it.
 
-use crate::file::{FileError, Problem};
-use crate::{Audit, Event, LedgerRecord, ReplayError};
+use crate::file::FileError;
+use crate::{Audit, Cached, Event, LedgerRecord};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::certificate::Claim;
 use quorate_message::{
-    ActiveEpoch, Certificate, CheckpointCertificate, CommitCertificate, Evidence, SavedEvidence,
-    Signed,
+    ActiveEpoch, Certificate, CheckpointCertificate, CommitCertificate, EpochProof, Evidence,
+    SavedEvidence, Signed, Verifier,
 };
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+/// Maximum checkpoints whose certificates are kept. In a valid ledger, a certificate lags far less.
+const MAX_CHECKPOINTS: usize = 65_536;
 
 /// How two ledgers relate.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// The highest number through which both provably have the same history, even across gaps.
-    pub same_through: Seq,
+    /// The highest number at which both have the same hash chain.
+    pub last_match: Seq,
+    /// The batches of each ledger below `last_match` that a gap separates from the next match. They
+    /// may be of another history.
+    pub not_compared: [Vec<RangeInclusive<Seq>>; 2],
     /// The first place at which they provably differ.
     pub fork: Option<Fork>,
     /// One record against each replica that signed for both histories.
     pub evidence: BTreeMap<ReplicaId, SavedEvidence>,
-    /// Why a ledger was not read to its end. Its earlier records count.
+    /// Why a ledger is invalid. Its earlier batches count, and all certificates that could be read.
     pub errors: Vec<FileError>,
 }
 
@@ -45,112 +53,225 @@ impl Fork {
     }
 }
 
-/// What one ledger says about one number.
+/// A verified certificate, and the epoch for which it was signed.
+type InEpoch<T> = (Arc<ActiveEpoch>, T);
+
+/// What each ledger says about each number.
+struct Facts<T>(BTreeMap<Seq, [Option<T>; 2]>);
+
+impl<T> Facts<T> {
+    /// Returns the facts of both ledgers, if the other one has one, too.
+    fn learn(&mut self, side: usize, seq: Seq, fact: T) -> Option<[&T; 2]> {
+        let both = self.0.entry(seq).or_default();
+        both[side] = Some(fact);
+        Some([both[0].as_ref()?, both[1].as_ref()?])
+    }
+
+    fn forget_below(&mut self, seq: Seq) {
+        while let Some(oldest) = self.0.first_entry().filter(|oldest| *oldest.key() < seq) {
+            oldest.remove();
+        }
+    }
+}
+
+/// Consecutive batches of one ledger. A matching hash chain vouches for nothing before a gap.
 #[derive(Default)]
-struct Facts {
-    chain: Option<Digest>,
-    commit: Option<(Arc<ActiveEpoch>, CommitCertificate)>,
-    checkpoint: Option<(Arc<ActiveEpoch>, CheckpointCertificate)>,
+struct Run {
+    last: Seq,
+    matched: Seq,
+}
+
+/// One of the two ledgers.
+struct Side<'a> {
+    audit: &'a mut Audit,
+    /// Follows the epoch proofs even after the re-execution has failed.
+    verifier: Verifier<Cached>,
+    epoch_proofs: Vec<EpochProof>,
+    /// The highest number of a valid certificate.
+    position: Seq,
+    /// By the number of the state that they follow.
+    runs: BTreeMap<Seq, Run>,
+    has_failed: bool,
+    has_ended: bool,
+}
+
+impl Side<'_> {
+    fn new(audit: &mut Audit) -> Side<'_> {
+        let verifier = audit.replay().verifier();
+        Side {
+            verifier: Verifier::for_epoch(Arc::clone(verifier.epoch()), verifier.scheme().clone()),
+            audit,
+            epoch_proofs: Vec::new(),
+            position: Seq::GENESIS,
+            runs: BTreeMap::from([(Seq::GENESIS, Run::default())]),
+            has_failed: false,
+            has_ended: false,
+        }
+    }
+
+    fn begin_epoch(&mut self, proof: &EpochProof) {
+        if let Some(next) = self.verifier.chain(vec![proof.clone()]).into_iter().flatten().next() {
+            self.verifier = Verifier::for_epoch(next.epoch, self.verifier.scheme().clone());
+            self.epoch_proofs.push(proof.clone());
+        }
+    }
+
+    /// Verifies a record in full. Returns the hash chain that it leads to, if it is a new one.
+    fn execute(&mut self, record: LedgerRecord) -> Result<Option<(Seq, Digest)>, FileError> {
+        match self.audit.apply(record)? {
+            Event::Batch(batch) => self.run_at(batch.seq).last = batch.seq,
+            Event::State { after, seq } if after < seq => {
+                self.runs.insert(seq, Run { last: seq, matched: seq });
+            }
+            _ => return Ok(None),
+        }
+        let agreed = self.audit.executor()?.agreed();
+        Ok(Some((agreed.seq, agreed.chain)))
+    }
+
+    fn run_at(&mut self, seq: Seq) -> &mut Run {
+        self.runs.range_mut(..=seq).next_back().expect("a run follows the genesis").1
+    }
+
+    fn not_compared(&self, last_match: Seq) -> Vec<RangeInclusive<Seq>> {
+        let open = self.runs.values().filter(|run| run.matched < run.last && run.last < last_match);
+        open.map(|run| run.matched.next()..=run.last).collect()
+    }
+}
+
+struct Comparer<'a> {
+    sides: [Side<'a>; 2],
+    chains: Facts<Digest>,
+    commits: Facts<InEpoch<CommitCertificate>>,
+    checkpoints: Facts<InEpoch<CheckpointCertificate>>,
+    result: Comparison,
 }
 
 /// Reads two ledgers side by side, up to their current ends. `progress` gets the bytes read of both.
-pub fn compare(mut ledgers: [&mut Audit; 2], mut progress: impl FnMut(u64)) -> Comparison {
-    let mut comparison = Comparison::default();
-    let mut facts: BTreeMap<Seq, [Facts; 2]> = BTreeMap::new();
-    let mut has_ended = [false; 2];
-    let open = |has_ended: [bool; 2]| (0..2).filter(move |side| !has_ended[*side]);
-    while let Some(side) = open(has_ended).min_by_key(|side| ledgers[*side].replay().reached()) {
-        let audit = &mut *ledgers[side];
-        // Neither ledger says more about numbers that both have passed.
-        let window = audit.replay().verifier().epoch().parameters.window;
-        let passed = Seq(audit.replay().reached().0.saturating_sub(window));
-        while let Some(oldest) = facts.first_entry().filter(|oldest| *oldest.key() < passed) {
-            oldest.remove();
-        }
-        let mut learn = |audit: &Audit, seq, new: Facts| {
-            let both = facts.entry(seq).or_default();
-            let known = &mut both[side];
-            known.chain = known.chain.or(new.chain);
-            known.commit = known.commit.take().or(new.commit);
-            known.checkpoint = known.checkpoint.take().or(new.checkpoint);
-            comparison.judge(seq, both, audit);
-        };
-        let advanced = advance(audit, &mut learn);
-        has_ended[side] = !matches!(advanced, Ok(true));
-        comparison.errors.extend(advanced.err());
-        progress(ledgers.iter_mut().map(|audit| audit.bytes_read()).sum());
+pub fn compare(ledgers: [&mut Audit; 2], mut progress: impl FnMut(u64)) -> Comparison {
+    let mut comparer = Comparer {
+        sides: ledgers.map(Side::new),
+        chains: Facts(BTreeMap::new()),
+        commits: Facts(BTreeMap::new()),
+        checkpoints: Facts(BTreeMap::new()),
+        result: Comparison::default(),
+    };
+    while let Some(side) = comparer.lagging_side() {
+        comparer.forget_passed(side);
+        comparer.advance(side);
+        progress(comparer.sides.iter().map(|side| side.audit.bytes_read()).sum());
     }
-    comparison
+    let Comparer { sides, result, .. } = comparer;
+    Comparison { not_compared: sides.map(|side| side.not_compared(result.last_match)), ..result }
 }
 
-/// Verifies the next record, and reports its facts. Returns false at the end.
-fn advance(
-    audit: &mut Audit,
-    learn: &mut impl FnMut(&Audit, Seq, Facts),
-) -> Result<bool, FileError> {
-    let Some(record) = audit.read()? else { return audit.executor().map(|_| false) };
-    let epoch = Arc::clone(audit.replay().verifier().epoch());
-    let (commit, checkpoint) = match &record {
-        LedgerRecord::Decided(certificate, _) => (Some(certificate.clone()), None),
-        LedgerRecord::Checkpoint(certificate) => (None, Some(certificate.clone())),
-        LedgerRecord::State(certificate) => (None, certificate.clone()),
-        LedgerRecord::Epoch(proof) => (None, Some(proof.certificate.clone())),
-        LedgerRecord::Part(..) | LedgerRecord::Prepared(..) => (None, None),
-    };
-    let event = audit.apply(record);
-    // A quorum that signed a wrong state has signed it all the same.
-    let is_signed = matches!(
-        event,
-        Ok(_) | Err(FileError { problem: Problem::Replay(ReplayError::Diverged(_)), .. })
-    );
-    if let Some(certificate) = checkpoint.filter(|_| is_signed) {
-        let seq = certificate.seq();
-        let checkpoint = Some((Arc::clone(&epoch), certificate));
-        learn(audit, seq, Facts { checkpoint, ..Facts::default() });
+impl Comparer<'_> {
+    fn lagging_side(&self) -> Option<usize> {
+        let open = (0..2).filter(|side| !self.sides[*side].has_ended);
+        open.min_by_key(|side| self.sides[*side].position)
     }
-    if let Event::Batch(_) | Event::State { .. } = event? {
-        let agreed = audit.executor()?.agreed();
-        let commit = commit.map(|certificate| (epoch, certificate));
-        learn(audit, agreed.seq, Facts { chain: Some(agreed.chain), commit, checkpoint: None });
+
+    fn forget_passed(&mut self, lagging: usize) {
+        let Side { verifier, position, .. } = &self.sides[lagging];
+        let passed = Seq(position.0.saturating_sub(verifier.epoch().parameters.window));
+        self.chains.forget_below(passed);
+        self.commits.forget_below(passed);
+        if self.checkpoints.0.len() > MAX_CHECKPOINTS {
+            self.checkpoints.0.pop_first();
+        }
     }
-    Ok(true)
+
+    /// Compares the next record of one ledger.
+    fn advance(&mut self, index: usize) {
+        let side = &mut self.sides[index];
+        let record = match side.audit.read() {
+            Ok(Some(record)) => record,
+            end => {
+                side.has_ended = true;
+                let incomplete = side.audit.executor().err().filter(|_| !side.has_failed);
+                return self.result.errors.extend(end.err().or(incomplete));
+            }
+        };
+        match &record {
+            LedgerRecord::Decided(certificate, _) => self.add_commit(index, certificate),
+            LedgerRecord::Checkpoint(certificate) | LedgerRecord::State(Some(certificate)) => {
+                self.add_checkpoint(index, certificate);
+            }
+            LedgerRecord::Epoch(proof) => {
+                self.add_checkpoint(index, &proof.certificate);
+                self.sides[index].begin_epoch(proof);
+            }
+            LedgerRecord::State(None) | LedgerRecord::Part(..) | LedgerRecord::Prepared(..) => {}
+        }
+        if self.sides[index].has_failed {
+            return;
+        }
+        match self.sides[index].execute(record) {
+            Ok(Some((seq, chain))) => self.add_chain(index, seq, chain),
+            Ok(None) => {}
+            Err(error) => {
+                self.sides[index].has_failed = true;
+                self.result.errors.push(error);
+            }
+        }
+    }
+
+    fn add_chain(&mut self, index: usize, seq: Seq, chain: Digest) {
+        let Some([one, other]) = self.chains.learn(index, seq, chain) else { return };
+        if one != other {
+            return self.result.add_fork(Fork::History(seq));
+        }
+        self.result.last_match = seq;
+        self.sides.iter_mut().for_each(|side| side.run_at(seq).matched = seq);
+    }
+
+    fn add_commit(&mut self, index: usize, certificate: &CommitCertificate) {
+        let (side, seq) = (&mut self.sides[index], certificate.seq());
+        let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
+        side.position = side.position.max(seq);
+        let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());
+        let Some(both) = self.commits.learn(index, seq, fact) else { return };
+        let digests = both.map(|(_, certificate)| certificate.digest());
+        if digests[0] != digests[1] {
+            let is_first = seq == self.result.last_match.next();
+            let fork = if is_first { Fork::Batch(seq, digests) } else { Fork::History(seq) };
+            self.result.add_fork(fork);
+            self.result.accuse(both, Evidence::Commit, &side.epoch_proofs);
+        }
+    }
+
+    fn add_checkpoint(&mut self, index: usize, certificate: &CheckpointCertificate) {
+        let (side, seq) = (&mut self.sides[index], certificate.seq());
+        let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
+        side.position = side.position.max(seq);
+        let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());
+        let Some(both) = self.checkpoints.learn(index, seq, fact) else { return };
+        let digests = both.map(|(_, certificate)| certificate.digest());
+        if digests[0] != digests[1] {
+            self.result.add_fork(Fork::State(seq, digests));
+            self.result.accuse(both, Evidence::Checkpoint, &side.epoch_proofs);
+        }
+    }
 }
 
 impl Comparison {
-    /// Compares the facts about one number. `audit` has the proofs of the epochs that both name.
-    fn judge(&mut self, seq: Seq, [first, second]: &[Facts; 2], audit: &Audit) {
-        let commits = first.commit.as_ref().zip(second.commit.as_ref());
-        let checkpoints = first.checkpoint.as_ref().zip(second.checkpoint.as_ref());
-        let batches = commits.map(|(one, other)| [one.1.digest(), other.1.digest()]);
-        let states = checkpoints.map(|(one, other)| [one.1.digest(), other.1.digest()]);
-        let chains = first.chain.zip(second.chain).map(<[Digest; 2]>::from);
-        let differ = |digests: &[Digest; 2]| digests[0] != digests[1];
-        let fork = match (chains.filter(differ), batches, states.filter(differ)) {
-            (Some(_), Some(batches), _) if seq == self.same_through.next() => {
-                Some(Fork::Batch(seq, batches))
-            }
-            (Some(_), ..) => Some(Fork::History(seq)),
-            (None, _, states) => states.map(|states| Fork::State(seq, states)),
-        };
-        if chains.or(states).is_some_and(|digests| !differ(&digests)) {
-            self.same_through = self.same_through.max(seq);
-        }
-        self.fork = self.fork.into_iter().chain(fork).min_by_key(|fork| fork.seq());
-        if let Some((one, other)) = checkpoints {
-            self.accuse(one, other, Evidence::Checkpoint, audit);
-        }
-        if let Some((one, other)) = commits {
-            self.accuse(one, other, Evidence::Commit, audit);
-        }
+    /// The number through which all batches in either ledger provably belong to both histories.
+    pub fn same_through(&self) -> Seq {
+        let not_compared = self.not_compared.iter().flatten().map(|batches| *batches.start());
+        let doubts = not_compared.chain(self.fork.map(Fork::seq));
+        doubts.map(|seq| Seq(seq.0.saturating_sub(1))).fold(self.last_match, Seq::min)
+    }
+
+    fn add_fork(&mut self, fork: Fork) {
+        self.fork = self.fork.into_iter().chain([fork]).min_by_key(|fork| fork.seq());
     }
 
     /// Keeps evidence against the replicas that signed both certificates, if their votes conflict (EV-1).
     fn accuse<C: Claim>(
         &mut self,
-        (epoch, one): &(Arc<ActiveEpoch>, Certificate<C>),
-        (other_epoch, other): &(Arc<ActiveEpoch>, Certificate<C>),
+        [(epoch, one), (other_epoch, other)]: [&InEpoch<Certificate<C>>; 2],
         pair: fn(Signed<C::Body>, Signed<C::Body>) -> Evidence,
-        audit: &Audit,
+        epoch_proofs: &[EpochProof],
     ) {
         // Votes of different epochs never conflict, even if the epochs have the same number.
         if epoch.id() != other_epoch.id() {
@@ -162,7 +283,7 @@ impl Comparison {
         };
         let pairs = one.voters().filter_map(|by| Some(pair(vote(one, by)?, vote(other, by)?)));
         for evidence in pairs.filter(Evidence::is_conflict) {
-            let proofs = audit.replay().epoch_proofs().iter().zip(0..epoch.number().0);
+            let proofs = epoch_proofs.iter().zip(0..epoch.number().0);
             self.evidence.entry(evidence.accused()).or_insert_with(|| SavedEvidence {
                 epoch_proofs: proofs.map(|(proof, _)| proof.clone()).collect(),
                 evidence,

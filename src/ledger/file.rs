@@ -46,6 +46,11 @@ pub enum Problem {
     NotASnapshot,
     #[error("only the snapshot of a disk may have undecided batches: the file is forged")]
     Undecided,
+    #[error(
+        "a snapshot has at most one state, then its decided batches, then each later prepared \
+         batch once and in order: the file is forged"
+    )]
+    Misplaced,
     #[error("another process appends to this ledger: stop it, or choose another directory")]
     Locked,
 }

@@ -1,6 +1,7 @@
 //! The verifier. It checks each record against the genesis, and executes the batches again.
 
 use quorate_core::crypto::Scheme;
+use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp};
 use quorate_message::batch::NULL;
 use quorate_message::{
@@ -72,6 +73,11 @@ pub enum ReplayError {
          this binary has another service or version than the cluster, or the history has a fork"
     )]
     Diverged(Seq),
+    #[error(
+        "the service failed on the state after number {0} ({1}): this binary has another service or \
+         version than the cluster, or more than f replicas signed a false state"
+    )]
+    Panicked(Seq, Panicked),
 }
 
 /// The state that the records so far have established.
@@ -119,6 +125,14 @@ impl<S: Scheme + Clone> Replay<S> {
 
     /// Verifies the next record.
     pub fn apply(&mut self, record: LedgerRecord) -> Result<Event, ReplayError> {
+        // A service trusts its state, but a faulty quorum can sign any.
+        catch_panic(|| self.apply_unguarded(record)).unwrap_or_else(|panicked| {
+            self.stage = Stage::Missing;
+            Err(ReplayError::Panicked(self.reached, panicked))
+        })
+    }
+
+    fn apply_unguarded(&mut self, record: LedgerRecord) -> Result<Event, ReplayError> {
         match record {
             LedgerRecord::Part(path, part) => self.add_part(&path, part),
             _ if matches!(self.stage, Stage::Loading(..)) => Err(ReplayError::NoState),

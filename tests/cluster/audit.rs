@@ -3,17 +3,17 @@
 use crate::support::{Cluster, quorate};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::SecretKey;
-use quorate_core::types::{Digest, Seq, Span, Timestamp};
+use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
 use quorate_kv::{Action, Delete, KvOperation, LeaseOperation, Put};
-use quorate_ledger::LedgerRecord;
 use quorate_ledger::directory::{Appender, Resume};
 use quorate_ledger::format::{Header, Kind, Writer};
+use quorate_ledger::{LedgerRecord, state_records};
 use quorate_message::{
-    Batch, Change, ClientChange, Command, Item, Proposal, ProposalId, Signed, SignedProposal,
-    Verdict,
+    Batch, Change, ClientChange, ClientRequest, Command, Item, Proposal, ProposalId, Signed,
+    SignedProposal, Verdict,
 };
 use quorate_replica::Settings;
-use quorate_state::{KeyRange, Owner};
+use quorate_state::{KeyRange, Owner, Rights};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -95,6 +95,25 @@ fn send(recorder: &mut Recorder, client: u32, operation: &[u8]) -> u64 {
     recorder.decide(vec![Item::Request(request)])
 }
 
+/// The vote with which the only administrator changes a client.
+fn approved(recorder: &Recorder, serial: u64, change: ClientChange) -> Vec<u8> {
+    let genesis = &recorder.solo.genesis;
+    let mut signed = SignedProposal::new(Proposal {
+        id: ProposalId { proposer: genesis.admins.names[0].clone(), serial },
+        expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
+        admins: genesis.admins.clone(),
+        admins_version: 0,
+        changes: vec![Change::Client(change)].into(),
+    });
+    signed.vote(Verdict::Approve, &genesis.cluster(), &client_key(99)).expect("an administrator");
+    Command::Vote(signed).to_operation().to_vec()
+}
+
+fn revoke_client_3() -> ClientChange {
+    let owner = Owner::Party("admin-0".parse().expect("a name"));
+    ClientChange::Revoke { name: "client-3".parse().expect("a name"), owner }
+}
+
 #[test]
 fn show_finds_every_change_of_a_key_and_nothing_else() {
     let mut recorder = Recorder::default();
@@ -156,18 +175,7 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
 #[test]
 fn change_appears_once_with_its_approvers() {
     let mut recorder = Recorder::default();
-    let genesis = recorder.solo.genesis.clone();
-    let admin = genesis.admins.names[0].clone();
-    let (name, owner) = ("client-3".parse().expect("a name"), Owner::Party(admin.clone()));
-    let mut signed = SignedProposal::new(Proposal {
-        id: ProposalId { proposer: admin, serial: 1 },
-        expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
-        admins: genesis.admins.clone(),
-        admins_version: 0,
-        changes: vec![Change::Client(ClientChange::Revoke { name, owner })].into(),
-    });
-    signed.vote(Verdict::Approve, &genesis.cluster(), &client_key(99)).expect("an administrator");
-    let vote = Command::Vote(signed).to_operation();
+    let vote = approved(&recorder, 1, revoke_client_3());
     let request = recorder.solo.request(0, 1, 0, &[&put("a", "1"), &vote]);
     recorder.decide(vec![Item::Request(request)]);
     // Its result says "executed", too.
@@ -200,6 +208,8 @@ fn gaps_and_the_end_are_reported() {
     auditor.text(0, "ledger verify gap --require-from 17 --require-through 25");
     assert!(auditor.text(4, "ledger verify gap --require-from 16").contains("11 to 16"));
     assert!(auditor.text(4, "ledger verify gap --require-through 26").contains("ends at batch 25"));
+    assert!(auditor.text(4, "ledger verify gap --require-from 26").contains("ends at batch 25"));
+    assert!(auditor.text(4, "ledger verify gap --require-through 12").contains("11 to 16"));
 
     // The state after the gap does not confirm the batches before it.
     let entries = auditor.json(0, "ledger show gap --key k0 --from-seq 10");
@@ -295,12 +305,13 @@ fn snapshot_is_valid_only_as_it_was_written() {
     let mut recorder = Recorder::default();
     recorder.fill(10);
     let auditor = Auditor::of(&recorder.solo);
-    let encode = |records: &[LedgerRecord]| {
-        let header = Header { kind: Kind::Snapshot, cluster: auditor.file.id() };
+    let encode_as = |kind, records: &[LedgerRecord]| {
+        let header = Header { kind, cluster: auditor.file.id() };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
         records.iter().for_each(|record| writer.write(record).expect("memory"));
         writer.finish().expect("memory")
     };
+    let encode = |records: &[LedgerRecord]| encode_as(Kind::Snapshot, records);
     let verify = |code, bytes: &[u8]| {
         fs::write(auditor.directory.path().join("file"), bytes).expect("a writable disk");
         auditor.text(code, "snapshot verify file")
@@ -311,6 +322,22 @@ fn snapshot_is_valid_only_as_it_was_written() {
     for line in ["reaches sequence number: 10\n", "starts from checkpoint: 8\n", "revision: 11\n"] {
         assert!(report.contains(line), "{line}");
     }
+    auditor.text(0, "snapshot verify file --require-through 10");
+    assert!(auditor.text(4, "snapshot verify file --require-through 11").contains("batch 10"));
+    assert!(verify(4, &encode(&[])).contains("is empty"));
+    auditor.text(0, "snapshot verify file --allow-empty");
+    let inner_gap = [&recorder.records[..3], &records].concat();
+    assert!(verify(4, &encode(&inner_gap)).contains("at most one state"));
+    let disk = |numbers: &[u64]| {
+        let prepared = numbers.iter().map(|seq| {
+            let batch = recorder.solo.batch(*seq);
+            LedgerRecord::Prepared(recorder.solo.any_prepared(0, *seq, batch.digest()), Some(batch))
+        });
+        encode_as(Kind::Disk, &[recorder.state(), prepared.collect()].concat())
+    };
+    assert!(verify(0, &disk(&[9, 10])).contains("prepared batches: 2"));
+    verify(4, &disk(&[9, 9]));
+    verify(4, &disk(&[8]));
     assert!(verify(4, &file[..file.len() - 40]).contains("cut off"));
     assert!(verify(4, &[&file[..], b"x"].concat()).contains("continues after its end"));
     assert!(verify(4, &encode(&records[..1])).contains("state is missing"));
@@ -342,6 +369,9 @@ fn compare_names_the_replicas_that_forked_the_history() {
     // Each is valid by itself.
     assert_eq!(auditor.json(0, "ledger verify theirs")[0]["proven"]["epoch"], 1);
     auditor.text(0, "ledger compare ours ours");
+    let changes = auditor.json(0, "ledger show ours --changes");
+    assert_eq!(column(&changes, "/configuration/epoch"), json!([1]));
+    assert_eq!(column(&changes, "/configuration/members/3/id"), json!([3]));
     let report = &auditor.json(4, "ledger compare ours theirs")[0]["proven"];
     assert_eq!(
         [&report["same_batches_through"], &report["first_differing_batch"]],
@@ -381,4 +411,111 @@ fn fork_without_conflicting_votes_names_nobody() {
     assert_eq!(compare("state", &theirs.state()), (None, 3));
     auditor.store("early", &ours.records[..3]);
     assert!(auditor.text(1, "ledger compare early state").contains("cannot be compared"));
+}
+
+/// The keeper of a forked ledger appends a state of the other history, which is public.
+#[test]
+fn matching_state_does_not_vouch_for_the_batches_before_a_gap() {
+    let [mut ours, mut theirs] = [(); 2].map(|()| Recorder::default());
+    let auditor = Auditor::of(&ours.solo);
+    ours.fill(16);
+    theirs.fill(3);
+    send(&mut theirs, 1, &put("contract", "other"));
+    auditor.store("whole", &ours.records);
+    auditor.store("late", &ours.state());
+    auditor.store("theirs", &[theirs.records, ours.state()].concat());
+    let report = &auditor.json(1, "ledger compare late theirs")[0]["proven"];
+    assert_eq!(report["second_ledger"]["batches_not_compared"], json!([stretch(1, 4)]));
+    assert_eq!([&report["same_batches_through"], &report["last_matching_hash_chain"]], [0, 16]);
+    assert!(!auditor.text(1, "ledger compare theirs late").contains("agree"));
+    let report = &auditor.json(4, "ledger compare whole theirs")[0]["proven"];
+    assert_eq!([&report["same_batches_through"], &report["first_differing_batch"]], [3, 4]);
+    auditor.text(0, "ledger compare late whole");
+}
+
+#[test]
+fn invalid_batch_does_not_shield_its_signers() {
+    let mut recorder = Recorder::default();
+    recorder.fill(8);
+    let (cluster, auditor) = (&recorder.solo.cluster, Auditor::of(&recorder.solo));
+    auditor.store("ours", &recorder.records);
+    let mut request = cluster.write(0, 4);
+    request.body.operations = vec![put("k0", "invented").into()].into();
+    let batch = Batch::new(Timestamp(0), vec![Item::Request(request)]);
+    let compare = |name: &str, view, rest: &[LedgerRecord]| {
+        let certificate = cluster.any_committed(view, 4, batch.digest());
+        let forked = [LedgerRecord::Decided(certificate, Some(batch.clone()))];
+        auditor.store(name, &[&recorder.records[..3], &forked, rest].concat());
+        let report = auditor.json(4, &format!("ledger compare ours {name}")).remove(0);
+        assert_eq!(report["proven"]["first_differing_batch"], 4);
+        report["proven"]["signed_both_histories"].as_array().expect("a list").len()
+    };
+    let checkpoint = LedgerRecord::Checkpoint(cluster.any_stable(8, Digest::of(b"other")));
+    assert!(compare("commit", 0, &[]) >= 2);
+    assert_eq!(compare("other-view", 1, &[]), 0);
+    assert!(compare("checkpoint", 1, &[checkpoint]) >= 2);
+}
+
+#[test]
+fn signed_state_that_breaks_the_service_is_an_error() {
+    let mut recorder = Recorder::default();
+    recorder.fill(9);
+    let auditor = Auditor::of(&recorder.solo);
+    // The store's summary says that it has compacted, and the key of its oldest change lacks a revision.
+    let (data, mut tree) = (0x02, recorder.solo.disk.states[&Seq(8)].clone());
+    let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.to_vec();
+    summary[8] = 1;
+    tree.put(&[data, 0x00], summary.into(), Seq(8));
+    tree.put(&[data, 0x03], "".into(), Seq(8));
+    let mut records = vec![LedgerRecord::State(Some(recorder.solo.certified(8, tree.digest())))];
+    records.extend(state_records(&tree).chain(recorder.records.last().cloned()));
+    auditor.store("ours", &recorder.records);
+    auditor.store("theirs", &records);
+    for command in ["verify", "show"] {
+        assert!(auditor.text(4, &format!("ledger {command} theirs")).contains("service failed"));
+    }
+    let report = &auditor.json(4, "ledger compare ours theirs")[0]["proven"];
+    assert_eq!(report["signed_both_histories"].as_array().expect("a list").len(), 3);
+}
+
+#[test]
+fn client_filter_shows_what_others_did_to_the_client() {
+    let mut recorder = Recorder::default();
+    let from =
+        recorder.solo.replica().state().client(ClientId(3)).expect("a client").rights.clone();
+    let (name, to) =
+        ("client-3".parse().expect("a name"), Rights { max_clients: 1, ..from.clone() });
+    let vote = approved(&recorder, 1, ClientChange::SetRights { name, from: from.clone(), to });
+    send(&mut recorder, 0, &vote);
+    let request = Box::new(ClientRequest::new(
+        "client-3.x".parse().expect("a name"),
+        Owner::Manager("client-3".parse().expect("a name")),
+        &recorder.solo.genesis.cluster(),
+        [&client_key(60), &client_key(61)],
+    ));
+    let add = Command::Client(ClientChange::Add { request, rights: from });
+    send(&mut recorder, 3, &add.to_operation());
+    let vote = approved(&recorder, 2, revoke_client_3());
+    send(&mut recorder, 0, &vote);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("ledger", &recorder.records);
+    let changes = |name| auditor.json(0, &format!("ledger show ledger --changes --client {name}"));
+    assert_eq!(column(&changes("client-3"), "/sequence_number"), json!([1, 2, 3]));
+    let revoked = column(&changes("client-3.x"), "/clients_revoked_in_batch");
+    assert_eq!(revoked, json!([null, ["client-3", "client-3.x"]]));
+    assert_eq!(column(&changes("client-2"), "/sequence_number"), json!([]));
+}
+
+/// In JSON, both the absent value and the one that is not UTF-8 are null.
+#[test]
+fn binary_value_does_not_look_absent() {
+    let mut recorder = Recorder::default();
+    for value in [Some(vec![0xff].into()), None] {
+        let put = Put { key: "k".into(), value, lease: None, returns_previous: false };
+        send(&mut recorder, 1, &KvOperation::Do(Action::Put(put)).to_bytes());
+    }
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("ledger", &recorder.records);
+    let entries = auditor.json(0, "ledger show ledger");
+    assert_eq!(column(&entries, "/operation/keeps_value"), json!([null, true]));
 }

@@ -7,7 +7,9 @@
 #[path = "../../src/service/examples/bank.rs"]
 mod bank;
 
+use quorate_client::ClientBuilder;
 use quorate_testkit::internal::{Processes, existing_layout};
+use serde_json::Value;
 use std::error::Error;
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -57,7 +59,7 @@ fn creates_and_serves_a_cluster() -> Result<(), Box<dyn Error>> {
 
     let mut status = Command::new(&bank);
     status.args(["status", "--config"]).arg(&layout.clients[0]);
-    let mut nodes = Processes::new(bank, layout)?;
+    let mut nodes = Processes::new(bank.clone(), layout)?;
     nodes.ids().try_for_each(|id| nodes.start(id))?;
     nodes.ids().try_for_each(|id| nodes.wait_ready(id, TIMEOUT))?;
     let deadline = Instant::now() + TIMEOUT;
@@ -68,6 +70,31 @@ fn creates_and_serves_a_cluster() -> Result<(), Box<dyn Error>> {
         }
         assert!(Instant::now() < deadline, "{output:?}");
     }
+    audits_a_deposit(&bank, &nodes.layout().clients[0], &directory.path().join("audit"))?;
     assert!(nodes.terminate(0).is_some_and(|exit| exit.success()));
+    Ok(())
+}
+
+fn audits_a_deposit(bank: &Path, teller: &Path, audit: &Path) -> Result<(), Box<dyn Error>> {
+    // The example's types are private: an operation, its first variant, the account and the amount.
+    let deposit = quorate_core::wire::encode(&(0_u8, 0_u32, 7_u32, 255_u64));
+    let builder = ClientBuilder::from_file(teller)?.timeout(TIMEOUT);
+    tokio::runtime::Runtime::new()?.block_on(async {
+        builder.connect().await?.submit_one(deposit.into()).await?;
+        Ok::<(), Box<dyn Error>>(())
+    })?;
+    let first_entry = |arguments: &[&str]| -> Result<Value, Box<dyn Error>> {
+        let mut command = Command::new(bank);
+        command.arg("ledger").args(arguments).arg(audit).args(["-o", "json", "--config"]);
+        let output = command.arg(teller).output()?;
+        assert!(output.status.success(), "{output:?}");
+        let mut entries = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+        Ok(entries.next().ok_or("no output")??)
+    };
+    first_entry(&["follow", "--once"])?;
+    assert_ne!(first_entry(&["verify"])?["proven"]["executed_operations"].as_u64(), Some(0));
+    let write = &first_entry(&["show", "--key-hex", "00000007"])?["changed_keys"][0];
+    assert_eq!(write["value_hex"], "ff00000000000000");
+    assert_eq!([&write["is_created"], &write["is_deleted"]], [true, false]);
     Ok(())
 }

@@ -13,6 +13,7 @@ use quorate_session::statement::{
     Describe, Fields, ProvedConflict, Report, Value, verify_evidence_record,
 };
 use quorate_state::RawService;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use std::sync::Arc;
   quorate ledger compare ours theirs --cluster demo/config/cluster.toml
   quorate ledger compare ours theirs --cluster demo/config/cluster.toml --save fork
 
-Exits with 4 if there is a fork or a ledger is invalid, and with 1 if the ledgers do not overlap.")]
+Exits with 4 if there is a fork or a ledger is invalid, and with 1 if some batches cannot be compared.")]
 pub struct Compare {
     /// The directory of the first ledger
     first: PathBuf,
@@ -47,16 +48,19 @@ impl Compare {
         let bar = progress_bar(first.total_bytes().saturating_add(second.total_bytes()));
         let mut comparison = compare([&mut first, &mut second], |bytes| bar.set_position(bytes));
         drop(bar);
-        let side = |audit: &Audit| {
+        let side = |audit: &Audit, not_compared: &[RangeInclusive<Seq>]| {
+            let stretch = |it: &RangeInclusive<Seq>| fields! { first: it.start(), last: it.end() };
+            let batches_not_compared = Value::from_iter(not_compared.iter().map(stretch));
             let missing_batches = stretches(audit, Status::Missing);
-            fields! { reaches_sequence_number: audit.coverage().reached(), missing_batches }
+            fields! { reaches_sequence_number: audit.coverage().reached(), missing_batches, batches_not_compared }
         };
         let proven = fields! {
             cluster: genesis.cluster(),
-            first_ledger: side(&first),
-            second_ledger: side(&second),
-            fork: comparison.fork.is_some(),
-            same_batches_through: comparison.same_through,
+            first_ledger: side(&first, &comparison.not_compared[0]),
+            second_ledger: side(&second, &comparison.not_compared[1]),
+            fork_found: comparison.fork.is_some(),
+            same_batches_through: comparison.same_through(),
+            last_matching_hash_chain: comparison.last_match,
         };
         if let Some(fork) = comparison.fork {
             return self.report_fork(fork, proven, &comparison, &Verifier::new(genesis, Ed25519));
@@ -64,7 +68,7 @@ impl Compare {
         if !comparison.errors.is_empty() {
             return Err(comparison.errors.remove(0).into());
         }
-        if comparison.same_through == Seq::GENESIS {
+        if comparison.last_match == Seq::GENESIS {
             return Err(Failure::refused(
                 "the ledgers have no batch or checkpoint in common, so they cannot be compared: run \
                  'quorate ledger follow' on the shorter one",
@@ -72,7 +76,17 @@ impl Compare {
         }
         let not_proven = fields! { later_batches: "The histories may differ after that number." };
         let report = Report::new("comparison", proven, not_proven);
-        self.offline.print(&report.with_verdict("The ledgers agree where they overlap."))
+        if comparison.not_compared.iter().all(Vec::is_empty) {
+            return self
+                .offline
+                .print(&report.with_verdict("The ledgers agree where they overlap."));
+        }
+        self.offline.print(&report.with_verdict("The ledgers can be compared only IN PART."))?;
+        Err(Failure::refused(
+            "some batches before a gap may be of another history, because the other ledger lacks \
+             them: compare with a ledger that has them",
+        )
+        .beside_answer())
     }
 
     fn report_fork(
@@ -100,7 +114,7 @@ impl Compare {
         let report = Report::new("comparison", proven.and(describe(fork)).and(faulty), not_proven);
         self.offline.print(&report.with_verdict("The ledgers have FORKED."))?;
         for error in &comparison.errors {
-            note!("quorate: warning: a ledger was not read to its end: {error}");
+            note!("quorate: warning: a ledger is invalid: {error}");
         }
         if let Some(directory) = &self.save {
             save(directory, comparison).map_err(Failure::beside_answer)?;

@@ -3,7 +3,8 @@
 use crate::cli::Failure;
 use crate::cli::access::{Hex, bytes, now_us, parse_hex};
 use clap::Args;
-use quorate_core::types::{Span, Timestamp};
+use quorate_core::types::{Seq, Span, Timestamp};
+use quorate_core::wire::Blob;
 use quorate_ledger::ExecutedOperation;
 use quorate_state::{Cause, KeyRange, State};
 use std::ffi::OsString;
@@ -21,10 +22,10 @@ pub struct Filter {
     /// Only what changed a key with this prefix
     #[arg(long, group = "keys")]
     prefix: Option<OsString>,
-    /// Only the requests of this client, and the expiries of its leases
+    /// Only the requests of this client, the expiries of its leases, and changes of its keys and rights
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
-    /// Only executed changes of replicas, clients, parameters and administrators
+    /// Only executed changes of replicas, clients, parameters and administrators, and new epochs
     #[arg(long, conflicts_with = "keys")]
     changes: bool,
     /// Only from this agreed time on: in UTC, e.g. 2026-03-01T09:00:00Z, or an age, e.g. 2h
@@ -46,15 +47,25 @@ impl Filter {
         key.map(|key| KeyRange::single(&key)).or_else(prefix)
     }
 
-    /// Whether an operation matches the options other than the keys.
-    pub fn matches(&self, operation: &ExecutedOperation) -> bool {
+    /// Whether an operation matches the options other than the keys. It has changed the clients `subjects`.
+    pub fn matches(&self, operation: &ExecutedOperation, subjects: &[Blob]) -> bool {
         let (Cause::Request { name, .. } | Cause::Expiry { owner_name: name, .. }) =
             &operation.cause;
-        self.client.as_ref().is_none_or(|client| client.as_bytes() == &**name)
+        let mut names = subjects.iter().chain([name]);
+        self.client.as_ref().is_none_or(|client| names.any(|name| client.as_bytes() == &**name))
             && (!self.changes || operation.change.is_some())
-            && self.since.is_none_or(|since| operation.time >= since)
-            && self.until.is_none_or(|until| operation.time < until)
-            && operation.seq.0 >= self.from_seq
+            && self.includes(operation.seq, Some(operation.time))
+    }
+
+    /// Whether the start of an epoch matches. Within a gap, its time is unknown.
+    pub fn matches_epoch(&self, start: Seq, time: Option<Timestamp>) -> bool {
+        self.client.is_none() && self.keys().is_none() && self.includes(start, time)
+    }
+
+    fn includes(&self, seq: Seq, time: Option<Timestamp>) -> bool {
+        self.since.zip(time).is_none_or(|(since, time)| time >= since)
+            && self.until.zip(time).is_none_or(|(until, time)| time < until)
+            && seq.0 >= self.from_seq
     }
 
     /// A mistyped name must not look like a client that did nothing.

@@ -5,6 +5,7 @@ mod filter;
 mod follow;
 pub(super) mod offline;
 mod show;
+mod subjects;
 pub(super) mod summary;
 mod verify;
 

@@ -6,6 +6,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_client::internal::ClientConfig;
 use quorate_config::ClusterFile;
+use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::FileError;
 use quorate_message::VerifiedGenesis;
 use quorate_session::statement::Report;
@@ -49,6 +50,16 @@ impl From<FileError> for Failure {
     fn from(error: FileError) -> Failure {
         Failure::new(if error.is_invalid() { Exit::NotVerified } else { Exit::Local }, error)
     }
+}
+
+/// Runs code that decodes a state from a file. A faulty quorum can sign a state over which it panics.
+pub fn decode_state<T>(decode: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    catch_panic(decode).unwrap_or_else(|panicked| {
+        Err(Failure::not_verified(format!(
+            "the state cannot be read ({panicked}): this binary has another service or version \
+             than the cluster, or more than f replicas signed a false state"
+        )))
+    })
 }
 
 /// A progress bar on standard error, if that is a terminal. It disappears when it is dropped.

@@ -1,6 +1,6 @@
 //! What a snapshot or ledger proves as a whole, and what it does not.
 
-use super::offline::progress_bar;
+use super::offline::{decode_state, progress_bar};
 use crate::cli::Failure;
 use quorate_core::types::Seq;
 use quorate_ledger::format::Kind;
@@ -14,7 +14,7 @@ use quorate_state::{RawService, Snapshot};
 pub struct Totals {
     operations: u64,
     changes: u64,
-    prepared: u64,
+    pub prepared: u64,
 }
 
 impl Totals {
@@ -63,7 +63,6 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
     let results = "No checkpoint confirms the results of the batches that are only\n\
         committed. They are right if this binary has the cluster's service.";
     let not_proven = fields! {}.and_if(has_decided, fields! { results });
-    let statistics = service.statistics(&Snapshot::new(executor.state().tree()));
     let computed = fields! {
         executed_operations: totals.operations,
         membership_and_client_changes: totals.changes,
@@ -82,6 +81,8 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
             let state = coverage.gaps().next_back().map(|gap| gap.last);
             let proven = proven
                 .and(fields! { starts_from_checkpoint: or_else(&state, "none, from the genesis") });
+            let data = Snapshot::new(executor.state().tree());
+            let statistics = decode_state(|| Ok(service.statistics(&data)))?;
             // The genesis does not name the service, and a state does not show that it is another one's.
             let not_proven = fields! { contents_as_this_binary_reads_them: Fields::of(statistics) }
                 .and(not_proven);

@@ -4,7 +4,7 @@ use super::offline::OfflineArgs;
 use super::summary;
 use crate::cli::Failure;
 use clap::Args;
-use quorate_ledger::{Audit, Coverage};
+use quorate_ledger::{Audit, Coverage, Stretch};
 use quorate_state::RawService;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ Exits with 4 if verification fails, or if required batches are missing.")]
 pub struct Verify {
     /// The directory of the ledger
     directory: PathBuf,
-    /// Fail if the ledger has a gap at or after this sequence number
+    /// Fail unless the ledger has the batch with this sequence number, and no gap after it
     #[arg(long, value_name = "SEQ")]
     require_from: Option<u64>,
-    /// Fail if the ledger ends before this sequence number, e.g. that of a receipt
+    /// Fail unless the ledger has the batch with this sequence number, e.g. that of a receipt
     #[arg(long, value_name = "SEQ")]
     require_through: Option<u64>,
     #[command(flatten)]
@@ -48,12 +48,16 @@ impl Verify {
     }
 
     fn require(&self, coverage: &Coverage) -> Result<(), Failure> {
-        let gap = self.require_from.and_then(|from| coverage.gaps().find(|gap| gap.last.0 >= from));
+        let (from, through) = (self.require_from.map(|from| from.max(1)), self.require_through);
+        let is_required = |gap: &&Stretch| {
+            from.is_some_and(|from| from <= gap.last.0)
+                || through.is_some_and(|seq| (gap.first.0..=gap.last.0).contains(&seq))
+        };
         let reached = coverage.reached();
-        let problem = match (gap, self.require_through) {
+        let problem = match (coverage.gaps().find(is_required), from.max(through)) {
             (Some(gap), _) => format!("lacks the batches {} to {}", gap.first, gap.last),
             (None, Some(last)) if reached.0 < last => {
-                format!("ends at batch {reached}, not {last}")
+                format!("ends at batch {reached}, before {last}")
             }
             (None, _) => return Ok(()),
         };

@@ -6,6 +6,7 @@ mod report;
 pub(super) use report::{Report, describe_base};
 
 use super::Failure;
+use super::ledger::offline::decode_state;
 use clap::Args;
 use quorate_config::ClusterFile;
 use quorate_core::crypto::{ClusterId, Ed25519};
@@ -80,7 +81,8 @@ impl RestoreArgs {
         let options =
             Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
         let (inputs, disks) = inputs::open(&self.restore, old)?;
-        let restored = restore::restore(genesis, service, Ed25519, inputs, options)?;
+        let restored =
+            decode_state(|| restore::restore(genesis, service, Ed25519, inputs, options))?;
         Ok(Some(Restore { restored, old, disks }))
     }
 }

@@ -18,10 +18,16 @@ use std::sync::Arc;
   quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml
   quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml -o json
 
-Exits with 4 if verification fails.")]
+Exits with 4 if verification fails, or if the snapshot is empty or ends too early.")]
 pub struct Verify {
     /// The snapshot file
     file: PathBuf,
+    /// Fail if the snapshot ends before this sequence number, e.g. the one that 'snapshot save' printed
+    #[arg(long, value_name = "SEQ")]
+    require_through: Option<u64>,
+    /// Accept a snapshot without a state or batch, although anyone can write one
+    #[arg(long)]
+    allow_empty: bool,
     #[command(flatten)]
     offline: OfflineArgs,
 }
@@ -30,6 +36,20 @@ impl Verify {
     pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let mut audit = Audit::snapshot(&self.file, self.offline.genesis()?, Arc::clone(&service))?;
         let totals = summary::read_all(&mut audit)?;
-        self.offline.print(&summary::report(&audit, &totals, &*service)?)
+        let report = summary::report(&audit, &totals, &*service)?;
+        let reached = audit.coverage().reached();
+        if reached.0 == 0 && totals.prepared == 0 && !self.allow_empty {
+            return Err(Failure::not_verified(
+                "the snapshot is empty, so nothing in it is signed: use another copy, or pass \
+                 --allow-empty if the cluster had executed nothing",
+            ));
+        }
+        if let Some(last) = self.require_through.filter(|last| reached.0 < *last) {
+            return Err(Failure::not_verified(format!(
+                "the snapshot ends at batch {reached}, before {last}: it is older, or batches were \
+                 removed; use another copy"
+            )));
+        }
+        self.offline.print(&report)
     }
 }
