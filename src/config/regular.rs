@@ -5,7 +5,7 @@ use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Opens a regular file for reading. Returns an error at once if the path is something else.
 pub fn open(path: &Path) -> io::Result<File> {
@@ -56,18 +56,26 @@ pub fn replace(path: &Path, bytes: &[u8], other_owner: OtherOwner) -> io::Result
     std::fs::rename(&new, path)
 }
 
+/// Creates an empty file that other users cannot read, to be renamed to `path` later. Returns it with its name.
+///
+/// The name is random: writers in different containers may have the same process id.
+pub fn create_partial(path: &Path) -> io::Result<(File, PathBuf)> {
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
+    }
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{random:016x}.partial"));
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&name)?;
+    Ok((file, name.into()))
+}
+
 /// Writes a large file that other users cannot read. It gets its name only when it is complete and on disk.
 pub fn replace_private(
     path: &Path,
     write: impl FnOnce(&mut BufWriter<&File>) -> io::Result<()>,
 ) -> io::Result<()> {
-    if path.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
-    }
-    let mut new = path.as_os_str().to_owned();
-    new.push(format!(".{}.partial", std::process::id()));
-    let _ = std::fs::remove_file(&new);
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    let (file, new) = create_partial(path)?;
     let mut out = BufWriter::new(&file);
     let written = write(&mut out).and_then(|()| out.flush()).and_then(|()| file.sync_all());
     written.and_then(|()| std::fs::rename(&new, path)).inspect_err(|_| {

@@ -81,6 +81,12 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
         (&0.into(), &audit.replay().reached().0.into())
     );
     assert_eq!(files[0].metadata().expect("a file").permissions().mode() & 0o777, 0o600);
+
+    // Two saves with the same process id do not take each other's temporary file.
+    let (client, pace) = (connect(&cluster, 0).await, Pace::default());
+    let save = || save_snapshot(&client, &files[0], &pace);
+    tokio::try_join!(save(), save()).expect("both are saved");
+    verify(&cluster, &files[0]);
     let good = fs::read(&files[0]).expect("a file");
 
     run(&processes, 0, &format!("client add narrow --dir narrow --allow rw:narrow/ {ADMIN}"));

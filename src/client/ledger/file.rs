@@ -1,11 +1,11 @@
 //! A file that gets its name only when it is complete and on disk.
 
 use super::LedgerError;
+use quorate_config::regular::create_partial;
 use quorate_ledger::LedgerRecord;
 use quorate_ledger::format::{Header, Writer};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufWriter};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Bytes after which a file is synced. One long sync at the end could stall replicas on the same disk.
@@ -29,11 +29,8 @@ impl Drop for TemporaryName {
 
 impl PartialFile {
     /// Creates a file that only its owner can read: it has all data of the cluster.
-    pub(super) fn create(temporary: PathBuf, header: Header) -> Result<PartialFile, LedgerError> {
-        // A killed process may have left one.
-        let _ = fs::remove_file(&temporary);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
-        let file = file.map_err(LedgerError::at(&temporary))?;
+    pub(super) fn create(path: &Path, header: Header) -> Result<PartialFile, LedgerError> {
+        let (file, temporary) = create_partial(path).map_err(LedgerError::at(path))?;
         let name = TemporaryName(temporary);
         let writer = Writer::new(BufWriter::new(file), header).map_err(LedgerError::at(&name.0))?;
         Ok(PartialFile { writer, synced: 0, name })

@@ -9,7 +9,6 @@ use crate::health::current_epoch;
 use quorate_core::types::{Epoch, Seq, Timestamp};
 use quorate_ledger::LedgerRecord;
 use quorate_ledger::format::{Header, Kind};
-use std::io;
 use std::path::Path;
 
 /// What a saved snapshot contains.
@@ -34,16 +33,11 @@ pub async fn save_snapshot(
     path: &Path,
     pace: &Pace,
 ) -> Result<SavedSnapshot, LedgerError> {
-    if path.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(LedgerError::at(path)(io::Error::other("it is not a regular file")));
-    }
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{}.partial", std::process::id()));
     let header = Header { kind: Kind::Snapshot, cluster: current_epoch(client).cluster() };
     let mut sources = Sources::new(client);
     let present = sources.present().await?;
     for _ in 0..MAX_ATTEMPTS {
-        let mut file = PartialFile::create(temporary.clone().into(), header)?;
+        let mut file = PartialFile::create(path, header)?;
         let mut replay = new_replay(client);
         if let Some(checkpoint) = fetch(&mut sources, &mut replay, present, &mut file, pace).await?
         {
