@@ -59,12 +59,13 @@ impl Resume {
             number,
             writer,
             is_hidden: false,
+            has_failed: false,
             segment_bytes: SEGMENT_BYTES,
         })
     }
 }
 
-/// Appends verified records to a ledger. After an error, it must not be used further.
+/// Appends verified records to a ledger. After an error, all calls fail: a record may be missing.
 pub struct Appender {
     directory: PathBuf,
     lock: File,
@@ -74,6 +75,7 @@ pub struct Appender {
     /// None if that segment is ended, and no hidden one follows.
     writer: Option<FileWriter>,
     is_hidden: bool,
+    has_failed: bool,
     segment_bytes: u64,
 }
 
@@ -101,15 +103,14 @@ impl Appender {
         if self.is_hidden {
             self.writer = None;
         }
-        let mut begin = || -> io::Result<FileWriter> {
-            if let Some(writer) = self.writer.take() {
+        self.unless_failed(|this| {
+            if let Some(writer) = this.writer.take() {
                 writer.finish()?.get_ref().sync_data()?;
             }
-            create_hidden(&self.directory, self.cluster)
-        };
-        self.writer = Some(begin().map_err(|error| FileError::new(&self.directory, error))?);
-        self.is_hidden = true;
-        Ok(())
+            this.writer = Some(create_hidden(&this.directory, this.cluster)?);
+            this.is_hidden = true;
+            Ok(())
+        })
     }
 
     /// Lets readers see the records so far, unless they are hidden. A power loss may still lose them.
@@ -119,20 +120,33 @@ impl Appender {
 
     /// Makes the records so far visible and durable.
     pub fn sync(&mut self) -> Result<(), FileError> {
-        let Some(writer) = self.writer.as_mut().filter(|_| self.is_hidden) else {
-            return self.with_writer(sync);
-        };
-        let published = publish(&self.directory, &self.lock, self.number + 1, writer);
-        published.map_err(|error| FileError::new(&self.directory, error))?;
-        (self.number, self.is_hidden) = (self.number + 1, false);
-        Ok(())
+        self.unless_failed(|this| match &mut this.writer {
+            Some(writer) if this.is_hidden => {
+                publish(&this.directory, &this.lock, this.number + 1, writer)?;
+                (this.number, this.is_hidden) = (this.number + 1, false);
+                Ok(())
+            }
+            writer => writer.as_mut().map_or(Ok(()), sync),
+        })
     }
 
     fn with_writer(
         &mut self,
         work: impl FnOnce(&mut FileWriter) -> io::Result<()>,
     ) -> Result<(), FileError> {
-        let done = self.writer.as_mut().map_or(Ok(()), work);
+        self.unless_failed(|this| this.writer.as_mut().map_or(Ok(()), work))
+    }
+
+    fn unless_failed(
+        &mut self,
+        work: impl FnOnce(&mut Appender) -> io::Result<()>,
+    ) -> Result<(), FileError> {
+        let done = if self.has_failed {
+            Err(io::Error::other("an earlier write failed"))
+        } else {
+            work(self)
+        };
+        self.has_failed = done.is_err();
         done.map_err(|error| FileError::new(&self.directory, error))
     }
 }
@@ -170,4 +184,21 @@ fn publish(
 fn sync(writer: &mut FileWriter) -> io::Result<()> {
     writer.output().flush()?;
     writer.output().get_ref().sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::Digest;
+
+    #[test]
+    fn state_stays_hidden_after_a_failed_write() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let resume = Resume::open(directory.path(), ClusterId(Digest([1; 32])));
+        let mut appender = resume.and_then(Resume::into_appender).expect("a ledger");
+        appender.begin_state().expect("a writable disk");
+        assert!(appender.with_writer(|_| Err(io::ErrorKind::StorageFull.into())).is_err());
+        assert!(appender.sync().is_err());
+        assert!(!directory.path().join(segment_name(1)).exists());
+    }
 }
