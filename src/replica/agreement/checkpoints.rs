@@ -4,7 +4,7 @@ use super::tally::{Counted, Tally};
 use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::Missing;
 use crate::{Compaction, Notice, Record, Replica, To};
-use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::{
     Checkpoint, CheckpointCertificate, LedgerRecord, PeerMessage, Reject, Signed, Verified,
 };
@@ -36,8 +36,8 @@ const MAX_CLIENT_STATES: usize = 2;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fetcher {
     Peer(ReplicaId),
-    /// All clients that download this checkpoint.
-    Clients(Seq),
+    /// All clients that download this checkpoint, and the first of them.
+    Clients(Seq, ClientId),
 }
 
 /// A state that a peer or client fetches.
@@ -158,14 +158,30 @@ impl Checkpoints {
         self.keep_state(Fetcher::Peer(peer), seq, now)
     }
 
-    /// The state at a checkpoint, for a client that downloads it. It is kept if there is room.
-    pub(crate) fn state_for_client(&mut self, seq: Seq, now: Instant) -> Option<Tree> {
-        let fetcher = Fetcher::Clients(seq);
-        let kept = self.fetched.range(Fetcher::Clients(Seq::GENESIS)..);
-        if kept.filter(|(other, _)| **other != fetcher).count() >= MAX_CLIENT_STATES {
-            return self.state(seq).cloned();
+    /// The state at a checkpoint, for a client that downloads it. It is kept if there is room, or if one other
+    /// client occupies all places (LG-3).
+    pub(crate) fn state_for_client(
+        &mut self,
+        client: ClientId,
+        seq: Seq,
+        now: Instant,
+    ) -> Option<Tree> {
+        let kept = self.fetched.keys().filter_map(|fetcher| match *fetcher {
+            Fetcher::Clients(seq, first) => Some((seq, first)),
+            Fetcher::Peer(_) => None,
+        });
+        let kept: Vec<_> = kept.collect();
+        if let Some(&(_, first)) = kept.iter().find(|(other, _)| *other == seq) {
+            return self.keep_state(Fetcher::Clients(seq, first), seq, now);
         }
-        self.keep_state(fetcher, seq, now)
+        let tree = self.state(seq)?.clone();
+        if let Some(&(latest, occupant)) = kept.get(MAX_CLIENT_STATES - 1) {
+            if occupant == client || kept.iter().any(|(_, first)| *first != occupant) {
+                return Some(tree);
+            }
+            self.unused.extend(self.fetched.remove(&Fetcher::Clients(latest, occupant)));
+        }
+        self.keep_state(Fetcher::Clients(seq, client), seq, now)
     }
 
     fn keep_state(&mut self, fetcher: Fetcher, seq: Seq, now: Instant) -> Option<Tree> {
@@ -188,7 +204,7 @@ impl Checkpoints {
         let is_used = |(fetcher, fetched): &(Fetcher, FetchedState)| {
             let max_pause = match fetcher {
                 Fetcher::Peer(_) => MAX_FETCH_PAUSE,
-                Fetcher::Clients(_) => MAX_CLIENT_PAUSE,
+                Fetcher::Clients(..) => MAX_CLIENT_PAUSE,
             };
             now.since(fetched.held_at) < MAX_FETCH_TIME && now.since(fetched.asked_at) < max_pause
         };
@@ -496,5 +512,27 @@ impl Replica {
         head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
         head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
         head
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// LG-3
+    #[test]
+    fn one_client_cannot_occupy_all_places_for_states() {
+        let mut checkpoints = Checkpoints::default();
+        let downloads = [(0, 1), (0, 2), (1, 3), (0, 4), (2, 5)];
+        let ask = |checkpoints: &mut Checkpoints, (client, seq)| {
+            checkpoints.state_for_client(ClientId(client), Seq(seq), Instant(0)).is_some()
+        };
+        for download in downloads {
+            checkpoints.add_state(Seq(download.1), Tree::new(), true);
+            assert!(ask(&mut checkpoints, download));
+        }
+        checkpoints.own.clear();
+        let kept = downloads.map(|download| ask(&mut checkpoints, download));
+        assert_eq!(kept, [true, false, true, false, false]);
     }
 }

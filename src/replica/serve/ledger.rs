@@ -102,7 +102,7 @@ impl Replica {
     }
 
     fn send_ledger_part(&mut self, to: ClientProcess, nonce: Nonce, seq: Seq, path: Path) {
-        let tree = self.checkpoints.state_for_client(seq, self.now.instant);
+        let tree = self.checkpoints.state_for_client(to.client, seq, self.now.instant);
         let is_ahead = seq > self.executed();
         self.out.defer_answer(respond(to, nonce, move || {
             match tree.and_then(|tree| tree.part(&path, LEDGER_PART_BYTES)) {
