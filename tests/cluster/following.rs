@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::task::block_in_place;
 
 const ADMIN: &str = "--admin-key keys/admin-0.key";
@@ -216,26 +217,24 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
     for replica in &cluster.layout.replicas {
         replace_in_file(replica, "[storage]", "[storage]\nledger_bytes = 0");
     }
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let (writer, directory) = (cluster.client(1).await, cluster.layout.directory.join("ledger"));
-    let pass_checkpoint = async || {
+    let pass_checkpoint = async |processes: &ReplicaProcesses| {
         let last = write(&writer, 10).await.0;
         // An idle cluster a few batches after a checkpoint deletes nothing more.
         let last = write(&writer, u32::try_from(9 - last % 8).expect("small")).await.0;
         for id in 0..4 {
-            until("a stable checkpoint", async || {
-                status_of(&processes, id).await.stable + 8 > last
-            })
-            .await;
+            until("a stable checkpoint", async || status_of(processes, id).await.stable + 8 > last)
+                .await;
         }
     };
-    pass_checkpoint().await;
+    pass_checkpoint(&processes).await;
     let first = block_in_place(|| processes.json("ledger follow ledger --once"));
     let (audit, gaps) = verify(&cluster, &directory);
     assert!(matches!(gaps[..], [(0, _)]), "a new ledger begins with a state: {gaps:?}");
     assert_eq!(first["gaps"][0]["seq"], gaps[0].1, "{first}");
 
-    pass_checkpoint().await;
+    pass_checkpoint(&processes).await;
     let error = run(&processes, 1, "ledger follow ledger --once");
     let expected = format!("after number {};", audit.replay().reached());
     assert!(error.contains(&expected) && error.contains("--allow-gap"), "{error}");
@@ -245,6 +244,27 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
         matches!(gaps[..], [(0, _), (after, _)] if after == audit.replay().reached().0),
         "{gaps:?}"
     );
+
+    // A consumer with a position notices the gap, although its directory is new.
+    let (client, new) = (connect(&cluster, 0).await, cluster.layout.directory.join("new"));
+    let consumer = || Ledger::open(&client, &new).expect("a directory").after(Seq(2));
+    let refused = read_to_present(&mut consumer()).await;
+    assert!(matches!(refused, Err(LedgerError::Gap { after: Seq(2) })), "{refused:?}");
+    let events = read_to_present(&mut consumer().allow_gaps(true)).await.expect("allowed");
+    assert!(matches!(events[0], LedgerEvent::Gap { after: Seq(2), .. }), "{events:?}");
+
+    // LG-5: during an outage, the silent replicas may still have the batch.
+    pass_checkpoint(&processes).await;
+    (2..4).for_each(|id| processes.kill(id));
+    let impatient = cluster.client_builder(0).timeout(Duration::from_millis(500));
+    let client = impatient.connect().await.expect("a valid configuration");
+    let mut ledger = Ledger::open(&client, &directory).expect("a ledger");
+    let error = loop {
+        if let Err(error) = within("an error", ledger.next()).await {
+            break error;
+        }
+    };
+    assert!(error.is_outage(), "{error}");
 }
 
 /// LG-1

@@ -27,16 +27,25 @@ pub(super) struct Batches {
     /// The unverified rest of the last response, and its sender.
     received: Option<(ReplicaId, VecDeque<LedgerRecord>)>,
     ask_at: Option<Instant>,
+    turn: Option<Turn>,
     wait: Option<Wait>,
+}
+
+/// The latest query, until it is answered or late.
+struct Turn {
+    to: ReplicaId,
+    query: LedgerQuery,
+    began: Instant,
 }
 
 /// The wait for one record.
 struct Wait {
     since: Instant,
     checked_at: Instant,
-    /// The replicas that no longer have it, and when the `W`-th one said so.
+    /// The replicas that no longer have it.
     gone: BTreeSet<ReplicaId>,
-    gone_since: Option<Instant>,
+    /// For how long the others were asked after the `W`-th one said so. Outages do not count.
+    searched: Duration,
 }
 
 impl Batches {
@@ -64,39 +73,48 @@ impl Batches {
                 since: now,
                 checked_at: now,
                 gone: BTreeSet::new(),
-                gone_since: None,
+                searched: Duration::ZERO,
             });
             if wait.is_gap(sources) {
                 return Ok(None);
             }
-            if is_decided && wait.gone_since.is_none() {
+            let is_searching = wait.is_searching(sources);
+            if is_decided && !is_searching {
                 sources.require_progress(wait.since).await?;
             }
             let is_check_due = wait.checked_at.elapsed() >= CHECK_INTERVAL;
             wait.checked_at = if is_check_due { now } else { wait.checked_at };
             self.wait = Some(wait);
             self.fetch(sources, replay).await?;
-            if is_check_due && self.is_drained() {
+            let spent = now.elapsed().min(PATIENCE + POLL_INTERVAL);
+            if (is_check_due || is_searching) && self.is_drained() {
                 sources.check_cluster().await?;
+                if let Some(wait) = self.wait.as_mut().filter(|_| is_searching) {
+                    wait.searched += spent;
+                }
             }
         }
     }
 
-    /// Asks the next replica, and takes the first answer of any.
+    /// Takes the next answer of any replica. Asks another one first, unless a current query is pending: if each stale
+    /// answer caused a new query, the duplicates would never end.
     async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
-        if let Some(at) = self.ask_at {
-            sleep_until(at).await;
-        }
         let epoch = replay.verifier().epoch().number();
         let asked =
             LedgerQuery::Batches { epoch, after: replay.reached(), certified: replay.certified() };
-        if let Some(to) = sources.available(1).first() {
-            sources.ask(*to, asked.clone());
+        if self.turn.as_ref().is_none_or(|turn| turn.query != asked) {
+            if let Some(at) = self.ask_at {
+                sleep_until(at).await;
+            }
+            self.turn = sources.available(1).first().map(|&to| {
+                sources.ask(to, asked.clone());
+                Turn { to, query: asked.clone(), began: Instant::now() }
+            });
         }
-        let Some(Answer { from, query, response }) = sources.next_answer(PATIENCE).await? else {
-            return Ok(());
-        };
-        self.ask_at = (wire::size(&response) < LARGE_BYTES).then(|| Instant::now() + POLL_INTERVAL);
+        let waited = self.turn.as_ref().map_or(Duration::ZERO, |turn| turn.began.elapsed());
+        let answer = sources.next_answer(PATIENCE.saturating_sub(waited)).await?;
+        self.end_turn(sources, answer.as_ref());
+        let Some(Answer { from, query, response }) = answer else { return Ok(()) };
         match (response, query, &mut self.wait) {
             (LedgerResponse::Records(records), LedgerQuery::Batches { .. }, _) => {
                 self.received = Some((from, records.0.into()));
@@ -107,6 +125,17 @@ impl Batches {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Ends the turn if this is its answer, or if there was none in time.
+    fn end_turn(&mut self, sources: &mut Sources, answer: Option<&Answer>) {
+        let is_over =
+            |turn: &mut Turn| answer.is_none_or(|it| it.from == turn.to && it.query == turn.query);
+        let Some(turn) = self.turn.take_if(is_over) else { return };
+        let is_small = answer.is_some_and(|it| wire::size(&it.response) < LARGE_BYTES);
+        let pause = if is_small { POLL_INTERVAL } else { Duration::ZERO };
+        self.ask_at = is_small.then(|| Instant::now() + pause);
+        sources.charge(turn.to, turn.began.elapsed().min(PATIENCE) + pause);
     }
 
     fn apply_received(
@@ -139,14 +168,17 @@ impl Batches {
 }
 
 impl Wait {
-    /// Whether a correct replica lacks the record, and the others cannot be expected to send it.
-    fn is_gap(&mut self, sources: &Sources) -> bool {
-        let committee = sources.committee();
-        if self.gone.len() < committee.weak_quorum() {
-            return false;
-        }
-        self.gone_since.get_or_insert_with(Instant::now).elapsed() >= sources.client.timeout
-            || committee.replicas().all(|id| self.gone.contains(&id) || sources.is_faulty(id))
+    /// Whether a correct replica lacks the record.
+    fn is_searching(&self, sources: &Sources) -> bool {
+        self.gone.len() >= sources.committee().weak_quorum()
+    }
+
+    /// Whether the others cannot be expected to send it, either.
+    fn is_gap(&self, sources: &Sources) -> bool {
+        let is_useless = |id| self.gone.contains(&id) || sources.is_faulty(id);
+        self.is_searching(sources)
+            && (self.searched >= sources.client.timeout
+                || sources.committee().replicas().all(is_useless))
     }
 }
 

@@ -64,9 +64,9 @@ pub enum LedgerEvent {
         operations: Vec<ExecutedOperation>,
     },
     /// The replicas no longer had some batches, so the ledger continues with a certified state. A new
-    /// ledger may begin like this. Later gaps need [`Ledger::allow_gaps`].
+    /// ledger may begin like this. New gaps, and all gaps after [`Ledger::after`], need [`Ledger::allow_gaps`].
     Gap {
-        /// The last batch before the gap; 0 for a new ledger.
+        /// The last batch before the gap; 0 if the stream begins with it.
         after: Seq,
         /// The last missing batch.
         seq: Seq,
@@ -147,6 +147,10 @@ impl Ledger {
                     return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
                 }
                 Event::State { after, seq } if seq > self.after.max(after) => {
+                    let after = self.after.max(after);
+                    if self.after > Seq::GENESIS && !self.allows_gaps {
+                        return Err(LedgerError::Gap { after });
+                    }
                     return Ok(Some(LedgerEvent::Gap { after, seq }));
                 }
                 _ => {}

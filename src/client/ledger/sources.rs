@@ -36,7 +36,8 @@ pub(super) struct Answer {
 struct Source {
     /// When each open query was sent.
     open: Vec<Instant>,
-    asked_at: Option<Instant>,
+    /// Its place in the order of turns: when it was last asked, plus the charge for that query.
+    turn: Option<Instant>,
     paused_until: Option<Instant>,
     is_forbidden: bool,
 }
@@ -62,7 +63,7 @@ impl Sources {
         current_epoch(&self.client).committee()
     }
 
-    /// The members that may be asked and have fewer open queries than this; the least recently asked first.
+    /// The members that may be asked and have fewer open queries than this; in the order of their turns.
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
@@ -70,7 +71,7 @@ impl Sources {
         let members = self.committee().replicas();
         let mut ready: Vec<_> =
             members.filter(|id| self.replicas.get(id).is_none_or(is_ready)).collect();
-        ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.asked_at));
+        ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.turn));
         ready
     }
 
@@ -82,7 +83,7 @@ impl Sources {
         let source = self.replicas.entry(to).or_default();
         let sent = Instant::now();
         source.open.push(sent);
-        source.asked_at = Some(sent);
+        source.turn = Some(sent);
         let commands = self.client.commands.clone();
         self.open.spawn(async move {
             let (reply, response) = oneshot::channel();
@@ -121,6 +122,14 @@ impl Sources {
         }
         let response = response.unwrap_or_else(|| LedgerResponse::Records(Vec::new().into()));
         Ok(Some(Answer { from, query, response }))
+    }
+
+    /// Postpones a replica's turn for the time that its last query has cost. So each of the `n` members gets at most
+    /// about `1/n` of the client's time, however slowly it answers.
+    pub(super) fn charge(&mut self, replica: ReplicaId, cost: Duration) {
+        let members = u32::try_from(self.committee().size()).unwrap_or(u32::MAX);
+        let source = self.replicas.entry(replica).or_default();
+        source.turn = source.turn.map(|turn| turn + cost * members);
     }
 
     pub(super) fn pause(&mut self, replica: ReplicaId, pause: Duration) {
