@@ -64,6 +64,12 @@ impl Cluster {
         page.lines().find_map(|line| line.strip_prefix(&prefix))?.parse().ok()
     }
 
+    /// A statistic of the store at replica 0.
+    pub fn statistic(&self, name: &str) -> Result<u64> {
+        let value = self.metric(0, &format!("service{{name=\"{name}\"}}"));
+        Ok(value.ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))?)
+    }
+
     fn admin_page(&self, id: u16, path: &str) -> Option<String> {
         let port = self.base_port + ADMIN_PORT_OFFSET + id;
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;

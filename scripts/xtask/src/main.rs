@@ -1,5 +1,6 @@
 //! Checks, long tests and benchmarks of this repository. `cargo xtask` lists them.
 
+mod backup;
 mod check;
 mod cluster;
 mod compare;
@@ -22,7 +23,7 @@ struct Task {
     run: fn(&Options) -> Result,
 }
 
-const TASKS: [Task; 8] = [
+const TASKS: [Task; 9] = [
     check::TASK,
     links::TASK,
     long_tests::SOAK,
@@ -30,6 +31,7 @@ const TASKS: [Task; 8] = [
     long_tests::FUZZ,
     compare::TASK,
     recovery::TASK,
+    backup::TASK,
     failover::TASK,
 ];
 

@@ -5,7 +5,7 @@ use crate::options::{Flag, Options};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 pub const BINARY: Flag = Flag("binary", "", "use this quorate binary instead of building one");
@@ -102,6 +102,18 @@ impl Server {
     pub fn stop(mut self) -> Result {
         Command::new("sh").arg("-c").arg(format!("kill {}", self.pid())).run()?;
         Ok(self.0.wait().map(drop)?)
+    }
+
+    /// `None` while it runs.
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
+        Ok(self.0.try_wait()?)
+    }
+
+    /// The most resident bytes so far. `None` after its exit.
+    pub fn peak_memory(&self) -> Option<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        Some(peak?.trim().parse::<u64>().ok()? << 10)
     }
 
     pub fn pid(&self) -> u32 {

@@ -80,10 +80,7 @@ impl Experiment {
     /// Writes all keys, and overwrites them until the history is full.
     fn fill(&self, victim: &Server) -> Result {
         let cluster = &self.cluster;
-        let statistic = |name: &str| {
-            let value = cluster.metric(0, &format!("service{{name=\"{name}\"}}"));
-            value.ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))
-        };
+        let statistic = |name| cluster.statistic(name);
         self.bench(1, "--fill")?;
         // Only a full history drops its first revision.
         while statistic("first_revision")? == 0 {
@@ -95,7 +92,9 @@ impl Experiment {
         })?;
         let (data, history) = (statistic("data_bytes")? >> 20, statistic("history_bytes")? >> 20);
         println!("| data; history | {data} MiB; {history} MiB |");
-        println!("| peak memory of a replica | {} MiB |", peak_memory_kib(victim)? >> 10);
+        let peak =
+            victim.peak_memory().ok_or("the replica has exited; see target/xtask for logs")?;
+        println!("| peak memory of a replica | {} MiB |", peak >> 20);
         println!("| load with a full history | {} |", load.summary);
         Ok(())
     }
@@ -154,10 +153,4 @@ impl Experiment {
         let summary = format!("{rate:.0} requests/s, longest pause {pause:.0} ms");
         Ok(Load { operations: field("operations")? as u64, summary })
     }
-}
-
-fn peak_memory_kib(server: &Server) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    Ok(peak.ok_or("the replica has exited; see target/xtask for logs")?.trim().parse()?)
 }

@@ -1,0 +1,213 @@
+//! Measures snapshots and restores of a large state, and the cost of keeping and verifying a ledger.
+
+use crate::cluster::{Cluster, REPLICAS};
+use crate::options::{Flag, Options};
+use crate::process::{BINARY, CommandExt, Server, quorate_binary, scratch_directory, wait_until};
+use crate::{Result, Task};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+pub const TASK: Task = Task {
+    name: "backup",
+    about: "Measure saving, verifying and restoring a snapshot, and the cost of the ledger",
+    flags: &[
+        Flag("keys", "1000000", "keys in the snapshot"),
+        Flag("value-bytes", "1024", "size of a value"),
+        Flag("seconds", "10", "duration of a measurement of throughput"),
+        Flag("rounds", "3", "measurements with and without a ledger"),
+        Flag("base-port", "24300", "port of replica 0"),
+        BINARY,
+    ],
+    run,
+};
+
+/// The client that saves. It is no writer, so it has its CPU budget to itself.
+const READER: &str = "client-7";
+
+/// Maximum keys of the clusters that measure the ledger.
+const LEDGER_KEYS: u64 = 10_000;
+
+/// Seconds after which a load stops, if nothing has stopped it before.
+const MAX_LOAD_SECONDS: u64 = 1_800;
+
+struct Experiment {
+    binary: PathBuf,
+    directory: PathBuf,
+    base_port: u16,
+    keys: u64,
+    value_bytes: u64,
+    seconds: u64,
+}
+
+/// What one command took.
+struct Usage {
+    time: Duration,
+    peak_bytes: u64,
+}
+
+/// Whether replicas keep batches on disk.
+#[derive(Clone, Copy, PartialEq)]
+enum Archive {
+    Off,
+    Default,
+}
+
+fn run(options: &Options) -> Result {
+    let rounds = options.get("rounds")?;
+    let experiment = Experiment {
+        base_port: options.get("base-port")?,
+        keys: options.get("keys")?,
+        value_bytes: options.get("value-bytes")?,
+        seconds: options.get("seconds")?,
+        binary: quorate_binary(options, "dist")?,
+        directory: scratch_directory("backup")?,
+    };
+    experiment.snapshot()?;
+    experiment.ledger(rounds)?;
+    Ok(fs::remove_dir_all(experiment.directory)?)
+}
+
+impl Experiment {
+    fn snapshot(&self) -> Result {
+        let cluster = self.cluster(Archive::Default)?;
+        let (file, genesis) = (cluster.directory.join("snapshot"), cluster.config_file("cluster"));
+        let replicas = cluster.start_all()?;
+        self.bench(&cluster, self.keys, 1).arg("--fill").read()?;
+        let load = self.start_load(&cluster, self.keys)?;
+        let before = self.steady_throughput(&cluster)?;
+        let (data, history) =
+            (cluster.statistic("data_bytes")?, cluster.statistic("history_bytes")?);
+        let mut save = cluster.quorate("snapshot save --config");
+        save.arg(cluster.config_file(READER)).arg(&file);
+        let (save, during) = throughput_during(&cluster, || self.measure(&mut save))?;
+        drop((load, replicas));
+
+        println!(
+            "State: {} keys, {} MiB of data and {} MiB of history. Snapshot: {} MiB.\n",
+            self.keys,
+            data >> 20,
+            history >> 20,
+            file.metadata()?.len() >> 20
+        );
+        println!("| command | time | peak memory | memory / state |\n| --- | --- | --- | --- |");
+        let print = |name: &str, Usage { time, peak_bytes }| {
+            let ratio = peak_bytes as f64 / (data + history) as f64;
+            println!("| `{name}` | {time:.1?} | {} MiB | {ratio:.2} |", peak_bytes >> 20);
+        };
+        print("snapshot save", save);
+        let mut verify = cluster.quorate("snapshot verify --cluster");
+        print("snapshot verify", self.measure(verify.arg(&genesis).arg(&file))?);
+        let mut restore = cluster.quorate("init --dir");
+        restore.arg(cluster.directory.join("restored")).arg("--cluster").arg(&genesis);
+        print("init --restore", self.measure(restore.arg("--restore").arg(&file))?);
+        println!(
+            "\nWrites/s: {before:.0} before the save, {during:.0} during it; ratio {:.2}.\n",
+            during / before
+        );
+        Ok(fs::remove_dir_all(cluster.directory)?)
+    }
+
+    fn ledger(&self, rounds: u32) -> Result {
+        println!(
+            "| round | writes/s, no ledger | with ledger | ratio | verified/s | verified / written |"
+        );
+        println!("| --- | --- | --- | --- | --- | --- |");
+        for round in 1..=rounds {
+            let (without, cluster, replicas) = self.write(Archive::Off)?;
+            drop(replicas);
+            fs::remove_dir_all(cluster.directory)?;
+            let (with, cluster, replicas) = self.write(Archive::Default)?;
+            let verified = self.verify_ledger(&cluster, replicas)?;
+            fs::remove_dir_all(cluster.directory)?;
+            let (kept, speed) = (with / without, verified / with);
+            println!(
+                "| {round} | {without:.0} | {with:.0} | {kept:.2} | {verified:.0} | {speed:.2} |"
+            );
+        }
+        Ok(())
+    }
+
+    /// Measures the throughput of a new cluster, and leaves it running without load.
+    fn write(&self, archive: Archive) -> Result<(f64, Cluster, Vec<Server>)> {
+        let cluster = self.cluster(archive)?;
+        let replicas = cluster.start_all()?;
+        let _load = self.start_load(&cluster, self.keys.min(LEDGER_KEYS))?;
+        Ok((self.steady_throughput(&cluster)?, cluster, replicas))
+    }
+
+    /// Fetches the whole ledger, and stops the replicas. Returns the verified writes per second.
+    fn verify_ledger(&self, cluster: &Cluster, replicas: Vec<Server>) -> Result<f64> {
+        let ledger = cluster.directory.join("ledger");
+        let mut follow = cluster.quorate("ledger follow --once --config");
+        follow.arg(cluster.config_file(READER)).arg(&ledger).read()?;
+        let writes = cluster.statistic("revision")?;
+        drop(replicas);
+        let mut verify = cluster.quorate("ledger verify --require-from 1 --cluster");
+        let usage = self.measure(verify.arg(cluster.config_file("cluster")).arg(&ledger))?;
+        Ok(writes as f64 / usage.time.as_secs_f64())
+    }
+
+    fn cluster(&self, archive: Archive) -> Result<Cluster> {
+        let cluster = Cluster::init(&self.binary, self.directory.join("cluster"), self.base_port)?;
+        for id in (0..REPLICAS).filter(|_| archive == Archive::Off) {
+            let file = cluster.config_file(&format!("replica-{id}"));
+            let text = fs::read_to_string(&file)?;
+            let (head, tail) = text.split_once("[storage]").ok_or("a replica has no [storage]")?;
+            fs::write(file, format!("{head}[storage]\nledger_bytes = 0{tail}"))?;
+        }
+        Ok(cluster)
+    }
+
+    fn bench(&self, cluster: &Cluster, keys: u64, seconds: u64) -> Command {
+        let mut bench = cluster.quorate("bench --clients 4 --in-flight 32 --warm-up 1 --cluster");
+        bench.arg(&cluster.directory).words(&format!("--keys {keys} --seconds {seconds}"));
+        bench.words(&format!("--value-bytes {}", self.value_bytes));
+        bench
+    }
+
+    /// Starts writers, and waits for their first write.
+    fn start_load(&self, cluster: &Cluster, keys: u64) -> Result<Server> {
+        let idle = cluster.statistic("revision")?;
+        let mut bench = self.bench(cluster, keys, MAX_LOAD_SECONDS);
+        let load = Server::start(&mut bench, &self.directory.join("load.log"))?;
+        wait_until("the load has started", || {
+            cluster.statistic("revision").is_ok_and(|revision| revision > idle)
+        })?;
+        Ok(load)
+    }
+
+    /// Writes per second, after a warm-up.
+    fn steady_throughput(&self, cluster: &Cluster) -> Result<f64> {
+        let duration = Duration::from_secs(self.seconds);
+        std::thread::sleep(duration / 4);
+        let wait = || {
+            std::thread::sleep(duration);
+            Ok(())
+        };
+        Ok(throughput_during(cluster, wait)?.1)
+    }
+
+    /// Runs a command. Its peak memory is sampled, and may miss the last 20 ms.
+    fn measure(&self, command: &mut Command) -> Result<Usage> {
+        let (log, start) = (self.directory.join("command.log"), Instant::now());
+        let (mut process, mut peak_bytes) = (Server::start(command, &log)?, 0);
+        wait_until("the command has finished", || {
+            peak_bytes = process.peak_memory().unwrap_or(peak_bytes);
+            !matches!(process.exit_status(), Ok(None))
+        })?;
+        if !process.exit_status()?.is_some_and(|status| status.success()) {
+            return Err(format!("{command:?} failed: {}", fs::read_to_string(log)?).into());
+        }
+        Ok(Usage { time: start.elapsed(), peak_bytes })
+    }
+}
+
+/// Returns the result of `work`, and the writes per second meanwhile. Each put is one revision.
+fn throughput_during<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+    let (first, start) = (cluster.statistic("revision")?, Instant::now());
+    let done = work()?;
+    let writes = cluster.statistic("revision")?.saturating_sub(first);
+    Ok((done, writes as f64 / start.elapsed().as_secs_f64()))
+}
