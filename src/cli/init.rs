@@ -1,7 +1,7 @@
 //! `quorate init`: creates the files of a new cluster.
 
 use super::access::{OUTPUT_HELP, Output};
-use super::restore::{Report, Restore, RestoreArgs};
+use super::restore::{Report, Restore, RestoreArgs, show_progress};
 use super::{Failure, party};
 use clap::Args;
 use quorate_config as config;
@@ -115,12 +115,18 @@ impl Init {
             ports: Ports::From(self.base_port),
             parameters: parameters(restore.as_ref()),
             origin: restore.as_ref().map(|restore| restore.origin(&names)),
+            restored_clients: restore
+                .iter()
+                .flat_map(|it| it.restored.base.clients())
+                .cloned()
+                .collect(),
             ..InitOptions::default()
         };
         let layout = config::init(&options).map_err(|error| match error {
-            InitError::Host(_) | InitError::Ports(_) | InitError::Config(_) => {
-                Failure::usage(error)
-            }
+            InitError::Host(_)
+            | InitError::Ports(_)
+            | InitError::Config(_)
+            | InitError::Clients(_) => Failure::usage(error),
             other => Failure::local(other),
         })?;
         let (mut text, mut json) = (String::new(), json!({ "cluster": layout.id.0.to_string() }));
@@ -184,7 +190,8 @@ fn parameters(restore: Option<&Restore>) -> Parameters {
 
 /// Writes the base, and returns a line about it.
 fn store_base(cluster: &Path, restore: &Restore) -> Result<String, Failure> {
-    let path = base_file::store(cluster, &restore.restored.base).map_err(Failure::local)?;
+    let path = base_file::store(cluster, &restore.restored.base, show_progress("writing"))
+        .map_err(Failure::local)?;
     Ok(format!(
         "Wrote {}. It has all data, and each replica needs it until the first checkpoint.\n",
         path.display()

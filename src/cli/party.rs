@@ -3,11 +3,12 @@
 use super::clients::warn_about_wildcard;
 use super::member::{find, planned, set_needed};
 use super::proposal::{Context, Proposing, exchange};
-use super::restore::describe_base;
+use super::restore::{describe_base, show_progress};
 use super::{Failure, files};
 use clap::{Args, Subcommand};
 use quorate_config::founding::{self, FoundingError, PartyOptions};
 use quorate_config::party::{PartyFile, default_grants};
+use quorate_config::paths::CONFIG;
 use quorate_config::{ClusterFile, ConfigError, Grant, base_file, keys};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
@@ -355,7 +356,13 @@ impl Join {
                 base_file::path(&self.cluster).display()
             ))
         };
-        base_file::load(&self.cluster, origin).map_err(unusable)?.ok_or_else(missing).map(Some)
+        let base = base_file::load(&self.cluster, origin, show_progress("checking"));
+        // The base is deleted after the first checkpoint, and a repeated join does not need it.
+        let has_joined = self.dir.join(CONFIG).join("cluster.toml").exists();
+        match base.map_err(unusable)? {
+            None if !has_joined => Err(missing()),
+            base => Ok(base),
+        }
     }
 
     fn run(&self, service: &dyn RawService) -> Result<(), Failure> {
@@ -380,7 +387,7 @@ impl Join {
         let installed = joined.replica.with_file_name("cluster.toml");
         let file = ClusterFile::load(&installed).map_err(unusable)?;
         if let Some(base) = &base {
-            base_file::store(&installed, base).map_err(Failure::local)?;
+            base_file::store(&installed, base, show_progress("copying")).map_err(Failure::local)?;
         }
         say!("{}", describe(&file, Some(&joined.name), restored.as_deref()));
         if joined.is_repeated {
@@ -421,7 +428,9 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>, restored: Option<
         warnings.push("faulty parties can block every change, even their own removal".into());
     }
 
-    if let Some((origin, restored)) = file.origin.as_ref().zip(restored) {
+    if let Some(origin) = &file.origin {
+        let restored = restored
+            .unwrap_or("Without base.state, only 'quorate client list' can show the clients.\n");
         text += &format!(
             "\nThe cluster continues cluster {}\nafter its sequence number {}. To prove that, each party runs the same \
              'quorate init --restore'.\n\n{restored}",
@@ -439,7 +448,7 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>, restored: Option<
             warnings.push(format!("the client of {name} may write outside \"{name}/\""));
         }
     }
-    if restored.is_none() && file.clients.iter().any(|client| client.max_bytes.is_none()) {
+    if file.origin.is_none() && file.clients.iter().any(|client| client.max_bytes.is_none()) {
         text +=
             "  A client without a quota can fill the store: see 'quorate party new --max-bytes'.\n";
     }

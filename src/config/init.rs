@@ -8,7 +8,9 @@ use quorate_core::name::Name;
 use quorate_core::types::{Epoch, MAX_REPLICAS, MIN_REPLICAS};
 use quorate_message::address::is_host;
 use quorate_message::genesis::Parameters;
+use quorate_message::origin::ClientConflict;
 use quorate_message::{Admins, Origin};
+use quorate_state::ClientRecord;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -34,6 +36,8 @@ pub struct InitOptions {
     pub parameters: Parameters,
     /// The restored state with which it starts. The caller stores the base.
     pub origin: Option<Origin>,
+    /// The clients of that base.
+    pub restored_clients: Vec<ClientRecord>,
 }
 
 /// The ports of the replicas.
@@ -60,6 +64,7 @@ impl Default for InitOptions {
             ports: Ports::From(7100),
             parameters: Parameters::default(),
             origin: None,
+            restored_clients: Vec::new(),
         }
     }
 }
@@ -121,6 +126,9 @@ pub enum InitError {
     /// The system provides no randomness for the keys.
     #[error("cannot make keys: the system provides no randomness ({0})")]
     Randomness(getrandom::Error),
+    /// The first clients do not fit the restored ones.
+    #[error(transparent)]
+    Clients(#[from] ClientConflict),
     /// The options contradict each other.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -177,6 +185,9 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     let cluster = options.directory.join(CONFIG).join("cluster.toml");
     let text = template::cluster(&options.listing(&replicas, &clients, &admins, &ports));
     let parsed = ClusterFile::parse(&cluster, &text)?;
+    if options.origin.is_some() {
+        parsed.genesis().clients_at_start(&options.restored_clients)?;
+    }
 
     let directory = &options.directory;
     let all = replicas.iter().chain(&clients).flat_map(|party| party.paths(directory));

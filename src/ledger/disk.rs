@@ -15,7 +15,7 @@ pub struct DiskSnapshot {
     epoch_proofs: Vec<EpochProof>,
     /// The stable checkpoint, unless it is the start of the epoch.
     certificate: Option<CheckpointCertificate>,
-    /// None before the first checkpoint.
+    /// None before the first checkpoint, and while the first state of the epoch is being fetched.
     state: Option<Tree>,
     stable: Seq,
     prepared: Vec<(PreparedCertificate, Option<Batch>)>,
@@ -26,7 +26,7 @@ pub struct DiskSnapshot {
 pub enum DiskError {
     #[error("the proof of its epoch is missing")]
     NoEpochProof,
-    #[error("the state of its stable checkpoint {0} is damaged, or was still being fetched")]
+    #[error("the state of its stable checkpoint {0} is damaged")]
     NoState(Seq),
     #[error("its log lacks the prepared batch {0}")]
     NoBatch(Seq),
@@ -34,12 +34,27 @@ pub enum DiskError {
 
 impl DiskSnapshot {
     /// Takes the stable state, and for each later number the prepared certificate of the highest view (VC-5).
+    ///
+    /// `foreign_proofs` are the epoch proofs of another disk. If they lead to a later epoch, and this
+    /// disk has the first state of that epoch, the snapshot is that state.
     pub fn new(
         log: Vec<Record>,
         mut epoch_proofs: Vec<EpochProof>,
         mut states: BTreeMap<Seq, Tree>,
+        foreign_proofs: Vec<EpochProof>,
     ) -> Result<DiskSnapshot, DiskError> {
         let epoch = usize::try_from(Record::epoch_of(&log).0).unwrap_or(usize::MAX);
+        if let Some(last) = foreign_proofs.last().filter(|_| foreign_proofs.len() > epoch)
+            && let Some(tree) = take_state(&mut states, &last.certificate)
+        {
+            return Ok(DiskSnapshot {
+                stable: last.certificate.seq(),
+                epoch_proofs: foreign_proofs,
+                certificate: None,
+                state: Some(tree),
+                prepared: Vec::new(),
+            });
+        }
         // A crash may have come between the last proof and the log of its epoch.
         epoch_proofs.truncate(epoch);
         if epoch_proofs.len() < epoch {
@@ -65,11 +80,12 @@ impl DiskSnapshot {
         let certificate = certificates.into_iter().max_by_key(CheckpointCertificate::seq);
         let latest = certificate.as_ref().or(epoch_proofs.last().map(|proof| &proof.certificate));
         let stable = latest.map_or(Seq::GENESIS, CheckpointCertificate::seq);
-        let state = latest.map(|latest| {
-            let state = states.remove(&stable).filter(|tree| tree.digest() == latest.digest());
-            state.ok_or(DiskError::NoState(stable))
-        });
-        let state = state.transpose()?;
+        let state = latest.and_then(|latest| take_state(&mut states, latest));
+        // An epoch proof erases the log even if the state is missing. So a restore must learn of it.
+        let start = epoch_proofs.last().map_or(Seq::GENESIS, |proof| proof.certificate.seq());
+        if state.is_none() && stable > start {
+            return Err(DiskError::NoState(stable));
+        }
         // Of the certificates for one number, the last one stays.
         all_prepared.sort_by_key(PreparedCertificate::view);
         let open = all_prepared.into_iter().filter(|certificate| certificate.seq() > stable);
@@ -88,6 +104,16 @@ impl DiskSnapshot {
         self.stable
     }
 
+    /// The number of the epoch.
+    pub fn epoch(&self) -> usize {
+        self.epoch_proofs.len()
+    }
+
+    /// Whether the replica was still fetching the first state of its epoch (EP-8).
+    pub fn lacks_state(&self) -> bool {
+        self.state.is_none() && self.stable > Seq::GENESIS
+    }
+
     /// The number of prepared batches above the stable checkpoint.
     pub fn prepared(&self) -> usize {
         self.prepared.len()
@@ -103,4 +129,17 @@ impl DiskSnapshot {
         let prepared = self.prepared.iter().cloned();
         proofs.chain(state).chain(prepared.map(|(it, batch)| LedgerRecord::Prepared(it, batch)))
     }
+}
+
+fn take_state(states: &mut BTreeMap<Seq, Tree>, certified: &CheckpointCertificate) -> Option<Tree> {
+    states.remove(&certified.seq()).filter(|tree| tree.digest() == certified.digest())
+}
+
+/// Whether a log has the voting key of its epoch. Otherwise it has only the next one (EP-2, EP-5).
+pub fn has_voting_key(log: &[Record]) -> bool {
+    let mut secrets = log.iter().filter_map(|record| match record {
+        Record::VotingSecret(secret) => Some(secret),
+        _ => None,
+    });
+    secrets.next().is_some_and(|first| secrets.any(|other| other != first))
 }

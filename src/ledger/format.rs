@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! header  "quorate ledger" version(1) kind(1) cluster id(32)
+//!         only for a disk: replica(2) condition(1)
 //! frame   length(4) check(4) record(length) checksum(32)
 //! ```
 //!
@@ -10,7 +11,7 @@
 //! Only [`Replay`](crate::Replay) finds forgeries.
 
 use quorate_core::crypto::ClusterId;
-use quorate_core::types::Digest;
+use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::{self, MAX_BYTES, Malformed};
 use quorate_message::LedgerRecord;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -21,6 +22,7 @@ const MAGIC: &[u8; 14] = b"quorate ledger";
 pub const VERSION: u8 = 1;
 
 const HEADER_BYTES: usize = MAGIC.len() + 2 + CHECKSUM_BYTES;
+const LABEL_BYTES: usize = 3;
 const CHECKSUM_BYTES: usize = 32;
 
 /// What a file is for.
@@ -59,6 +61,39 @@ impl Header {
     }
 }
 
+/// Whose disk a file is. It follows the header, and nobody signs it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskLabel {
+    pub replica: ReplicaId,
+    pub condition: Condition,
+}
+
+/// Whether a disk has all votes of its replica, as far as the disk itself shows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// The replica had lost an earlier disk, or was joining (EP-5).
+    NoVotingKey = 0,
+    /// A start found that it is an old copy (ST-5).
+    RolledBack = 1,
+    Voting = 2,
+}
+
+impl DiskLabel {
+    fn to_bytes(self) -> [u8; LABEL_BYTES] {
+        let [low, high] = self.replica.0.to_le_bytes();
+        [low, high, self.condition as u8]
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<DiskLabel, FormatError> {
+        let &[low, high, condition] = bytes else {
+            return Err(FormatError::Truncated { offset: 0 });
+        };
+        let conditions = [Condition::NoVotingKey, Condition::RolledBack, Condition::Voting];
+        let condition = *conditions.get(usize::from(condition)).ok_or(FormatError::NoHeader)?;
+        Ok(DiskLabel { replica: ReplicaId(u16::from_le_bytes([low, high])), condition })
+    }
+}
+
 /// Why a file cannot be read. An offset is that of the frame with the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
@@ -94,11 +129,24 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header.
-    pub fn new(mut out: W, header: Header) -> io::Result<Writer<W>> {
-        let header = header.to_bytes();
-        out.write_all(&header)?;
-        Ok(Writer { out, checksum: Digest::of(&header), bytes: header.len() as u64 })
+    /// Writes the header. A disk gets a label that claims no votes: see [`Writer::for_disk`].
+    pub fn new(out: W, header: Header) -> io::Result<Writer<W>> {
+        if header.kind == Kind::Disk {
+            let label = DiskLabel { replica: ReplicaId(0), condition: Condition::NoVotingKey };
+            return Writer::for_disk(out, header.cluster, label);
+        }
+        Writer::begin(out, &header.to_bytes())
+    }
+
+    /// Writes the header and the label of a disk.
+    pub fn for_disk(out: W, cluster: ClusterId, label: DiskLabel) -> io::Result<Writer<W>> {
+        let header = Header { kind: Kind::Disk, cluster }.to_bytes();
+        Writer::begin(out, &[&header[..], &label.to_bytes()].concat())
+    }
+
+    fn begin(mut out: W, header: &[u8]) -> io::Result<Writer<W>> {
+        out.write_all(header)?;
+        Ok(Writer { out, checksum: Digest::of(header), bytes: header.len() as u64 })
     }
 
     pub fn write(&mut self, record: &LedgerRecord) -> io::Result<()> {
@@ -138,6 +186,7 @@ impl<W: Write> Writer<W> {
 pub struct Reader<R> {
     input: R,
     header: Header,
+    label: Option<DiskLabel>,
     checksum: Digest,
     offset: u64,
     /// The bytes read of the next frame. They stay after an error, because the file may still grow.
@@ -150,13 +199,22 @@ impl<R: Read> Reader<R> {
     pub fn new(mut input: R) -> Result<Reader<R>, FormatError> {
         let mut bytes = Vec::new();
         input.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes)?;
-        let (header, checksum) = (Header::from_bytes(&bytes)?, Digest::of(&bytes));
-        let offset = HEADER_BYTES as u64;
-        Ok(Reader { input, header, checksum, offset, frame: Vec::new(), has_ended: false })
+        let (header, mut label) = (Header::from_bytes(&bytes)?, None);
+        if header.kind == Kind::Disk {
+            input.by_ref().take(LABEL_BYTES as u64).read_to_end(&mut bytes)?;
+            label = Some(DiskLabel::from_bytes(&bytes[HEADER_BYTES..])?);
+        }
+        let (checksum, offset) = (Digest::of(&bytes), bytes.len() as u64);
+        Ok(Reader { input, header, label, checksum, offset, frame: Vec::new(), has_ended: false })
     }
 
     pub fn header(&self) -> Header {
         self.header
+    }
+
+    /// None unless the file is a disk.
+    pub fn label(&self) -> Option<DiskLabel> {
+        self.label
     }
 
     /// The end of the last complete frame.
@@ -229,7 +287,7 @@ mod tests {
 
     #[test]
     fn any_changed_missing_or_added_byte_is_an_error() {
-        let header = Header { kind: Kind::Snapshot, cluster: ClusterId(Digest::of(b"cluster")) };
+        let header = Header { kind: Kind::Disk, cluster: ClusterId(Digest::of(b"cluster")) };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
         (0..2).for_each(|_| writer.write(&LedgerRecord::State(None)).expect("memory"));
         let file = writer.finish().expect("memory");

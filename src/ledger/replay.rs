@@ -294,7 +294,7 @@ impl<S: Scheme + Clone> Replay<S> {
     }
 
     /// Checks the clients' signatures, too. So even a quorum of replicas cannot invent a request.
-    fn verify_batch(
+    pub(crate) fn verify_batch(
         &self,
         seq: Seq,
         digest: Digest,

@@ -32,7 +32,8 @@ pub enum ClientConflict {
     )]
     Numbers,
     #[error(
-        "a restored client of another owner has the name {0}: choose another name for that party"
+        "a restored client of another owner has the name {0}: choose another name for that party, or \
+         fewer --clients for a trial"
     )]
     Name(Name),
     #[error(
@@ -81,7 +82,13 @@ impl Genesis {
             }
             match clients.get_mut(id.0 as usize) {
                 None => clients.push(first),
-                Some(known) if known.is_revoked => *known = first,
+                // The number carries the client's leases and authorship, so no other party may get it.
+                Some(known)
+                    if known.is_revoked
+                        && (known.owner == first.owner || self.admins.names.len() == 1) =>
+                {
+                    *known = first;
+                }
                 Some(known) if known.owner == first.owner => {
                     known.keys =
                         first.keys.iter().chain(&known.keys).take(MAX_KEYS).copied().collect();

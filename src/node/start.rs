@@ -116,7 +116,7 @@ async fn assemble(
         })?;
     require_version(disk.epoch())?;
     if let Some(origin) = disk.wanted_base()
-        && let Some(base) = base_file::load(&config.cluster_path, origin)?
+        && let Some(base) = base_file::load(&config.cluster_path, origin, log_base_progress())?
     {
         disk.set_base(base);
     }
@@ -287,4 +287,15 @@ fn open_storage(
         );
     }
     Ok((storage, found))
+}
+
+/// Logs that the base is loading: at the start, and then every 256 MiB.
+fn log_base_progress() -> impl FnMut(u64, u64) {
+    let mut next = 0;
+    move |bytes, total| {
+        if bytes >= next {
+            tracing::info!(bytes, total, "loading base.state");
+            next = bytes + (256 << 20);
+        }
+    }
 }

@@ -13,6 +13,7 @@ use super::work::Meter;
 use super::{RawService, Snapshot};
 use quorate_core::types::{ClientId, Digest, MAX_CLIENTS, Seq};
 use quorate_core::wire::{self, Blob, MAX_BYTES};
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read, Write};
 
 const MAGIC: &[u8] = b"quorate base 1\n";
@@ -106,6 +107,13 @@ impl Base {
         out.flush()
     }
 
+    /// The size of the file.
+    pub fn file_bytes(&self) -> u64 {
+        let entries = self.tree.range(&KeyRange::all());
+        let sizes = entries.map(|(key, entry)| (8 + key.len() + entry.value.len()) as u64);
+        MAGIC.len() as u64 + sizes.sum::<u64>()
+    }
+
     pub fn digest(&self) -> Digest {
         self.tree.digest()
     }
@@ -168,5 +176,16 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
                 .then_some(())?;
         }
     }
-    (records.len() <= MAX_CLIENTS).then_some(records)
+    (records.len() <= MAX_CLIENTS && are_distinct(&records)).then_some(records)
+}
+
+/// Whether no two clients share a name or a key, and none has too many keys.
+fn are_distinct(records: &[ClientRecord]) -> bool {
+    let (mut names, mut used) = (BTreeSet::new(), BTreeSet::new());
+    records.iter().all(|record| {
+        let keys: BTreeSet<_> = record.keys.iter().flat_map(|it| [it.signing, it.tls]).collect();
+        record.keys.len() <= clients::MAX_KEYS
+            && names.insert(&record.name)
+            && keys.into_iter().all(|key| used.insert(key))
+    })
 }

@@ -62,7 +62,16 @@ fn lose_quorum(old: &mut ReplicaProcesses) {
     }
     let before = content(&data);
     expect_exit(&layout, 0, "snapshot save a.snap --from-data data/replica-1");
-    expect_exit(&layout, 0, "snapshot save b.snap --from-data data/replica-3");
+    expect_exit(
+        &layout,
+        0,
+        "snapshot save b.snap --from-data data/replica-3 --epoch-proofs a.snap",
+    );
+    for (file, why) in [("a.snap", "exists"), ("data/replica-3/log/c.snap", "must not change")] {
+        let refusal =
+            expect_exit(&layout, 2, &format!("snapshot save {file} --from-data data/replica-3"));
+        assert!(refusal.contains(why), "{refusal}");
+    }
     assert!(content(&data) == before, "saving a disk has changed it");
 }
 
@@ -143,6 +152,13 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     );
     let raised = report["revision"].as_u64().expect("a revision");
     assert!(raised >= revision + 1_000_000_000, "{report}");
+    let assumptions = report["assumptions"].to_string();
+    assert!(!assumptions.contains("WARNING"), "{assumptions}");
+    // A second restore of the same inputs must start above the revisions of the first.
+    let margin = "--revision-margin 2000000000";
+    assert!(assumptions.contains(margin), "{assumptions}");
+    let second = expect_exit(layout, 0, &format!("init --dir second {RESTORE} {margin}"));
+    assert!(second.contains(&format!("to {},", raised + 1_000_000_000)), "{second}");
 
     let layout = trial_layout(&layout.directory.join("new"));
     let base = layout.directory.join("config/base.state");
@@ -192,8 +208,19 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
     write(&files.client(0).await, 0..3).await;
     lose_quorum(&mut old);
-    let one = "init --dir one --restore a.snap --cluster config/cluster.toml";
-    assert!(expect_exit(layout, 0, one).contains("WARNING: acknowledged writes may be missing"));
+    // Neither a copy nor the new disk of a recovering replica counts.
+    old.start_with(0, &["--recover"]).expect("the replica starts");
+    status_of(&old, 0).await;
+    old.kill(0);
+    expect_exit(layout, 0, "snapshot save empty.snap --from-data data/replica-0");
+    fs::copy(layout.directory.join("a.snap"), layout.directory.join("copy.snap")).expect("a copy");
+    let one = "init --dir one --restore a.snap copy.snap empty.snap --cluster config/cluster.toml";
+    let report = expect_exit(layout, 0, &format!("{one} --until-time 2999-01-01T00:00:00Z"));
+    for line in
+        ["acknowledged writes may be missing", "but the inputs have 1", "nothing is left out"]
+    {
+        assert!(report.contains(line), "{report}");
+    }
 
     let (parties, ports) = (["acme", "bolt", "cora", "dune"], ports::free(4));
     for (name, (port, _)) in parties.iter().zip(&ports) {
@@ -215,7 +242,10 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     expect_exit(layout, 4, "party join again/cluster.toml --dir acme");
     for (name, (_, admin)) in parties.iter().zip(&ports) {
         let join = format!("party join out/cluster.toml --dir {name} --admin-port {admin}");
-        assert!(expect_exit(layout, 0, &join).contains("bolt (id 3, owner bolt)"));
+        let shown = expect_exit(layout, 0, &join);
+        assert!(shown.contains("bolt (id 3, owner bolt)"), "{shown}");
+        let file = ClusterFile::load(&layout.directory.join("out/cluster.toml")).expect("a file");
+        assert!(shown.contains(&file.clients[1].key.to_string()), "{shown}");
     }
     let configs = |file| parties.map(|name| layout.directory.join(name).join("config").join(file));
     let (replicas, clients) = (configs("replica.toml").to_vec(), configs("client.toml").to_vec());
@@ -227,6 +257,8 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     // The restored cluster can be restored, too, but only with new keys.
     until("a checkpoint", async || status_of(&new, 1).await.stable > 0).await;
     new.terminate_all();
+    fs::remove_file(layout.directory.join("out/base.state")).expect("a base");
+    assert!(expect_exit(layout, 0, "party join out/cluster.toml --dir acme").contains("already"));
     expect_exit(layout, 0, "snapshot save c.snap --from-data bolt/data/replica");
     let second = format!("{init} --dir second --restore c.snap --cluster out/cluster.toml");
     assert!(
@@ -237,13 +269,18 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     assert!(refusal.contains("belongs to cluster"), "{refusal}");
     for (name, (port, _)) in parties.iter().zip(&ports) {
         fs::remove_file(layout.directory.join(format!("{name}.party"))).expect("a party file");
+        // As in the runbook, the new cluster gets the paths of the old one.
+        fs::rename(layout.directory.join(name), layout.directory.join(format!("{name}-old")))
+            .expect("a directory");
         expect_exit(
             layout,
             0,
-            &format!("party new {name} --address 127.0.0.1:{port} --dir {name}2"),
+            &format!("party new {name} --address 127.0.0.1:{port} --dir {name}"),
         );
     }
+    let second = second.replace("out/cluster.toml", "bolt-old/config/cluster.toml");
     assert!(expect_exit(layout, 0, &second).contains("the old ones stay valid"));
+    expect_exit(layout, 0, "party join second/cluster.toml --dir bolt");
     let file = ClusterFile::load(&layout.directory.join("second/cluster.toml")).expect("a file");
     assert_eq!(file.genesis().client_ids(), [2, 3, 4, 5].map(ClientId));
 }

@@ -1,15 +1,19 @@
-//! Restores from the disks of several replicas, and from decided batches: rules RS-1 to RS-3.
+//! Restores from the disks of several replicas, and from decided batches: rules RS-1 to RS-6.
 
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
 use quorate_core::types::{Seq, Timestamp};
+use quorate_core::wire::List;
 use quorate_kv::{KeyValue, Summary};
-use quorate_ledger::disk::DiskSnapshot;
+use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
 use quorate_ledger::restore::{Input, Options, RestoreError, Restored, Until, restore};
 use quorate_ledger::{LedgerRecord, ReplayError};
-use quorate_message::{Batch, Item};
-use quorate_state::{Base, RawService};
+use quorate_message::origin::{ClientConflict, number_clients};
+use quorate_message::{ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, Reject};
+use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
 use std::sync::Arc;
-use world::put;
 use world::solo::Solo;
+use world::{Cluster, put};
 
 const MARGIN: u64 = 1_000;
 
@@ -20,8 +24,21 @@ fn write(solo: &Solo, number: u64, key: &str) -> Batch {
 }
 
 fn disk(solo: &Solo) -> Vec<LedgerRecord> {
-    let world::Disk { log, states, .. } = solo.disk.clone();
-    DiskSnapshot::new(log, Vec::new(), states).expect("an intact disk").records().collect()
+    save(&solo.disk, Vec::new())
+}
+
+fn epoch_proofs(disk: &world::Disk) -> Vec<EpochProof> {
+    disk.epoch_proofs.values().map(|proof| EpochProof::clone(proof)).collect()
+}
+
+fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord> {
+    let saved = DiskSnapshot::new(
+        disk.log.clone(),
+        epoch_proofs(disk),
+        disk.states.clone(),
+        foreign_proofs,
+    );
+    saved.expect("an intact disk").records().collect()
 }
 
 fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
@@ -30,13 +47,23 @@ fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
 }
 
 fn combine(inputs: &[&[LedgerRecord]], until: Until) -> Result<Restored, RestoreError> {
-    let (solo, service): (_, Arc<dyn RawService>) = (Solo::new(1), Arc::new(KeyValue));
+    combine_in(&Solo::new(1), None, inputs, until)
+}
+
+fn combine_in(
+    cluster: &Cluster,
+    base: Option<Base>,
+    inputs: &[&[LedgerRecord]],
+    until: Until,
+) -> Result<Restored, RestoreError> {
+    let service: Arc<dyn RawService> = Arc::new(KeyValue);
     let inputs = inputs.iter().enumerate().map(|(index, records)| Input {
         name: index.to_string(),
         records: Box::new(records.iter().cloned().map(Ok)),
     });
     let options = Options { until, revision_margin: MARGIN };
-    restore(Arc::clone(&solo.genesis), &service, solo.signatures.clone(), inputs.collect(), options)
+    let (genesis, scheme) = (Arc::clone(&cluster.genesis), cluster.signatures.clone());
+    restore(genesis, &service, scheme, inputs.collect(), options, |_| Ok(base))
 }
 
 /// Those of the keys `a` to `e` that were restored.
@@ -101,6 +128,8 @@ fn restore_stops_anywhere_but_revision_exceeds_that_of_all_inputs() {
         combine(&[&ledger], Until::Seq(Seq(4))).err(),
         Some(RestoreError::BeyondEnd(Seq(3)))
     );
+    let too_early = combine(&[&ledger], Until::Time(Timestamp(1))).err();
+    assert_eq!(too_early, Some(RestoreError::BeforeStart));
 }
 
 /// RS-2
@@ -125,6 +154,7 @@ fn base_with_any_changed_missing_or_added_byte_is_refused() {
     let base = combine(&[&ledger], Until::End).expect("a valid ledger").base;
     let mut file = Vec::new();
     base.write(&mut file).expect("memory");
+    assert_eq!(base.file_bytes(), file.len() as u64);
     let read = |file: &[u8]| Base::read(file, base.digest());
     assert_eq!(read(&file).expect("the same bytes").clients(), base.clients());
     for at in 0..file.len() {
@@ -132,5 +162,142 @@ fn base_with_any_changed_missing_or_added_byte_is_refused() {
         assert!(read(&[before, &[file[at] ^ 1], after].concat()).is_err(), "changed {at}");
         assert!(read(&[before, &[file[at], 0], after].concat()).is_err(), "added {at}");
         assert!(read(before).is_err(), "cut at {at}");
+    }
+}
+
+/// RS-1, RS-2: one survivor has the proof of the next epoch, and the other has its first state.
+#[test]
+fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
+    let mut solo = Solo::new(1);
+    solo.order_next_key(1, &solo.next_key(3, 1));
+    solo.advance_to(32);
+    solo.decide_up_to(39);
+    solo.decide(0, 40, &write(&solo, 1, "a"));
+    let uncertified = solo.disk.clone();
+    solo.stabilise(40);
+    let fetching = world::Disk { states: Default::default(), ..solo.disk.clone() };
+    let (proof, old) = (save(&fetching, Vec::new()), save(&uncertified, Vec::new()));
+    let refusal = combine(&[&old, &proof], Until::End).err();
+    assert_eq!(refusal, Some(RestoreError::NoEpochState { input: "1".into(), seq: Seq(40) }));
+    let state = save(&uncertified, epoch_proofs(&fetching));
+    let restored = combine(&[&old, &proof, &state, &state], Until::End).expect("valid disks");
+    assert_eq!((keys(&restored), restored.seq), ("a".into(), Seq(40)));
+}
+
+/// RS-1, EP-5
+#[test]
+fn disk_of_a_recovering_replica_has_no_voting_key() {
+    let mut solo = Solo::new(1);
+    assert!(has_voting_key(&solo.disk.log));
+    solo.lose_disk();
+    for _ in 0..2 {
+        let _ = solo.start();
+        assert!(!has_voting_key(&solo.disk.log));
+    }
+}
+
+/// RS-2
+#[test]
+fn duplicate_records_are_verified_in_any_order() {
+    let (mut solo, mut other) = (Solo::new(1), Solo::new(2));
+    // The state needs several parts.
+    for seq in 1..=32 {
+        solo.decide(0, seq, &solo.large_batch(seq));
+    }
+    solo.stabilise(32);
+    other.advance_to(8);
+    let good = disk(&solo);
+    assert!(good.len() > 2 && combine(&[&good, &good], Until::End).is_ok());
+    let cut = good[..good.len() - 1].to_vec();
+    let foreign = [&good[..1], &disk(&other)[1..]].concat();
+    let batch = write(&solo, 1, "a");
+    let certificate = solo.any_committed(0, 1, batch.digest());
+    let swapped = vec![LedgerRecord::Decided(certificate, Some(write(&solo, 1, "b")))];
+    let elsewhere = solo.next_epoch(8).0.any_committed(0, 1, batch.digest());
+    let forged = vec![LedgerRecord::Decided(elsewhere, Some(batch))];
+    let ledger = vec![decided(&solo, 1, "a")];
+    for (good, bad) in [(&good, cut), (&good, foreign), (&ledger, swapped), (&ledger, forged)] {
+        for result in [combine(&[good, &bad], Until::End), combine(&[&bad, good], Until::End)] {
+            assert!(matches!(result, Err(RestoreError::Invalid { .. })));
+        }
+    }
+}
+
+/// The same replicas and restored clients in a cluster that starts with this base.
+fn cluster_on(old: &Cluster, base: &Base) -> Cluster {
+    let (cluster, client_ids) = (old.genesis.cluster(), List::default());
+    let genesis = Genesis {
+        clients: List::default(),
+        client_identities: List::default(),
+        client_profiles: List::default(),
+        origin: Some(Origin { cluster, seq: Seq(1), base: base.digest(), client_ids }),
+        ..Genesis::clone(&old.genesis)
+    };
+    old.in_epoch(&ActiveEpoch::first(genesis.checked().expect("a valid genesis")))
+}
+
+/// RS-5, ID-2
+#[test]
+fn request_for_the_old_cluster_is_refused() {
+    let old = Solo::new(1);
+    let base = combine(&[&[decided(&old, 1, "a")]], Until::End).expect("a valid ledger").base;
+    let new = cluster_on(&old, &base);
+    let (stale, fresh) = (old.write(1, 1), new.write(1, 1));
+    assert_eq!(stale.body, fresh.body);
+    assert!(new.verifier.request(fresh).is_ok());
+    assert_eq!(new.verifier.request(stale).err(), Some(Reject::BadSignature));
+}
+
+/// RS-2, RS-6
+#[test]
+fn restored_cluster_is_restored_before_its_first_checkpoint() {
+    let old = Solo::new(1);
+    let base = combine(&[&[decided(&old, 1, "a")]], Until::End).expect("a valid ledger").base;
+    let new = cluster_on(&old, &base);
+    let batch = old.batch_of(&[&new.request(1, 1, 0, &[&put("b", "value")])]);
+    let disk = [LedgerRecord::Prepared(new.any_prepared(0, 1, batch.digest()), Some(batch))];
+    assert_eq!(combine_in(&new, None, &[&disk], Until::End).err(), Some(RestoreError::NoBase));
+    let restored = combine_in(&new, Some(base), &[&disk], Until::End).expect("a valid disk");
+    assert_eq!(keys(&restored), "ab");
+    assert_eq!(restored.revisions, Some((3 + MARGIN, 3 + 2 * MARGIN)));
+}
+
+fn client(name: &str, owner: &str, keys: std::ops::Range<u8>) -> ClientRecord {
+    let keys = keys.map(|key| PublicKey([key; 32]));
+    let keys = keys.map(|key| ClientKeys { signing: key, tls: key, until: None }).collect();
+    let owner = Owner::Party(owner.parse().expect("a name"));
+    ClientRecord { name: name.into(), owner, keys, ..ClientRecord::default() }
+}
+
+/// RS-3
+#[test]
+fn base_with_shared_names_or_keys_is_refused() {
+    let is_read = |second| {
+        let base = Base::new(&KeyValue, Tree::new(), vec![client("a", "p", 0..1), second], None);
+        let mut file = Vec::new();
+        base.write(&mut file).expect("memory");
+        Base::read(&file[..], base.digest()).is_ok()
+    };
+    assert!(is_read(client("b", "p", 1..5)));
+    for second in [client("a", "p", 1..2), client("b", "p", 0..2), client("b", "p", 1..6)] {
+        assert!(!is_read(second));
+    }
+}
+
+/// RS-5
+#[test]
+fn first_client_gets_no_revoked_client_of_another_party() {
+    let mut genesis = Genesis::clone(&Solo::new(1).genesis);
+    genesis.admins = Admins::numbered(vec![PublicKey([8; 32]), PublicKey([9; 32])].into(), 2);
+    let owner = genesis.admins.names[0].clone();
+    genesis.client_profiles.0[0].owner = Some(owner.clone());
+    let names: Vec<Name> = genesis.client_profiles.iter().map(|it| it.name.clone()).collect();
+    let revoked = |owner| [client(names[0].as_str(), owner, 0..1).revoked()];
+    let (client_ids, cluster) =
+        (number_clients(&names, &revoked("gone")), Solo::new(1).genesis.cluster());
+    genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
+    assert!(genesis.clients_at_start(&revoked(owner.as_str())).is_ok());
+    for taken in [revoked("gone"), [client(names[0].as_str(), "gone", 0..1)]] {
+        assert_eq!(genesis.clients_at_start(&taken), Err(ClientConflict::Name(names[0].clone())));
     }
 }

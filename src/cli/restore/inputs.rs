@@ -3,23 +3,26 @@
 use crate::cli::Failure;
 use crate::cli::ledger::offline::progress_bar;
 use quorate_core::crypto::ClusterId;
-use quorate_ledger::format::Kind;
+use quorate_ledger::format::DiskLabel;
 use quorate_ledger::restore::{Input, InputFile};
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// Returns the inputs, and how many different files among them are disks.
+/// An input that is a disk.
+pub(super) struct Disk {
+    pub(super) path: PathBuf,
+    pub(super) label: DiskLabel,
+}
+
+/// Returns the inputs, and the disks among them.
 pub(super) fn open(
     paths: &[PathBuf],
     cluster: ClusterId,
-) -> Result<(Vec<Input<'static, Failure>>, usize), Failure> {
-    let (bar, mut inputs, mut disks) = (progress_bar(0), Vec::new(), BTreeSet::new());
+) -> Result<(Vec<Input<'static, Failure>>, Vec<Disk>), Failure> {
+    let (bar, mut inputs, mut disks) = (progress_bar(0), Vec::new(), Vec::new());
     for path in paths {
         let (mut file, bar) = (InputFile::open(path, cluster)?, bar.clone());
         bar.inc_length(file.total_bytes);
-        if file.kind == Kind::Disk {
-            disks.insert(path.canonicalize().unwrap_or_else(|_| path.clone()));
-        }
+        disks.extend(file.label.map(|label| Disk { path: path.clone(), label }));
         let records = std::iter::from_fn(move || {
             let before = file.bytes_read();
             let record = file.read();
@@ -28,5 +31,5 @@ pub(super) fn open(
         });
         inputs.push(Input { name: path.display().to_string(), records: Box::new(records) });
     }
-    Ok((inputs, disks.len()))
+    Ok((inputs, disks))
 }

@@ -8,7 +8,8 @@ pub(super) use report::{Report, describe_base};
 use super::Failure;
 use super::ledger::offline::decode_state;
 use clap::Args;
-use quorate_config::ClusterFile;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quorate_config::{ClusterFile, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Timestamp};
@@ -35,7 +36,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", requires = "restore", value_parser = parse_time)]
     until_time: Option<Timestamp>,
     /// How far the revision rises above the highest one in the inputs; it must exceed the number of
-    /// writes that they may lack
+    /// writes that they may lack. Raise it if they were restored before
     #[arg(long, value_name = "N", requires = "restore", default_value_t = REVISION_MARGIN,
           value_parser = clap::value_parser!(u64).range(1..))]
     revision_margin: u64,
@@ -55,18 +56,22 @@ pub(super) struct Restore {
     pub(super) restored: Restored,
     /// The id of the old cluster.
     old: ClusterId,
-    /// How many inputs are disks.
-    disks: usize,
+    disks: Vec<inputs::Disk>,
+    until: Until,
 }
 
 impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Failure {
         use RestoreError as E;
         match error {
-            E::Gap { .. } | E::BeyondEnd(_) | E::Revision => Failure::usage(error),
-            E::Invalid { .. } | E::Conflict { .. } | E::NoState | E::BeyondWindow { .. } => {
-                Failure::not_verified(error)
-            }
+            E::Gap { .. } | E::BeyondEnd(_) | E::BeforeStart | E::Revision => Failure::usage(error),
+            E::NoBase => Failure::local(error),
+            E::Invalid { .. }
+            | E::Conflict { .. }
+            | E::NoState
+            | E::NoEpochState { .. }
+            | E::Base(_)
+            | E::BeyondWindow { .. } => Failure::not_verified(error),
         }
     }
 }
@@ -81,9 +86,13 @@ impl RestoreArgs {
         let options =
             Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
         let (inputs, disks) = inputs::open(&self.restore, old)?;
-        let restored =
-            decode_state(|| restore::restore(genesis, service, Ed25519, inputs, options))?;
-        Ok(Some(Restore { restored, old, disks }))
+        let load_base = |origin: &Origin| {
+            base_file::load(path, origin, show_progress("loading")).map_err(super::party::unusable)
+        };
+        let restored = decode_state(|| {
+            restore::restore(genesis, service, Ed25519, inputs, options, load_base)
+        })?;
+        Ok(Some(Restore { restored, old, disks, until: options.until }))
     }
 }
 
@@ -116,4 +125,16 @@ pub(super) fn clients_at_start(
     base: &Base,
 ) -> Result<Vec<ClientRecord>, Failure> {
     file.genesis().clients_at_start(base.clients()).map_err(Failure::not_verified)
+}
+
+/// A progress bar for the file of a base, if standard error is a terminal. It disappears when it is dropped.
+pub(super) fn show_progress(verb: &'static str) -> impl FnMut(u64, u64) {
+    let template = "{msg} base.state {wide_bar} {bytes}/{total_bytes}, {eta} left";
+    let style = ProgressStyle::with_template(template).expect("a valid template");
+    let bar = ProgressBar::new(0).with_finish(ProgressFinish::AndClear);
+    let bar = bar.with_style(style).with_message(verb);
+    move |bytes, total| {
+        bar.set_length(total);
+        bar.set_position(bytes);
+    }
 }

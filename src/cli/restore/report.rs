@@ -4,10 +4,12 @@ use super::{Restore, clients_at_start};
 use crate::cli::Failure;
 use quorate_config::ClusterFile;
 use quorate_core::types::{ClientId, Timestamp};
-use quorate_ledger::restore::{LaterChange, Restored};
+use quorate_ledger::format::Condition;
+use quorate_ledger::restore::{LaterChange, Restored, Until};
 use quorate_message::describe;
-use quorate_state::{Base, ClientRecord, RawService};
+use quorate_state::{Base, ClientKeys, ClientRecord, RawService};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The last time that has a year of four digits.
@@ -41,6 +43,7 @@ impl Restore {
         let assumptions = self.assumptions();
         text += "\nAll inputs are authentic, but nothing can prove that they are complete:\n";
         text.extend(assumptions.iter().map(|line| format!("  - {line}\n")));
+        let key = |it: &ClientKeys| json!({ "key": it.signing.to_string(), "tls_key": it.tls.to_string() });
         let client = |(id, record): (u32, &ClientRecord)| {
             json!({
                 "id": id,
@@ -48,6 +51,7 @@ impl Restore {
                 "owner": record.owner.to_string(),
                 "revoked": record.is_revoked,
                 "rights": describe::rights(&record.rights),
+                "keys": record.keys.iter().map(key).collect::<Vec<_>>(),
                 "notes": notes(ClientId(id), file, base, record, later_changes),
             })
         };
@@ -67,15 +71,28 @@ impl Restore {
     }
 
     fn assumptions(&self) -> Vec<String> {
-        let Restored { seq, decided, end, missing, committee, .. } = &self.restored;
+        let Restored { seq, decided, end, missing, committee, revisions, .. } = &self.restored;
         let mut lines = vec![format!(
             "Writes, revocations and key rotations after number {end} are in no input, and are lost."
         )];
-        if self.disks == 0 {
+        if let Some((highest, raised)) = revisions {
+            lines.push(format!(
+                "Fencing tokens go back if revision {raised} was reached already: by an earlier restore of\n    \
+                 these inputs, or by a later import. After one restore with this margin, repeat the command with\n    \
+                 --revision-margin {}; in general, the new revision must exceed every one that was used.",
+                (raised - highest).saturating_mul(2)
+            ));
+        }
+        if matches!(self.until, Until::Time(_)) && seq == end {
+            lines.push(
+                "WARNING: no input has a batch after --until-time, so nothing is left out.".into(),
+            );
+        }
+        if self.disks.is_empty() {
             return lines;
         }
         // So many disks share one with every quorum.
-        let (size, disks) = (committee.size(), self.disks);
+        let (size, disks) = (committee.size(), self.count_disks(&mut lines));
         let needed = size - committee.quorum() + 1;
         lines.push(if disks < needed {
             format!(
@@ -85,7 +102,7 @@ impl Restore {
         } else {
             format!(
                 "The inputs have every acknowledged write if {needed} of the disks are intact and current,\n    \
-                 are from different correct replicas, and were saved after the old cluster stopped."
+                 are from different correct members, and were saved after the old cluster stopped."
             )
         });
         if seq > decided {
@@ -101,6 +118,25 @@ impl Restore {
             ));
         }
         lines
+    }
+
+    /// Counts the members whose disks may have all their votes. Adds a line for each disk.
+    fn count_disks(&self, lines: &mut Vec<String>) -> usize {
+        let mut counted = BTreeSet::new();
+        for disk in &self.disks {
+            let (path, replica) = (disk.path.display(), disk.label.replica);
+            let verdict = match disk.label.condition {
+                Condition::NoVotingKey => ", and does not count: the replica had no voting key",
+                Condition::RolledBack => ", and does not count: it is an old copy",
+                Condition::Voting if !self.restored.committee.has(replica) => {
+                    ", and does not count: the replica is not a member"
+                }
+                Condition::Voting if !counted.insert(replica) => ", which counts only once",
+                Condition::Voting => "",
+            };
+            lines.push(format!("{path} is the disk of replica {replica}{verdict}."));
+        }
+        counted.len()
     }
 }
 
@@ -129,6 +165,9 @@ fn list_clients(
         let rights = describe::rights(&record.rights);
         let rights = if record.is_revoked { "is revoked" } else { &rights };
         text += &format!("  {name} (id {id}, owner {owner}) {rights}\n");
+        for ClientKeys { signing, tls, .. } in &record.keys {
+            text += &format!("    key     {signing}\n    tls_key {tls}\n");
+        }
         text.extend(
             notes(id, file, base, record, later).iter().map(|note| format!("    {note}\n")),
         );

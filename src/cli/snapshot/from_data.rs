@@ -3,26 +3,38 @@
 use crate::cli::Failure;
 use crate::cli::access::Output;
 use quorate_config::regular;
-use quorate_ledger::disk::DiskSnapshot;
-use quorate_ledger::format::{Header, Kind, Writer};
+use quorate_core::crypto::ClusterId;
+use quorate_ledger::LedgerRecord;
+use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
+use quorate_ledger::format::{Condition, DiskLabel, Writer};
+use quorate_ledger::restore::InputFile;
+use quorate_message::EpochProof;
 use quorate_storage::{Found, Inspected, StorageError};
 use serde_json::json;
 use std::path::Path;
 
-pub(super) fn save(data: &Path, path: &Path, output: Output) -> Result<(), Failure> {
+pub(super) fn save(
+    data: &Path,
+    path: &Path,
+    proofs_from: Option<&Path>,
+    output: Output,
+) -> Result<(), Failure> {
+    require_new_file(data, path)?;
     let Inspected { identity, found, is_rolled_back } = inspect(data)?;
-    if is_rolled_back {
-        note!(
-            "WARNING: this directory lost data or is an old copy: do not count it as a current disk"
-        );
-    }
     let Found { records, epoch_proofs, states, .. } = found;
-    let disk =
-        DiskSnapshot::new(records, epoch_proofs, states).map_err(|error| unusable(data, &error))?;
-    let header = Header { kind: Kind::Disk, cluster: identity.cluster };
+    let condition = match (is_rolled_back, has_voting_key(&records)) {
+        (true, _) => Condition::RolledBack,
+        (false, false) => Condition::NoVotingKey,
+        (false, true) => Condition::Voting,
+    };
+    let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
+    let disk = DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default());
+    let disk = disk.map_err(|error| unusable(data, &error))?;
+    warn(&disk, condition);
+    let label = DiskLabel { replica: identity.replica, condition };
     let written = regular::replace_private(path, |out| {
         let bar = indicatif::ProgressBar::new_spinner();
-        let mut writer = Writer::new(bar.wrap_write(out), header)?;
+        let mut writer = Writer::for_disk(bar.wrap_write(out), identity.cluster, label)?;
         disk.records().try_for_each(|record| writer.write(&record))?;
         writer.finish().map(drop)
     });
@@ -34,20 +46,70 @@ pub(super) fn save(data: &Path, path: &Path, output: Output) -> Result<(), Failu
     })?;
     let state = if stable.0 > 0 { format!("checkpoint {stable}") } else { "no checkpoint".into() };
     let text = format!(
-        "Saved replica {replica} of cluster {} to {file}: {state}, and {} prepared batches.\n\
+        "Saved replica {replica} of cluster {} to {file}: epoch {}, {state}, and {} prepared batches.\n\
          One disk may lack acknowledged writes. Save all surviving disks, and pass all files to \
          'quorate init --restore'.\n",
         identity.cluster.0.short(),
+        disk.epoch(),
         disk.prepared()
     );
     let json = json!({
         "cluster": identity.cluster.0.to_string(),
         "replica": replica.0,
+        "epoch": disk.epoch(),
         "checkpoint": stable.0,
         "prepared": disk.prepared(),
         "rolled_back": is_rolled_back,
+        "has_state": !disk.lacks_state(),
+        "counts": condition == Condition::Voting,
     });
     output.print(&text, &json)
+}
+
+/// A disk may be stale or empty, so it must not replace a backup. And it may be the last one, so it must not change.
+fn require_new_file(data: &Path, path: &Path) -> Result<(), Failure> {
+    let directory = path.parent().map(|parent| Path::new(".").join(parent));
+    let directory = directory.and_then(|directory| directory.canonicalize().ok());
+    let problem =
+        if directory.zip(data.canonicalize().ok()).is_some_and(|(it, data)| it.starts_with(data)) {
+            "is in the data directory, which must not change: choose another directory"
+        } else if path.symlink_metadata().is_ok() {
+            "exists, and the snapshot of a disk may have less: choose another name"
+        } else {
+            return Ok(());
+        };
+    Err(Failure::usage(format!("{} {problem}", path.display())))
+}
+
+/// The proofs with which a snapshot begins. The restore verifies them.
+fn read_epoch_proofs(path: &Path, cluster: ClusterId) -> Result<Vec<EpochProof>, Failure> {
+    let (mut file, mut proofs) = (InputFile::open(path, cluster)?, Vec::new());
+    while let Some(LedgerRecord::Epoch(proof)) = file.read()? {
+        proofs.push(proof);
+    }
+    Ok(proofs)
+}
+
+fn warn(disk: &DiskSnapshot, condition: Condition) {
+    match condition {
+        Condition::RolledBack => {
+            note!(
+                "WARNING: this directory lost data or is an old copy, so it does not count as a surviving disk"
+            );
+        }
+        Condition::NoVotingKey => {
+            note!(
+                "WARNING: this replica was still recovering or joining, so it does not count as a surviving disk"
+            );
+        }
+        Condition::Voting => {}
+    }
+    if disk.lacks_state() {
+        note!(
+            "WARNING: this replica was still fetching the first state of its epoch. 'quorate snapshot verify' \
+             refuses a file without a state, but the restore needs it"
+        );
+    }
 }
 
 /// The advice of storage errors is for a cluster that still has its quorum, so it is left out.

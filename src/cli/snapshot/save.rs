@@ -16,7 +16,7 @@ use std::time::Duration;
 ///
 /// The snapshot contains every write that was acknowledged before the command began. It is verified
 /// while it arrives, so a lying replica cannot change it. The client needs the right to read all
-/// keys. An existing FILE is replaced only by a complete snapshot.
+/// keys. An existing FILE is replaced only by a complete snapshot, and never with --from-data.
 ///
 /// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
 /// docs/operations.md.
@@ -33,6 +33,9 @@ pub struct Save {
     /// Read the data directory of a stopped replica instead, without changing it
     #[arg(long, value_name = "DIR", conflicts_with_all = ["max_rate", "timeout"])]
     from_data: Option<PathBuf>,
+    /// Use the epoch proofs in another disk's snapshot, if 'quorate init --restore' asks for that
+    #[arg(long, value_name = "FILE", requires = "from_data")]
+    epoch_proofs: Option<PathBuf>,
     /// Client configuration file
     #[arg(
         long,
@@ -52,7 +55,14 @@ pub struct Save {
 impl Save {
     pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let common = match (&self.from_data, &self.config) {
-            (Some(data), _) => return from_data::save(data, &self.file, self.output),
+            (Some(data), _) => {
+                return from_data::save(
+                    data,
+                    &self.file,
+                    self.epoch_proofs.as_deref(),
+                    self.output,
+                );
+            }
             (None, Some(config)) => CommonArgs::of(config).with(self.timeout, self.output),
             (None, None) => unreachable!("clap requires one of the two"),
         };

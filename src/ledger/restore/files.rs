@@ -1,7 +1,7 @@
 //! Opens the inputs of a restore.
 
 use crate::directory::DirectoryReader;
-use crate::format::Kind;
+use crate::format::DiskLabel;
 use crate::prefetch::Input;
 use crate::{FileError, LedgerRecord, file};
 use quorate_core::crypto::ClusterId;
@@ -10,8 +10,8 @@ use std::path::Path;
 /// The unverified records of a snapshot file or a ledger directory.
 pub struct InputFile {
     input: Input,
-    /// What the header says.
-    pub kind: Kind,
+    /// None unless it is a disk.
+    pub label: Option<DiskLabel>,
     /// The size when it was opened.
     pub total_bytes: u64,
 }
@@ -23,18 +23,18 @@ impl InputFile {
         Ok(if metadata.is_dir() {
             let reader = DirectoryReader::open(path, cluster)?;
             let total_bytes = reader.total_bytes();
-            InputFile { input: Input::Ledger(reader), kind: Kind::Ledger, total_bytes }
+            InputFile { input: Input::Ledger(reader), label: None, total_bytes }
         } else {
             let reader = file::open(path, cluster, false)?;
-            let (kind, total_bytes) = (reader.header().kind, metadata.len());
-            InputFile { input: Input::Snapshot(path.to_owned(), reader), kind, total_bytes }
+            let (label, total_bytes) = (reader.label(), metadata.len());
+            InputFile { input: Input::Snapshot(path.to_owned(), reader), label, total_bytes }
         })
     }
 
     /// Reads the next record; none at the end.
     pub fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
         match self.input.read()? {
-            Some(LedgerRecord::Prepared(..)) if self.kind != Kind::Disk => {
+            Some(LedgerRecord::Prepared(..)) if self.label.is_none() => {
                 Err(FileError::new(self.input.path(), crate::Problem::Undecided))
             }
             record => Ok(record),

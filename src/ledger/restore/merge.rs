@@ -1,10 +1,11 @@
 //! Executes the records of all inputs in the order of their numbers, and then the prepared batches (RS-2).
 
+use super::cursor::Cursor;
 use super::{Input, Point, RestoreError, Until};
 use crate::{Event, LedgerRecord, Replay, ReplayError};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, View};
-use quorate_message::{Batch, PreparedCertificate, ViewChange, new_view};
+use quorate_message::{Batch, Origin, PreparedCertificate, ViewChange, new_view};
 use quorate_replica::Executor;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,36 +19,6 @@ pub(super) struct History {
     pub(super) missing: usize,
     pub(super) committee: Committee,
     pub(super) old_replicas: BTreeSet<PublicKey>,
-}
-
-/// An input with its next record.
-struct Cursor<'a, E> {
-    input: Input<'a, E>,
-    next: Option<LedgerRecord>,
-    /// The start of the epoch of its records.
-    epoch_start: Seq,
-    /// Whether its parts belong to a state that is known already.
-    skips_parts: bool,
-}
-
-impl<E> Cursor<'_, E> {
-    fn advance(&mut self) -> Result<Option<LedgerRecord>, E> {
-        Ok(std::mem::replace(&mut self.next, self.input.records.next().transpose()?))
-    }
-
-    /// The place of the next record among those of all inputs. The end of an epoch is signed in two epochs.
-    fn position(&self) -> Option<(Seq, Seq, u8)> {
-        let (seq, rank) = match self.next.as_ref()? {
-            // These belong to the state before them.
-            LedgerRecord::Part(..) | LedgerRecord::Prepared(..) => return Some(Default::default()),
-            LedgerRecord::Decided(certificate, _) => (certificate.seq(), 1),
-            LedgerRecord::State(Some(certificate)) => (certificate.seq(), 2),
-            LedgerRecord::State(None) => (self.epoch_start, 2),
-            LedgerRecord::Checkpoint(certificate) => (certificate.seq(), 3),
-            LedgerRecord::Epoch(proof) => (proof.certificate.seq(), 4),
-        };
-        Some((seq, self.epoch_start, rank))
-    }
 }
 
 /// Keeps the state at which the restore stops.
@@ -94,13 +65,15 @@ pub(super) struct Merge<S> {
     /// The batches of these certificates.
     batches: BTreeMap<Digest, Batch>,
     old_replicas: BTreeSet<PublicKey>,
+    /// The input that supplied the last epoch proof.
+    last_proof: Option<String>,
 }
 
 impl<S: Scheme + Clone> Merge<S> {
     pub(super) fn new(replay: Replay<S>, until: Until) -> Merge<S> {
         let old_replicas = replay.verifier().epoch().members.iter().map(|it| it.identity).collect();
         let (stop, prepared, batches) = (Stop { until, point: None }, Vec::new(), BTreeMap::new());
-        Merge { replay, stop, executed: None, prepared, batches, old_replicas }
+        Merge { replay, stop, executed: None, prepared, batches, old_replicas, last_proof: None }
     }
 
     /// Reads all inputs to their ends.
@@ -108,65 +81,25 @@ impl<S: Scheme + Clone> Merge<S> {
         &mut self,
         inputs: Vec<Input<'_, E>>,
     ) -> Result<(), E> {
-        let mut cursors = Vec::new();
-        for input in inputs {
-            let mut cursor =
-                Cursor { input, next: None, epoch_start: Seq::GENESIS, skips_parts: false };
-            cursor.advance()?;
-            cursors.push(cursor);
-        }
+        let cursors = inputs.into_iter().map(|input| Cursor::new(input, &self.replay));
+        let mut cursors = cursors.collect::<Result<Vec<_>, E>>()?;
         loop {
-            let open = cursors.iter_mut().filter(|cursor| cursor.next.is_some());
+            let open = cursors.iter_mut().filter(|cursor| cursor.position().is_some());
             let Some(cursor) = open.min_by_key(|cursor| cursor.position()) else { return Ok(()) };
-            if let Some(record) = cursor.advance()?
-                && let Some(record) = self.unless_known(cursor, record)?
-            {
-                self.apply(&cursor.input.name, record)?;
+            if let Some(record) = cursor.advance(&self.replay, self.executed)? {
+                self.apply(cursor.name(), record)?;
             }
         }
     }
 
-    /// Compares a record that another input has supplied already. Returns what is left to apply.
-    fn unless_known<E>(
-        &self,
-        cursor: &mut Cursor<'_, E>,
-        record: LedgerRecord,
-    ) -> Result<Option<LedgerRecord>, RestoreError> {
-        let name = &cursor.input.name;
-        let require_same = |seq, known: Digest, found: Digest| {
-            let conflict = || RestoreError::Conflict { input: name.clone(), seq };
-            (known == found).then_some(None).ok_or_else(conflict)
-        };
-        match record {
-            LedgerRecord::Part(..) if cursor.skips_parts => Ok(None),
-            LedgerRecord::State(certificate) => {
-                let seq = certificate.as_ref().map_or(cursor.epoch_start, |it| it.seq());
-                cursor.skips_parts = seq == self.replay.reached() && self.replay.executor().is_ok();
-                Ok(if cursor.skips_parts {
-                    certificate.map(LedgerRecord::Checkpoint)
-                } else {
-                    Some(LedgerRecord::State(certificate))
-                })
-            }
-            LedgerRecord::Decided(ref certificate, _) => match self.executed {
-                Some((seq, known)) if seq == certificate.seq() => {
-                    require_same(seq, known, certificate.digest())
-                }
-                _ => Ok(Some(record)),
-            },
-            LedgerRecord::Epoch(ref proof) => {
-                let seq = proof.certificate.seq();
-                cursor.epoch_start = seq;
-                let mut known = self.replay.epoch_proofs().iter().map(|known| &known.certificate);
-                match known.rfind(|known| known.seq() == seq) {
-                    Some(known) => require_same(seq, known.digest(), proof.certificate.digest()),
-                    None => Ok(Some(record)),
-                }
-            }
-            // A ledger may have a certificate after later batches.
-            LedgerRecord::Checkpoint(it) if it.seq() < self.replay.certified() => Ok(None),
-            record => Ok(Some(record)),
-        }
+    /// The origin of a restored cluster, if the inputs end before its first checkpoint (RS-6).
+    pub(super) fn wanted_base(&self) -> Option<&Origin> {
+        let origin = self.replay.verifier().epoch().genesis().origin.as_ref();
+        origin.filter(|_| self.has_no_state() && self.replay.epoch_proofs().is_empty())
+    }
+
+    fn has_no_state(&self) -> bool {
+        self.replay.executor().is_err() && self.replay.download().is_none()
     }
 
     fn apply(&mut self, input: &str, record: LedgerRecord) -> Result<(), RestoreError> {
@@ -184,6 +117,7 @@ impl<S: Scheme + Clone> Merge<S> {
                 self.stop.after_gap(self.replay.executor().map_err(invalid)?, after)?;
             }
             Event::Epoch(epoch) => {
+                self.last_proof = Some(input.into());
                 self.old_replicas.extend(epoch.members.iter().map(|member| member.identity));
             }
             Event::Prepared(certificate, batch) => {
@@ -197,10 +131,15 @@ impl<S: Scheme + Clone> Merge<S> {
     }
 
     /// Executes the batches that a new view would choose from the prepared certificates of all disks (VC-9).
-    pub(super) fn finish(self) -> Result<History, RestoreError> {
+    /// `on_base` is the first state, if [`Merge::wanted_base`] asks for it.
+    pub(super) fn finish(self, on_base: Option<Executor>) -> Result<History, RestoreError> {
+        if let Some(input) = self.last_proof.clone().filter(|_| self.has_no_state()) {
+            let seq = self.replay.verifier().epoch().start();
+            return Err(RestoreError::NoEpochState { input, seq });
+        }
         let Merge { replay, mut stop, prepared, batches, old_replicas, .. } = self;
         let committee = replay.verifier().epoch().committee();
-        let mut executor = replay.into_executor().map_err(|_| RestoreError::NoState)?;
+        let mut executor = replay.into_executor().ok().or(on_base).ok_or(RestoreError::NoState)?;
         let (decided, epoch) = (executor.executed(), executor.configuration().epoch);
         let prepared = prepared.into_iter().filter(|(of, _)| *of == epoch).map(|(_, it)| it);
         let prepared = prepared.collect();
@@ -222,6 +161,10 @@ impl<S: Scheme + Clone> Merge<S> {
         let last = Point::of(&executor);
         if matches!(stop.until, Until::Seq(seq) if seq > last.seq) {
             return Err(RestoreError::BeyondEnd(last.seq));
+        }
+        let stops_at_genesis = stop.point.as_ref().is_some_and(|point| point.seq == Seq::GENESIS);
+        if stops_at_genesis && matches!(stop.until, Until::Time(_)) {
+            return Err(RestoreError::BeforeStart);
         }
         Ok(History { last, stop: stop.point, decided, missing, committee, old_replicas })
     }

@@ -4,6 +4,7 @@
 //! state is in memory, and inputs that contradict each other meet at the number where they do.
 
 mod clients;
+mod cursor;
 mod files;
 mod merge;
 
@@ -14,7 +15,8 @@ use crate::{LedgerRecord, Replay, ReplayError};
 use merge::{History, Merge};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
-use quorate_message::{Parameters, VerifiedGenesis};
+use quorate_message::origin::ClientConflict;
+use quorate_message::{Origin, Parameters, VerifiedGenesis};
 use quorate_replica::Executor;
 use quorate_state::{Base, ClientRecord, RawService, Snapshot, Tree};
 use std::collections::BTreeSet;
@@ -60,11 +62,25 @@ pub enum RestoreError {
          fork; verify each input, and restore from those that you trust"
     )]
     Conflict { input: String, seq: Seq },
-    #[error(
-        "the inputs have no complete state: add a snapshot that has one. The batches of a restored cluster \
-         before its first checkpoint need the inputs of that restore instead"
-    )]
+    #[error("the last state in the inputs is incomplete: verify each input, and use another copy")]
     NoState,
+    #[error(
+        "{input} proves that an epoch began at number {seq}, but no input has that state: save the other \
+         disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', and add these \
+         files. If you leave {input} out instead, acknowledged writes may be lost"
+    )]
+    NoEpochState { input: String, seq: Seq },
+    #[error(
+        "the old cluster was itself restored, and the inputs end before its first checkpoint: put its \
+         base.state beside the file given as --cluster"
+    )]
+    NoBase,
+    #[error("the old cluster file does not fit its base.state: {0}")]
+    Base(ClientConflict),
+    #[error(
+        "that time is before the first batch, so nothing would be restored: choose a later one"
+    )]
+    BeforeStart,
     #[error(
         "batch {prepared} is prepared, but the latest state is at number {reached}, more than a window \
          earlier: a state is missing, so save the disk again"
@@ -130,16 +146,27 @@ impl Point {
 }
 
 /// Verifies and combines the inputs. The result depends neither on their order nor on the machine.
+///
+/// `load_base` is called if the old cluster was restored, too, and no input has a later state. It checks the digest.
 pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     genesis: Arc<VerifiedGenesis>,
     service: &Arc<dyn RawService>,
     scheme: S,
     inputs: Vec<Input<'_, E>>,
     Options { until, revision_margin }: Options,
+    load_base: impl FnOnce(&Origin) -> Result<Option<Base>, E>,
 ) -> Result<Restored, E> {
-    let mut merge = Merge::new(Replay::new(genesis, Arc::clone(service), scheme), until);
+    let mut merge =
+        Merge::new(Replay::new(Arc::clone(&genesis), Arc::clone(service), scheme), until);
     merge.read(inputs)?;
-    let History { last, stop, decided, missing, committee, old_replicas } = merge.finish()?;
+    let mut on_base = None;
+    if let Some(origin) = merge.wanted_base() {
+        let base = load_base(origin)?.ok_or(RestoreError::NoBase)?;
+        let first = Executor::on_base(&genesis, Arc::clone(service), base);
+        on_base = Some(first.map_err(RestoreError::Base)?);
+    }
+    let History { last, stop, decided, missing, committee, old_replicas } =
+        merge.finish(on_base)?;
     let end = last.seq;
     let raise = |highest: u64| {
         let raised = highest.checked_add(revision_margin).filter(|raised| *raised <= MAX_REVISION);

@@ -117,7 +117,7 @@ impl Executor {
     }
 
     /// Creates the first state of a restored cluster (RS-5). The base has the digest that the genesis names.
-    pub(crate) fn on_base(
+    pub fn on_base(
         genesis: &VerifiedGenesis,
         service: Arc<dyn RawService>,
         base: Base,

@@ -51,6 +51,7 @@
 //! Only freeing a tree recurses by its depth.
 
 mod build;
+mod check;
 mod diff;
 mod download;
 mod node;
@@ -61,6 +62,7 @@ mod proof;
 mod range;
 
 pub use build::{InvalidEntries, Stamps};
+pub use check::PartCheck;
 pub use diff::{Changes, Difference};
 pub use download::{Accepted, PartError, Progress, TreeDownload};
 pub use node::Entry;
