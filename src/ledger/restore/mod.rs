@@ -1,6 +1,6 @@
 //! Combines snapshots, disks and ledgers of one cluster into the base of a new one (RS-2 to RS-4).
 //!
-//! All inputs are merged by sequence number into one [`Replay`](crate::Replay). So each batch is executed once, only one
+//! All inputs are merged by sequence number into one [`Replay`]. So each batch is executed once, only one
 //! state is in memory, and inputs that contradict each other meet at the number where they do.
 
 mod clients;
