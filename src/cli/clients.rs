@@ -363,7 +363,7 @@ impl New {
     }
 }
 
-/// Whoever carried the cluster file could have swapped it for that of another cluster.
+/// Anyone who carried the cluster file could have swapped it for that of another cluster.
 fn cluster_line(file: &ClusterFile) -> String {
     format!(
         "Cluster id: {}\nCompare this id with the client's owner, over a channel that you trust.",
@@ -399,7 +399,7 @@ impl NewKeys {
             }
             let (owner, fingerprint) = (request.owner.clone(), request.fingerprint());
             let made = with(Box::new(request));
-            // Whoever swapped the file would get the client, and there may be no other approver.
+            // Anyone who swapped the file would get the client, and there may be no other approver.
             exchange::confirm(&made.to_string(), fingerprint, "fingerprint", given.as_deref())?;
             return change(proposing, None, |party| match &owner {
                 Owner::Party(owner) if party != Some(owner) => Err(Failure::refused(format!(

@@ -780,7 +780,7 @@ mod tests {
         peers
     }
 
-    /// Whether a request fails at once, with so many connections in each state.
+    /// Whether a request fails at once, with this many connections in each state.
     fn is_failed_by_refusals(refused: u16, unreachable: u16, dialing: u16) -> bool {
         let mut driver = driver(connections());
         let mut answer = submit(&mut driver);

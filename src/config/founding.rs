@@ -225,7 +225,7 @@ pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, Founding
     Ok(path)
 }
 
-/// The rules that both [`assemble`] and [`join`] check: a party does not trust whoever ran [`assemble`].
+/// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran [`assemble`].
 fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {
     cluster.parse::<Name>()?;
     let (mut names, mut addresses, mut keys) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());

@@ -49,7 +49,7 @@ use quorate_state::{Context, Data, Denial, RawService, Snapshot};
 /// Bytes of the operation that renews a lease.
 const RENEWAL_BYTES: usize = 16;
 
-/// A malformed operation counts as one action for so many bytes, because it may fail to decode at its very end.
+/// A malformed operation counts as one action for this many bytes, because it may fail to decode at its very end.
 const BYTES_PER_MALFORMED_PART: usize = 32;
 
 /// The highest revision that [`raise_revision`] accepts. No store can write often enough to get from here to 2^53,

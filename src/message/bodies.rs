@@ -1,6 +1,6 @@
 //! The bodies that replicas and clients sign.
 //!
-//! Each body names its author. Votes are signed for their epoch, so they are void in all others
+//! Each body names its author. Votes are signed for their epoch, so they are invalid in all others
 //! (MS-1).
 
 use super::certificate::{CheckpointCertificate, PreparedCertificate};

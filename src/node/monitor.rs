@@ -209,7 +209,7 @@ impl Monitor {
             ),
             Notice::BeganEpoch(epoch, start) => tracing::info!(%epoch, %start, "began an epoch"),
             Notice::AwaitsNextEpoch => tracing::info!(
-                "this replica has no voting key for the present epoch: it copies the state, asks the \
+                "this replica has no voting key for the current epoch: it copies the state, asks the \
                  others for a new epoch, and votes from then on"
             ),
             Notice::StartAnswers(count, needed) => {

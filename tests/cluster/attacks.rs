@@ -336,7 +336,7 @@ async fn write(client: &KeyValueClient) -> Duration {
     began.elapsed()
 }
 
-/// Writes [`WRITES`] times, and returns the duration and the victim's processor time.
+/// Writes [`WRITES`] times, and returns the duration and the victim's CPU time.
 async fn measure(client: &KeyValueClient, processes: &ReplicaProcesses) -> (Duration, Duration) {
     let path = format!("/proc/{}/stat", processes.process(VICTIM).expect("the replica runs"));
     let processor_time = || {

@@ -504,7 +504,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let wait_for_refusal = |folder: &str| {
         until_found("the refusal", || {
             let code = put(folder, "1s");
-            assert_ne!(code, Some(0), "the keys in {folder} are void");
+            assert_ne!(code, Some(0), "the keys in {folder} are invalid");
             (code == Some(6)).then_some(())
         });
     };
@@ -639,7 +639,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     assert!(not_proven.contains("name reported by cluster: \"billing\""), "{online:?}");
 }
 
-/// The client is restarted with its new files. Until then, it uses the former ones.
+/// The client is restarted with its new files. Until then, it uses the previous ones.
 #[test]
 fn client_gets_new_keys_under_load_without_failed_write() {
     let cluster = Cluster::create_files(frequent_checkpoints());

@@ -199,7 +199,7 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     processes.make_byzantine(DECEIVER, "client-deceiver");
     (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
 
-    // Replicas limit the processor time of each client. Watches must not use up that of the locks.
+    // Replicas limit the CPU time of each client. Watches must not use up that of the locks.
     let (mut watches, mut contenders) = (JoinSet::new(), JoinSet::new());
     for id in 3..3 + readers {
         let reader = cluster.client(id).await;

@@ -219,7 +219,7 @@ fn revoked_client_gets_no_stored_reply() {
     assert_eq!(solo.submit(&write).replies(), []);
 }
 
-/// Client 3 has got new keys. The former ones expire while the cluster is idle.
+/// Client 3 has got new keys. The previous ones expire while the cluster is idle.
 fn world_after_expiry() -> World {
     let mut world = World::new(4);
     // After the first checkpoint, the replicas announce their next keys. That cleans the pools once.

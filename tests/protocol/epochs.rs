@@ -130,7 +130,7 @@ fn replayed_next_key_has_no_effect() {
     solo.advance_to(40);
     assert_eq!(solo.epoch.voting_key(R3).expect("listed"), second.body.key);
     let refused = solo.verify(PeerMessage::NextKey(second));
-    assert_eq!(refused, Some(Reject::BadSignature), "it is signed for the former epoch");
+    assert_eq!(refused, Some(Reject::BadSignature), "it is signed for the previous epoch");
 }
 
 /// EP-3.
@@ -328,7 +328,7 @@ fn replica_with_first_secret_and_empty_disk_halts() {
     assert_eq!(*solo.participation(), Participation::Halted);
 }
 
-/// ST-5: the old secret gives the key of the present epoch, but the votes of that epoch are lost.
+/// ST-5: the old secret gives the key of the current epoch, but the votes of that epoch are lost.
 #[test]
 fn replica_with_restored_disk_of_former_epoch_halts() {
     let mut solo = Solo::new(2);
@@ -801,7 +801,7 @@ fn waiting_for_keys_takes_few_numbers() {
     assert!(executed <= 50, "{executed} batches in 9 s, with a pause of 250 ms");
 }
 
-/// Whether these are the first records of epoch 1, and no others: the secrets of the present key and of
+/// Whether these are the first records of epoch 1, and no others: the secrets of the current key and of
 /// the next one.
 fn begins_next_epoch(log: &[Record]) -> bool {
     use Record::{Epoch as Of, VotingSecret};

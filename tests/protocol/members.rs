@@ -178,7 +178,7 @@ fn client_forgets_views_of_the_former_epoch() {
     assert_eq!(session.primary(), next.epoch.committee().primary(View(0)));
 }
 
-/// Replica 0 was faulty in the former epoch, and replica 1 is now.
+/// Replica 0 was faulty in the previous epoch, and replica 1 is now.
 #[test]
 fn replies_of_two_epochs_do_not_count_together() {
     let cluster = Cluster::new(4, 4, parameters());

@@ -139,7 +139,7 @@ impl World {
         &self.nodes[usize::from(id.0)]
     }
 
-    /// A replica at the present time.
+    /// A replica at the current time.
     pub fn node_mut(&mut self, id: ReplicaId) -> &mut Node {
         let node = &mut self.nodes[usize::from(id.0)];
         node.now = self.now;

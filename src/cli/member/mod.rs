@@ -257,7 +257,7 @@ impl SetParameters {
 }
 
 impl SetAdmins {
-    /// Loads the requests. Whoever carried a file could have swapped it, so the user confirms each key.
+    /// Loads the requests. Anyone who carried a file could have swapped it, so the user confirms each key.
     fn confirmed_requests(&self) -> Result<Vec<AdminRequest>, Failure> {
         let mut requests = Vec::new();
         for (index, path) in self.set.iter().enumerate() {

@@ -28,7 +28,7 @@ pub(super) enum Cause {
     NearlyFull { bytes: u64, limit: u64 },
     /// The service's data has reached its limit.
     Full { bytes: u64, limit: u64 },
-    /// A correct replica has waited for so many milliseconds without executing anything.
+    /// A correct replica has waited for this many milliseconds without executing anything.
     NoProgress(u64),
 }
 

@@ -141,7 +141,7 @@ impl Views {
         active.slots.entry(seq).or_insert_with(|| Slot::new(now))
     }
 
-    /// Returns the slot of a logged vote of the present view. Restarts the slot's timer.
+    /// Returns the slot of a logged vote of the current view. Restarts the slot's timer.
     pub(crate) fn restored_slot(
         &mut self,
         view: View,

@@ -340,7 +340,7 @@ impl Pool {
         self.remove_void_below(None, is_void);
     }
 
-    /// Removes the items of replicas that are void.
+    /// Removes the items of replicas that are invalid.
     pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&Item) -> bool) {
         self.remove_void_below(Some(Requester::Client(ClientId(0))), is_void);
     }

@@ -48,7 +48,7 @@ impl TestClient {
         self.deliver_receipt_of(4, body)
     }
 
-    /// Delivers a receipt signed by one of so many replicas.
+    /// Delivers a receipt signed by one of this many replicas.
     fn deliver_receipt_of(&mut self, replicas: u16, body: message::Receipt) -> Result<(), Reject> {
         let by = body.by.0;
         self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body)))

@@ -97,7 +97,7 @@ pub const MAX_RECEIVED_REMEMBERED: usize = 256;
 impl ByzantineReplica {
     /// Learns the epoch of its own replica, and the signer of votes there.
     ///
-    /// Forgets the messages of the previous epoch: they are void now.
+    /// Forgets the messages of the previous epoch: they are invalid now.
     #[doc(hidden)]
     pub fn begin_epoch(&mut self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
         if let Some(signer) = &signer {

@@ -101,7 +101,7 @@ impl Member {
         self.faulty_in |= epochs.fold(0, |bits, epoch| bits | 1 << epoch);
     }
 
-    /// EP-4: the next epoch lists the announced key, or else the present one.
+    /// EP-4: the next epoch lists the announced key, or else the current one.
     pub fn begin_epoch(&mut self) {
         self.listed.push(self.next_key());
         self.announced = None;

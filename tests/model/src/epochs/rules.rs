@@ -86,7 +86,7 @@ pub struct Epochs {
     pub reader: bool,
     /// Check in each state that the next epoch can open.
     pub progress: bool,
-    /// For progress, a member that has left counts until so many correct members have the link.
+    /// For progress, a member that has left counts until this many correct members have the link.
     pub min_links: usize,
     pub rules: Rules,
 }
