@@ -1,8 +1,8 @@
 //! The event loop, which owns the replica and its storage.
 //!
 //! Each step takes the waiting events, passes them to the replica and carries out the effects. One
-//! disk sync serves the whole step. A message leaves only after the records that it depends on are
-//! on disk; the types enforce this ([`quorate_replica::Durable`]). The event loop makes no decision
+//! disk sync serves the whole step. An output leaves only after the records that it depends on are
+//! on disk; the types enforce this ([`quorate_replica::Unsynced`]). The event loop makes no decision
 //! of the protocol.
 
 use super::answer_worker::AnswerWorker;
@@ -28,7 +28,7 @@ use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
 use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
 use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
 use quorate_replica::{
-    Durable, Effects, Input, Notice, Outgoing, Participation, Record, Remote, Replica,
+    Durable, Effects, Input, Notice, Outgoing, Outputs, Participation, Remote, Replica,
 };
 use quorate_storage::{Archive, Storage, StorageError};
 use std::collections::BTreeSet;
@@ -278,27 +278,14 @@ impl EventLoop {
         verified
     }
 
-    /// Writes the records, and sends each message as soon as the disk allows it.
+    /// Writes the records, and releases the outputs as soon as the disk allows it.
     async fn carry_out(&mut self, mut effects: Effects) -> Result<(), NodeError> {
         self.check_batches(&mut effects);
         // Before anything is written: a newer program continues in the epoch before.
         require_version(self.replica.epoch())?;
-        self.follow_epoch();
-        let late = effects.take_deferred_answers();
-        let parts = effects.into_parts();
+        let is_new_epoch = self.follow_epoch();
+        let mut parts = effects.into_parts();
         let now = self.clock.now().instant;
-        self.monitor.on_records(now, &parts.records);
-        self.recorder.on_effects(self.replica.epoch().number(), &parts.records, &parts.notices);
-        parts.notices.iter().for_each(|notice| self.on_notice(now, notice));
-        self.archive.append(parts.archive, !parts.saves.is_empty());
-        for read in parts.archive_reads {
-            let reader = self.archive.reader();
-            self.answer_worker.submit(read.answer(move |range| reader.read(range)));
-        }
-        let must_sync = !parts.after_sync.is_empty()
-            || !late.is_empty()
-            || parts.compaction.is_some()
-            || !parts.records.iter().all(Record::can_sync_later);
         for (epoch, epoch_proof) in &parts.epoch_proofs {
             self.add_epoch_proof(*epoch, epoch_proof).await?;
         }
@@ -309,24 +296,45 @@ impl EventLoop {
             parts.immediate.into_iter().for_each(|outgoing| self.send(outgoing));
             tokio::task::yield_now().await;
         }
-        if must_sync {
-            let durable = self.sync(self.storage.has_waiting()).await?;
-            let released = parts.after_sync.release(&durable);
-            released.into_iter().for_each(|outgoing| self.send(outgoing));
-            let answers = late.release(&durable).into_iter();
-            answers.for_each(|answer| self.answer_worker.submit(answer));
+        let outputs = match parts.after_sync.try_release() {
+            Some(outputs) => outputs,
+            None => parts.after_sync.release(&self.sync(self.storage.has_waiting()).await?),
+        };
+        if is_new_epoch {
+            self.update_cluster_file();
         }
-        parts.saves.into_iter().for_each(|save| self.storage.save(save));
+        self.follow_state();
+        self.monitor.on_records(now, &parts.records);
+        self.recorder.on_effects(self.replica.epoch().number(), &parts.records, &outputs.notices);
+        self.deliver(now, outputs);
         Ok(())
     }
 
-    /// Tells the other parts of the node that the replica has begun another epoch, if it has.
-    fn follow_epoch(&mut self) {
-        if self.verifier.follow(self.replica.epoch()) {
+    fn deliver(&mut self, now: Instant, outputs: Outputs) {
+        let Outputs { messages, answers, archive, archive_reads, saves, notices } = outputs;
+        notices.iter().for_each(|notice| self.on_notice(now, notice));
+        messages.into_iter().for_each(|outgoing| self.send(outgoing));
+        answers.into_iter().for_each(|answer| self.answer_worker.submit(answer));
+        self.archive.append(archive, !saves.is_empty());
+        for read in archive_reads {
+            let reader = self.archive.reader();
+            self.answer_worker.submit(read.answer(move |range| reader.read(range)));
+        }
+        saves.into_iter().for_each(|save| self.storage.save(save));
+    }
+
+    /// Prepares the node for the messages of the replica's epoch. Returns whether that epoch is new.
+    fn follow_epoch(&mut self) -> bool {
+        let is_new = self.verifier.follow(self.replica.epoch());
+        if is_new {
             self.budgets.follow(self.replica.epoch());
             self.interceptor.on_epoch(self.replica.epoch(), self.replica.vote_signer());
-            self.update_cluster_file();
         }
+        is_new
+    }
+
+    /// Makes the connections follow the members and clients in the replica's state.
+    fn follow_state(&mut self) {
         self.follow_members();
         self.follow_clients();
         if self.endpoint.directory().is_outdated() {

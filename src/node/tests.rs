@@ -1,20 +1,125 @@
 //! Tests of a whole node.
 
 use super::*;
-use quorate_config as config;
-use quorate_config::ports;
-use quorate_config::{InitOptions, Ports};
+use crate::config::ReplicaConfig;
+use crate::event::Event;
+use crate::interceptor::Interceptor;
+use quorate_config::{InitOptions, Ports, ports};
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{
+    ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View,
+};
+use quorate_core::wire::Blob;
+use quorate_message::{
+    ActiveEpoch, Batch, Commit, Item, LedgerResponse, PeerMessage, PrePrepare, Prepare, Received,
+    Request, Signed, StartAnswer,
+};
+use quorate_replica::{ArchiveRange, Outgoing, Remote};
+use quorate_storage::Archive;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// Creates the files of a cluster, and returns the configurations of its replicas.
+fn init_cluster(parent: &Path) -> Vec<ReplicaConfig> {
+    let (directory, ports) = (parent.join("cluster"), Ports::Given(ports::free(4)));
+    let options = InitOptions { directory, ports, ..Default::default() };
+    let layout = quorate_config::init(&options).expect("a new directory");
+    layout.replicas.iter().map(|path| ReplicaConfig::load(path).expect("a valid file")).collect()
+}
 
 #[tokio::test]
 async fn node_fails_when_one_of_its_tasks_ends() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let directory = folder.path().join("cluster");
-    let options =
-        InitOptions { directory, ports: Ports::Given(ports::free(4)), ..Default::default() };
-    let layout = config::init(&options).expect("a new folder");
-    let builder = NodeBuilder::load(&layout.replicas[0]).expect("the file and the keys are good");
-    let mut node = builder.start().await.expect("it starts");
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = NodeBuilder::from_config(init_cluster(directory.path()).remove(0));
+    let mut node = builder.expect("the keys are good").start().await.expect("it starts");
     node.tasks.spawn(async { panic!("on purpose") });
     assert!(matches!(node.ended().await, NodeError::Bug));
     assert!(node.stop().await.is_ok(), "the other tasks stop");
+}
+
+/// ST-1: a commit in the archive can decide a batch at other replicas. If the log lacks its prepared
+/// certificate, the next view may decide another batch.
+#[tokio::test]
+async fn archive_has_no_commit_that_the_log_lacks() {
+    assert!(matches!(decide_in_one_step(|_| ()).await, LedgerResponse::Records(_)));
+    let break_log = |data: &Path| {
+        std::fs::rename(data.join("log"), data.join("elsewhere")).expect("the log exists");
+    };
+    assert!(matches!(decide_in_one_step(break_log).await, LedgerResponse::Gone));
+}
+
+/// Passes a node's messages to the test instead of its peers.
+struct Tap(mpsc::UnboundedSender<PeerMessage>);
+
+impl Interceptor for Tap {
+    fn on_send(&self, outgoing: Outgoing, _: &mut dyn FnMut(Outgoing)) {
+        if let Outgoing::Peer(.., message) = outgoing {
+            let _ = self.0.send(*message);
+        }
+    }
+}
+
+/// Makes replica 1 commit, decide and execute a batch in one step, for which its log needs a new
+/// segment. Returns what its archive has afterwards.
+async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> LedgerResponse {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut configs = init_cluster(directory.path());
+    let peers = [0, 3].map(|index| {
+        let config = &configs[index];
+        (config.id, config.keys().expect("the keys are good").first.expect("a new replica"))
+    });
+    let mut config = configs.remove(1);
+    config.storage.segment_bytes = 1 << 16;
+    // The proposal may be old when a slow machine handles it (NC-6).
+    config.settings.view_change_timeout = config.settings.max_view_change_timeout;
+    let (data, cluster) = (config.data.clone(), config.directory.cluster());
+    let epoch = ActiveEpoch::first(Arc::clone(config.directory.genesis()));
+    let verifier = current_verifier::CurrentVerifier::new(epoch).get();
+    let (tap, mut sent) = mpsc::unbounded_channel();
+    let builder = NodeBuilder::from_config(config).expect("the keys are good");
+    let node = builder.interceptor(Tap(tap)).start().await.expect("it starts");
+    let deliver = |from: ReplicaId, message| {
+        let message = Box::new(verifier.peer(message).expect("a valid message"));
+        let received = Received::Peer(Epoch::FIRST, message);
+        node.inbox.put_urgent(Event::Verified(Remote::Replica(from), received));
+    };
+
+    let (view, seq) = (View::FIRST, Seq(1));
+    let Some(PeerMessage::StartQuery(nonce)) = sent.recv().await else { panic!("no start query") };
+    for (by, _) in &peers {
+        let answer = StartAnswer { nonce, view, highest: None, stable: None, held: vec![].into() };
+        deliver(*by, PeerMessage::StartAnswer(Box::new(answer)));
+    }
+    let client = SecretKey::from_seed(&[1; 32]);
+    let request = Request {
+        client: ClientId(0),
+        key: client.public(),
+        session: SessionId::first(ProcessId(0)),
+        first: RequestNumber(1),
+        acknowledged: RequestNumber(0),
+        operations: vec![Blob::from(vec![0; 1 << 17])].into(),
+    };
+    let items = vec![Item::Request(Signed::sign(request, &cluster, &client))];
+    let batch = Batch::new(clock::Clock::start().now().wall, items);
+    let (digest, [(primary, primary_key), (backup, backup_key)]) = (batch.digest(), &peers);
+    let proposal = PrePrepare { view, seq, digest, by: *primary };
+    deliver(
+        *primary,
+        PeerMessage::Propose(Signed::sign(proposal, &cluster, primary_key), Some(batch)),
+    );
+    while !matches!(sent.recv().await.expect("the node runs"), PeerMessage::Prepare(_)) {}
+
+    before_step(&data);
+    for (by, key) in &peers {
+        let commit = Commit { view, seq, digest, by: *by };
+        deliver(*by, PeerMessage::Commit(Signed::sign(commit, &cluster, key)));
+    }
+    let prepare = Prepare { view, seq, digest, by: *backup };
+    deliver(*backup, PeerMessage::Prepare(Signed::sign(prepare, &cluster, backup_key)));
+    // The channel closes if the node fails.
+    while sent.recv().await.is_some_and(|message| !matches!(message, PeerMessage::Commit(_))) {}
+    let _ = node.stop().await;
+    let range = ArchiveRange { after: Seq::GENESIS, last: seq, certified: seq, bytes: 1 };
+    Archive::open(&data, u64::MAX).expect("a thread").reader().read(range)
 }

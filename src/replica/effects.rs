@@ -1,13 +1,15 @@
 //! Inputs and outputs of the replica.
 //!
-//! The replica does no I/O. [`super::Replica::handle`] turns each [`Input`] into [`Effects`]:
-//! records for the log, messages that may leave at once, and messages that must wait until
-//! the records are on disk (ST-1). The latter are inside [`Unsynced`], which only a [`Durable`]
-//! opens, and the event loop gets that from a successful sync. Effects of several inputs can be
-//! merged, so that they share one sync.
+//! The replica does no I/O. [`super::Replica::handle`] turns each [`Input`] into [`Effects`]: records
+//! for the log, and [`Outputs`]. Effects of several inputs can be merged, so that they share one sync.
+//!
+//! A replica counts its own vote as soon as it has signed it. So any output may contain that vote, or
+//! follow from it, and must wait until the records are on disk (ST-1). All outputs are therefore inside
+//! [`Unsynced`]. The only exceptions are listed in `Effects::send` and `Effects::send_reserved`.
 
 pub use super::outgoing::{Outgoing, To};
 
+use crate::agreement::vote_reservation::ReservableVote;
 use crate::serve::deferred::DeferredAnswer;
 use crate::serve::ledger::ArchiveRead;
 use bincode::{Decode, Encode};
@@ -124,9 +126,9 @@ impl Record {
         }
     }
 
-    /// Whether the record may wait for the next sync instead of causing one. If its message
-    /// must wait for it, that message is in [`Parts::after_sync`].
-    pub fn can_sync_later(&self) -> bool {
+    /// Whether a reservation can stand in for the record (OP-3). Without one, the vote's message
+    /// causes the sync.
+    fn can_sync_later(&self) -> bool {
         matches!(self, Record::PrePrepare(..) | Record::Prepare(_))
     }
 }
@@ -259,7 +261,6 @@ pub enum ViewChangeReason {
 #[must_use = "records that are not written and messages that are not sent are lost"]
 pub struct Effects {
     parts: Parts,
-    deferred: Vec<DeferredAnswer>,
     /// Bytes of results in the messages to clients.
     answer_bytes: usize,
     /// The epoch of the messages.
@@ -277,57 +278,74 @@ impl Durable {
     }
 }
 
-/// Messages that must not leave before a sync.
-#[must_use = "these messages must be sent after the sync"]
-pub struct Unsynced<T = Outgoing>(Vec<T>);
-
-impl<T> Default for Unsynced<T> {
-    fn default() -> Unsynced<T> {
-        Unsynced(Vec::new())
-    }
-}
-
-impl<T> Unsynced<T> {
-    /// Returns the messages after the sync.
-    pub fn release(self, _: &Durable) -> Vec<T> {
-        self.0
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Adds messages of later effects that share the same sync.
-    pub fn merge(&mut self, later: Unsynced<T>) {
-        self.0.extend(later.0);
-    }
-}
-
-/// The parts of [`Effects`], for the code that carries them out.
+/// Everything that leaves the replica. A new kind of effect belongs here.
 #[derive(Default)]
-pub struct Parts {
-    /// Old records to delete, before the new ones are appended.
-    pub compaction: Option<Compaction>,
-    /// Records to append to the log in this order, and to sync. Some may wait for the next sync:
-    /// [`Record::can_sync_later`].
-    pub records: Vec<Record>,
-    /// Messages to send at once.
-    pub immediate: Vec<Outgoing>,
-    /// Messages to send after the sync of the records.
-    pub after_sync: Unsynced,
-    /// Batches whose signatures are to be checked on any thread. Return the results as
-    /// [`Input::BatchChecked`].
-    pub checks: Vec<UnverifiedBatch>,
+pub struct Outputs {
+    pub messages: Vec<Outgoing>,
+    /// Responses to compute on any thread, and to send.
+    pub answers: Vec<DeferredAnswer>,
+    /// Executed batches and stable checkpoints for the archive (LG-2).
+    pub archive: Vec<LedgerRecord>,
+    /// Queries to answer from the archive.
+    pub archive_reads: Vec<ArchiveRead>,
     /// States to write to disk in the background.
     pub saves: Vec<Save>,
     /// Events to report.
     pub notices: Vec<Notice>,
-    /// Epoch proofs to write to disk before the records, each with the epoch that it begins.
+}
+
+impl Outputs {
+    fn merge(&mut self, later: Outputs) {
+        let Outputs { messages, answers, archive, archive_reads, saves, notices } = later;
+        self.messages.extend(messages);
+        self.answers.extend(answers);
+        self.archive.extend(archive);
+        self.archive_reads.extend(archive_reads);
+        self.saves.extend(saves);
+        self.notices.extend(notices);
+    }
+
+    fn are_only_notices(&self) -> bool {
+        let Outputs { messages, answers, archive, archive_reads, saves, notices: _ } = self;
+        messages.len() + answers.len() + archive.len() + archive_reads.len() + saves.len() == 0
+    }
+}
+
+/// Outputs that wait for the sync of the log.
+#[derive(Default)]
+#[must_use = "these outputs must be released after the sync"]
+pub struct Unsynced {
+    outputs: Outputs,
+    needs_sync: bool,
+}
+
+impl Unsynced {
+    pub fn release(self, _: &Durable) -> Outputs {
+        self.outputs
+    }
+
+    /// Releases the outputs of effects that need no sync: they have only notices and reserved votes.
+    /// The outputs of all earlier effects must have been released.
+    pub fn try_release(&mut self) -> Option<Outputs> {
+        (!self.needs_sync).then(|| std::mem::take(&mut self.outputs))
+    }
+}
+
+/// The parts of [`Effects`], in the order in which they are carried out.
+#[derive(Default)]
+pub struct Parts {
+    /// Batches whose signatures are to be checked on any thread. Return the results as
+    /// [`Input::BatchChecked`].
+    pub checks: Vec<UnverifiedBatch>,
+    /// Epoch proofs to write to disk, each with the epoch that it begins.
     pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
-    /// Executed batches and stable checkpoints for the archive (LG-2). Nothing waits for them.
-    pub archive: Vec<LedgerRecord>,
-    /// Queries to answer from the archive.
-    pub archive_reads: Vec<ArchiveRead>,
+    /// Old records to delete.
+    pub compaction: Option<Compaction>,
+    /// Records to append to the log in this order.
+    pub records: Vec<Record>,
+    /// Messages that need not wait for the sync.
+    pub immediate: Vec<Outgoing>,
+    pub after_sync: Unsynced,
 }
 
 impl Effects {
@@ -364,14 +382,13 @@ impl Effects {
             None => later.parts.records.into_iter().for_each(|record| self.record(record)),
         }
         self.parts.immediate.extend(later.parts.immediate);
-        self.parts.after_sync.merge(later.parts.after_sync);
-        self.deferred.extend(later.deferred);
+        self.outputs().merge(later.parts.after_sync.outputs);
         self.parts.checks.extend(later.parts.checks);
         self.answer_bytes += later.answer_bytes;
-        self.parts.archive.extend(later.parts.archive);
-        self.parts.archive_reads.extend(later.parts.archive_reads);
-        self.parts.saves.extend(later.parts.saves);
-        self.parts.notices.extend(later.parts.notices);
+    }
+
+    fn outputs(&mut self) -> &mut Outputs {
+        &mut self.parts.after_sync.outputs
     }
 
     /// Returns the bytes of results in the messages to clients, without deferred answers.
@@ -379,21 +396,18 @@ impl Effects {
         self.answer_bytes
     }
 
-    /// Takes the deferred answers, so that the caller can compute them on another thread.
-    pub fn take_deferred_answers(&mut self) -> Unsynced<DeferredAnswer> {
-        Unsynced(std::mem::take(&mut self.deferred))
-    }
-
     /// Computes the deferred answers and adds them to the messages.
     pub fn make_deferred_answers(&mut self) {
-        let deferred = std::mem::take(&mut self.deferred);
-        self.parts.after_sync.0.extend(deferred.into_iter().flat_map(|answer| answer.make()));
+        let Outputs { messages, answers, .. } = self.outputs();
+        messages.extend(answers.drain(..).flat_map(DeferredAnswer::make));
     }
 
-    /// Splits the effects into their parts, after computing the remaining deferred answers.
-    pub fn into_parts(mut self) -> Parts {
-        self.make_deferred_answers();
-        self.parts
+    pub fn into_parts(self) -> Parts {
+        let mut parts = self.parts;
+        parts.after_sync.needs_sync = parts.compaction.is_some()
+            || !parts.records.iter().all(Record::can_sync_later)
+            || !parts.after_sync.outputs.are_only_notices();
+        parts
     }
 
     /// Takes the batches to check, so that the caller can check them first.
@@ -401,8 +415,10 @@ impl Effects {
         std::mem::take(&mut self.parts.checks)
     }
 
+    /// Returns the notices for inspection only.
+    #[cfg(feature = "testing")]
     pub fn notices(&self) -> &[Notice] {
-        &self.parts.notices
+        &self.parts.after_sync.outputs.notices
     }
 
     pub fn records(&self) -> &[Record] {
@@ -410,8 +426,9 @@ impl Effects {
     }
 
     /// Returns all messages for inspection only, without deferred answers.
+    #[cfg(feature = "testing")]
     pub fn messages(&self) -> impl Iterator<Item = &Outgoing> {
-        self.parts.immediate.iter().chain(&self.parts.after_sync.0)
+        self.parts.immediate.iter().chain(&self.parts.after_sync.outputs.messages)
     }
 
     /// Appends a record to the log. If a compaction replaces the log, a record without a number
@@ -425,15 +442,22 @@ impl Effects {
         self.parts.records.push(record);
     }
 
-    /// Sends a message after the sync of all records so far.
+    /// Sends a message after the sync of all records so far. Queries and the requests of clients do not
+    /// wait: in them, this replica signs and claims nothing.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
-        self.parts.after_sync.0.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
+        let epoch = self.epoch;
+        let queue = match message {
+            PeerMessage::Fetch(_) | PeerMessage::StartQuery(_) | PeerMessage::Relay(_) => {
+                &mut self.parts.immediate
+            }
+            _ => &mut self.outputs().messages,
+        };
+        queue.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
-    /// Sends a message without waiting for a sync. Only for messages that rest on no new record:
-    /// fetches, statuses, certificates, and votes in a reserved range.
-    pub(super) fn send_now(&mut self, to: To, message: PeerMessage) {
-        self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
+    /// Sends a vote immediately, because a reservation of its number is on disk (OP-3).
+    pub(super) fn send_reserved(&mut self, vote: ReservableVote) {
+        self.parts.immediate.push(Outgoing::Peer(To::Everyone, self.epoch, Box::new(vote.into())));
     }
 
     /// Sends epoch proofs to replicas that are still in an earlier epoch.
@@ -444,31 +468,31 @@ impl Effects {
         epoch_proofs: Vec<EpochProof>,
     ) {
         let message = PeerMessage::EpochProofs(epoch_proofs.into());
-        self.parts.after_sync.0.push(Outgoing::Peer(to, epoch, Box::new(message)));
+        self.outputs().messages.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
     /// Sends a message to a client after the sync.
     pub(super) fn reply(&mut self, to: ClientProcess, message: ToClient) {
         self.answer_bytes += message.result_bytes();
-        self.parts.after_sync.0.push(Outgoing::Client(to, message));
+        self.outputs().messages.push(Outgoing::Client(to, message));
     }
 
     /// Adds an answer that the caller computes later.
     pub(super) fn defer_answer(&mut self, answer: DeferredAnswer) {
-        self.deferred.push(answer);
+        self.outputs().answers.push(answer);
     }
 
     /// Returns a message to this replica itself after the sync.
     pub(super) fn send_to_self(&mut self, own: Outgoing) {
-        self.parts.after_sync.0.push(own);
+        self.outputs().messages.push(own);
     }
 
     pub(super) fn archive(&mut self, record: LedgerRecord) {
-        self.parts.archive.push(record);
+        self.outputs().archive.push(record);
     }
 
     pub(super) fn read_archive(&mut self, read: ArchiveRead) {
-        self.parts.archive_reads.push(read);
+        self.outputs().archive_reads.push(read);
     }
 
     pub(super) fn check(&mut self, batch: UnverifiedBatch) {
@@ -476,7 +500,7 @@ impl Effects {
     }
 
     pub(super) fn save(&mut self, seq: Seq, digest: Digest, tree: Tree) {
-        self.parts.saves.push(Save { seq, digest, tree });
+        self.outputs().saves.push(Save { seq, digest, tree });
     }
 
     pub(super) fn compact(&mut self, mut compaction: Compaction) {
@@ -486,7 +510,7 @@ impl Effects {
     }
 
     pub(super) fn notice(&mut self, notice: Notice) {
-        self.parts.notices.push(notice);
+        self.outputs().notices.push(notice);
     }
 }
 

@@ -53,8 +53,8 @@ mod watchdog;
 
 pub use agreement::tally::{Counted, Tally};
 pub use effects::{
-    Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Parts, Record, Save, To, Unsynced,
-    VerifiedRecord, ViewChangeReason,
+    Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Outputs, Parts, Record, Save, To,
+    Unsynced, VerifiedRecord, ViewChangeReason,
 };
 pub use epoch::epochs::RandomBytes;
 pub use epoch::next_epoch::NextEpoch;
@@ -397,7 +397,7 @@ impl Replica {
         }
         if view > self.view() {
             if self.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout) {
-                self.out.send_now(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
+                self.out.send(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
             }
             return Err(Reject::FutureView);
         }

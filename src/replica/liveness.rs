@@ -47,7 +47,7 @@ impl Replica {
     pub(crate) fn repeat_complaint(&mut self) {
         let wanted = self.wanted_view();
         if self.may_vote() && wanted > self.views.last_entered() {
-            self.out.send_now(To::Everyone, PeerMessage::Complaint(wanted));
+            self.out.send(To::Everyone, PeerMessage::Complaint(wanted));
         }
     }
 
@@ -102,7 +102,7 @@ impl Replica {
                 Item::NextKey(next) => PeerMessage::NextKey(next),
                 Item::TimerReport(report) => PeerMessage::TimerReport(report),
             };
-            self.out.send_now(To::Peer(self.views.primary()), message);
+            self.out.send(To::Peer(self.views.primary()), message);
         }
     }
 

@@ -129,7 +129,6 @@ impl Bench {
         let replica = self.world.nodes[1].replica.as_mut().expect("the replica runs");
         let began = Instant::now();
         let mut effects = replica.handle(now, input);
-        let late = effects.take_deferred_answers().release(&Durable::after_sync());
         let checks = effects.take_checks();
         cost.handling = began.elapsed();
         let began = Instant::now();
@@ -137,9 +136,10 @@ impl Bench {
         cost.judging += began.elapsed();
         let parts = effects.into_parts();
         let began = Instant::now();
-        let bound = parts.after_sync.release(&Durable::after_sync());
-        let late = late.into_iter().flat_map(|answer| answer.make());
-        cost.answer_bytes = parts.immediate.into_iter().chain(bound).chain(late).map(sent).sum();
+        let outputs = parts.after_sync.release(&Durable::after_sync());
+        let late = outputs.answers.into_iter().flat_map(|answer| answer.make());
+        cost.answer_bytes =
+            parts.immediate.into_iter().chain(outputs.messages).chain(late).map(sent).sum();
         cost.answering = began.elapsed();
         cost
     }

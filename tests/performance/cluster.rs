@@ -11,7 +11,7 @@ use quorate_core::wire;
 use quorate_kv::KeyValue;
 use quorate_message::{Received, VerifiedGenesis, Verifier};
 use quorate_replica::{
-    DiskContents, Durable, Effects, Input, Now, Outgoing, Participation, Record, Remote, Replica,
+    DiskContents, Durable, Effects, Input, Now, Outgoing, Participation, Remote, Replica,
     StartOptions, To,
 };
 use quorate_session::{Recipient, Session, Setup, TicketOutcome};
@@ -134,22 +134,20 @@ impl Node {
                 effects.merge(self.replica.handle(now, Input::BatchChecked(checked)));
             }
         }
-        let parts = effects.into_parts();
+        effects.make_deferred_answers();
+        let mut parts = effects.into_parts();
         let head = parts.compaction.iter().flat_map(|compaction| &compaction.head);
         let before = self.unsynced.len();
         head.chain(&parts.records).for_each(|it| wire::encode_into(it, &mut self.unsynced));
         Counter::LogBytes.add(self.unsynced.len() - before);
-        Counter::LedgerBytes.add(parts.archive.iter().map(wire::size).sum());
-        let must_sync = !parts.after_sync.is_empty()
-            || parts.compaction.is_some()
-            || !parts.records.iter().all(Record::can_sync_later);
-        if must_sync && !self.unsynced.is_empty() {
-            Counter::Syncs.add(1);
+        let outputs = parts.after_sync.try_release().unwrap_or_else(|| {
+            Counter::Syncs.add(usize::from(!self.unsynced.is_empty()));
             self.unsynced.clear();
-        }
-        let synced = parts.after_sync.release(&Durable::after_sync());
-        parts.immediate.into_iter().chain(synced).for_each(|it| self.send(it, out));
-        self.from_disk.extend(parts.saves.iter().map(|save| Input::Saved(save.seq, save.digest)));
+            parts.after_sync.release(&Durable::after_sync())
+        });
+        Counter::LedgerBytes.add(outputs.archive.iter().map(wire::size).sum());
+        parts.immediate.into_iter().chain(outputs.messages).for_each(|it| self.send(it, out));
+        self.from_disk.extend(outputs.saves.iter().map(|save| Input::Saved(save.seq, save.digest)));
     }
 
     fn send(&mut self, outgoing: Outgoing, out: &mut Network) {

@@ -10,7 +10,7 @@ use quorate_message::{
     Signed, SignedVote, ToClient, VerifiedPeerMessage,
 };
 use quorate_replica::{
-    Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
+    Durable, Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
 };
 use world::solo::{Behind, Out, Solo, get, parts_asked, put};
 use world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
@@ -439,7 +439,8 @@ fn merged_effects_keep_no_record_of_former_epoch() {
     let head = parts.compaction.expect("the log begins again").head;
     assert!(begins_next_epoch(&head), "{head:?}");
     assert_eq!(parts.records, []);
-    assert_eq!((parts.epoch_proofs.len(), parts.saves.len()), (1, 1));
+    let outputs = parts.after_sync.release(&Durable::after_sync());
+    assert_eq!((parts.epoch_proofs.len(), outputs.saves.len()), (1, 1));
 }
 
 /// EP-7, ST-4: the members sign the last checkpoint again in the new epoch.

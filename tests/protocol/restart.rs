@@ -337,10 +337,10 @@ fn effects_of_several_messages_share_one_sync() {
             solo.replica.as_mut().expect("it runs").handle_synchronously(now, input, &verifier),
         );
     }
-    let parts = merged.into_parts();
+    let mut parts = merged.into_parts();
     assert_eq!(parts.records.len(), 2);
-    assert!(!parts.after_sync.is_empty());
-    assert_eq!(parts.after_sync.release(&Durable::after_sync()).len(), 2);
+    assert!(parts.after_sync.try_release().is_none());
+    assert_eq!(parts.after_sync.release(&Durable::after_sync()).messages.len(), 2);
 }
 
 /// S13.

@@ -119,7 +119,7 @@ fn proposal_is_repeated_only_when_on_disk() {
     let parts = effects.into_parts();
     let is_proposal = |outgoing: &Outgoing| matches!(outgoing, Outgoing::Peer(_, _, message) if matches!(**message, PeerMessage::Propose(..)));
     assert!(!parts.immediate.iter().any(is_proposal));
-    assert!(parts.after_sync.release(&Durable::after_sync()).iter().any(is_proposal));
+    assert!(parts.after_sync.release(&Durable::after_sync()).messages.iter().any(is_proposal));
 }
 
 /// The new view contains numbers above the window of replica 3. It must accept them once its window

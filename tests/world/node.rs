@@ -202,8 +202,10 @@ impl Node {
         self.apply(effects)
     }
 
-    fn apply(&mut self, effects: Effects) -> Out {
+    fn apply(&mut self, mut effects: Effects) -> Out {
+        effects.make_deferred_answers();
         let parts = effects.into_parts();
+        let outputs = parts.after_sync.release(&Durable::after_sync());
         let epoch = Arc::clone(self.replica().epoch());
         if epoch.number() != self.epoch.number() {
             self.cluster = self.cluster.in_epoch(&epoch);
@@ -216,14 +218,14 @@ impl Node {
             self.disk.compact(compaction);
         }
         self.disk.log.extend(parts.records.iter().cloned());
-        self.held_saves.extend(parts.saves.iter().cloned());
+        self.held_saves.extend(outputs.saves.iter().cloned());
         let mut out = Out {
             records: parts.records,
             immediate: parts.immediate,
-            after_sync: parts.after_sync.release(&Durable::after_sync()),
-            saves: parts.saves,
+            after_sync: outputs.messages,
+            saves: outputs.saves,
             compaction: parts.compaction,
-            notices: parts.notices,
+            notices: outputs.notices,
             epoch_proofs: parts.epoch_proofs,
         };
         if !self.holds_saves {

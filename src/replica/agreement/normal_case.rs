@@ -3,6 +3,7 @@
 use super::slot::Slot;
 use super::tally::Counted;
 use super::views::EarlyVote;
+use super::vote_reservation::ReservableVote;
 use crate::observation::observe;
 use crate::sync::fetches::Missing;
 use crate::{Notice, Record, Replica, To};
@@ -66,8 +67,7 @@ impl Replica {
         let proposal =
             self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
-        let message = PeerMessage::Propose(Signed::clone(&proposal), Some(batch.clone()));
-        self.send_vote(seq, message);
+        self.send_vote(seq, ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone()));
         self.views.note_proposed(seq);
         self.accept_proposal(proposal, Some(batch));
     }
@@ -304,7 +304,7 @@ impl Replica {
         }
         let vote = self.vote_guard.sign(body);
         self.out.record(Record::Prepare(Signed::clone(&vote)));
-        self.send_vote(seq, PeerMessage::Prepare(Signed::clone(&vote)));
+        self.send_vote(seq, ReservableVote::Prepare(Signed::clone(&vote)));
         self.views.slot_mut(seq, self.now.instant).prepares.count_own(vote);
     }
 

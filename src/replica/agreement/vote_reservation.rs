@@ -14,7 +14,25 @@ use crate::To;
 use crate::effects::{Record, ViewChangeReason};
 use crate::{Outgoing, Replica};
 use quorate_core::types::{Seq, View};
-use quorate_message::PeerMessage;
+use quorate_message::{Batch, PeerMessage, PrePrepare, Prepare, Signed};
+
+/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must still show
+/// its prepared certificate in view changes.
+pub(crate) enum ReservableVote {
+    PrePrepare(Signed<PrePrepare>, Batch),
+    Prepare(Signed<Prepare>),
+}
+
+impl From<ReservableVote> for PeerMessage {
+    fn from(vote: ReservableVote) -> PeerMessage {
+        match vote {
+            ReservableVote::PrePrepare(proposal, batch) => {
+                PeerMessage::Propose(proposal, Some(batch))
+            }
+            ReservableVote::Prepare(vote) => PeerMessage::Prepare(vote),
+        }
+    }
+}
 
 /// The numbers for which this replica has reserved its votes in a view.
 #[derive(Clone, Copy, Default)]
@@ -95,16 +113,16 @@ impl VoteReservation {
 
 impl Replica {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
-    pub(crate) fn send_vote(&mut self, seq: Seq, message: PeerMessage) {
+    pub(crate) fn send_vote(&mut self, seq: Seq, vote: ReservableVote) {
         let (view, ahead) = (self.view(), self.settings.vote_reservation);
         if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
             self.out.record(Record::Reserved(view, up_to));
             self.out.send_to_self(Outgoing::Reserved(view, up_to));
         }
         if seq <= self.vote_reservation.durable {
-            self.out.send_now(To::Everyone, message);
+            self.out.send_reserved(vote);
         } else {
-            self.out.send(To::Everyone, message);
+            self.out.send(To::Everyone, vote.into());
         }
     }
 

@@ -423,7 +423,7 @@ impl Replica {
             && *retry_at <= self.now.instant
         {
             *retry_at = self.now.instant.plus(self.settings.status_interval);
-            self.out.send_now(To::Everyone, PeerMessage::StartQuery(*nonce));
+            self.out.send(To::Everyone, PeerMessage::StartQuery(*nonce));
         }
     }
 
@@ -435,7 +435,7 @@ impl Replica {
             && !answered.contains(&from)
             && asked_again.insert(from)
         {
-            self.out.send_now(To::Peer(from), PeerMessage::StartQuery(*nonce));
+            self.out.send(To::Peer(from), PeerMessage::StartQuery(*nonce));
         }
         let latest = self.peers.latest_of(from);
         let highest = self.highest_open_prepared().cloned();

@@ -85,7 +85,7 @@ impl Replica {
         let factor = if idle { IDLE_FACTOR } else { 1 };
         self.peers.schedule_status(now.plus(self.settings.status_interval.times(factor)));
         let status = self.status();
-        self.out.send_now(To::Everyone, PeerMessage::Status(status));
+        self.out.send(To::Everyone, PeerMessage::Status(status));
         self.repeat_complaint();
         // The status does not show that the first certificate of the epoch is missing.
         if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
@@ -291,7 +291,7 @@ impl Replica {
         let start = self.executed().next();
         let due = self.now.instant.plus(self.settings.fetch_timeout);
         self.peers.start_decided_fetch(from, start, due);
-        self.out.send_now(To::Peer(from), PeerMessage::Fetch(Fetch::Decided(start)));
+        self.out.send(To::Peer(from), PeerMessage::Fetch(Fetch::Decided(start)));
     }
 
     /// Fetches the next decided batches after all fetched ones were executed.

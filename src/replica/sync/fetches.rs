@@ -181,7 +181,7 @@ impl Replica {
     fn ask_next(&mut self, item: Missing, pause: Span, fetch: Fetch) {
         let due = self.now.instant.plus(pause);
         if let Some(peer) = self.fetches.next_peer(item, due) {
-            self.out.send_now(To::Peer(peer), PeerMessage::Fetch(fetch));
+            self.out.send(To::Peer(peer), PeerMessage::Fetch(fetch));
         }
     }
 

@@ -217,7 +217,7 @@ impl Replica {
         let Some(transfer) = &mut self.transfer else { return };
         let sources = transfer.choose_sources(others, faults, now, timeout.times(SLOW_TIMEOUTS));
         for (source, fetch) in transfer.request_parts(&sources, now.plus(timeout)) {
-            self.out.send_now(To::Peer(source), PeerMessage::Fetch(fetch));
+            self.out.send(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
 
@@ -249,7 +249,7 @@ impl Replica {
         if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
             // The peers have later states. The transfer continues at the next tick, with the
             // certificate of one of them.
-            self.out.send_now(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
+            self.out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
             return Ok(());
         }
         self.fetch_parts_or_retarget();
@@ -277,7 +277,7 @@ impl Replica {
             self.fetch_parts_or_retarget();
         }
         if has_expired {
-            self.out.send_now(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
+            self.out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
         }
     }
 

@@ -48,9 +48,16 @@ impl World {
         if self.crash_if_armed(host, CrashPoint::Synced) {
             return;
         }
-        let unsynced = std::mem::take(&mut self.nodes[host].unsynced);
-        let released: Vec<_> =
-            unsynced.into_iter().flat_map(|bound| bound.release(&durable)).collect();
+        let (mut released, mut saves) = (Vec::new(), Vec::new());
+        for unsynced in self.nodes[host].unsynced.drain(..) {
+            let outputs = unsynced.release(&durable);
+            released.extend(outputs.messages);
+            saves.extend(outputs.saves);
+        }
+        for save in saves {
+            self.nodes[host].disk.save(save);
+            self.schedule_state_writes(host);
+        }
         let half = released.len() / 2;
         for (sent, outgoing) in released.into_iter().enumerate() {
             if sent > 0 && sent == half && self.crash_if_armed(host, CrashPoint::HalfSent) {

@@ -401,13 +401,12 @@ impl World {
     }
 
     fn apply_effects(&mut self, host: Host, effects: Effects) {
-        let parts = effects.into_parts();
+        let mut parts = effects.into_parts();
         if self.crash_if_armed(host, CrashPoint::BeforeAppend) {
             return;
         }
         let writes = !parts.records.is_empty() || parts.compaction.is_some();
         let compacts = parts.compaction.is_some();
-        let writes_states = compacts || !parts.saves.is_empty();
         let node = &mut self.nodes[host];
         if let Some(compaction) = &parts.compaction {
             self.checker.check_erased_secrets(node.id, &compaction.head);
@@ -424,7 +423,8 @@ impl World {
             return;
         }
         let node = &mut self.nodes[host];
-        if !parts.after_sync.is_empty() {
+        // The checker has seen the notices already.
+        if parts.after_sync.try_release().is_none() {
             node.unsynced.push(parts.after_sync);
             self.begin_sync(host);
         }
@@ -435,9 +435,7 @@ impl World {
         if sends_freely && writes && self.crash_if_armed(host, CrashPoint::FreeSent) {
             return;
         }
-        let node = &mut self.nodes[host];
-        parts.saves.into_iter().for_each(|save| node.disk.save(save));
-        if writes_states {
+        if compacts {
             self.schedule_state_writes(host);
         }
         for batch in parts.checks {
