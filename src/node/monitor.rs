@@ -125,7 +125,8 @@ impl Monitor {
                 | Record::Evidence(_)
                 | Record::Epoch(_)
                 | Record::VotingSecret(_)
-                | Record::Reserved(..) => {}
+                | Record::Reserved(..)
+                | Record::Complaint(_) => {}
             }
         }
     }

@@ -96,6 +96,8 @@ pub enum Record {
     VotingSecret(VotingSecret),
     /// Reserves the numbers up to this one for votes in this view (OP-3).
     Reserved(View, Seq),
+    /// This replica complained for this view. Peers may have left their views because of it (ST-3).
+    Complaint(View),
 }
 
 impl Record {
@@ -122,7 +124,8 @@ impl Record {
             | Record::Evidence(_)
             | Record::Epoch(_)
             | Record::VotingSecret(_)
-            | Record::Reserved(..) => None,
+            | Record::Reserved(..)
+            | Record::Complaint(_) => None,
         }
     }
 
@@ -528,6 +531,7 @@ pub enum VerifiedRecord {
     Epoch(Epoch),
     VotingSecret(VotingSecret),
     Reserved(View, Seq),
+    Complaint(View),
 }
 
 impl VerifiedRecord {
@@ -560,6 +564,7 @@ impl VerifiedRecord {
             Record::Epoch(epoch) => VerifiedRecord::Epoch(epoch),
             Record::VotingSecret(secret) => VerifiedRecord::VotingSecret(secret),
             Record::Reserved(view, up_to) => VerifiedRecord::Reserved(view, up_to),
+            Record::Complaint(view) => VerifiedRecord::Complaint(view),
         })
     }
 }

@@ -37,6 +37,7 @@ impl Replica {
     /// Tells all peers that this replica wants a later view. It keeps voting until they agree.
     pub(crate) fn complain(&mut self, wanted: View, why: ViewChangeReason) {
         self.watchdog.complaints.add_own(wanted, why);
+        self.out.record(Record::Complaint(self.wanted_view()));
         self.out.notice(Notice::Complains { left: self.view(), wanted, why });
         self.repeat_complaint();
         self.peers.hasten_status(self.now.instant, self.settings.status_interval);

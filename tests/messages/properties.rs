@@ -376,6 +376,7 @@ fn record() -> impl Strategy<Value = Record> {
         number().prop_map(|epoch| Record::Epoch(Epoch(epoch))),
         any::<[u8; 32]>().prop_map(|seed| Record::VotingSecret(VotingSecret::new(seed))),
         (number(), number()).prop_map(|(view, seq)| Record::Reserved(View(view), Seq(seq))),
+        number().prop_map(|view| Record::Complaint(View(view))),
     ]
 }
 

@@ -123,6 +123,7 @@ variants! {
         Epoch(_) => "epoch",
         VotingSecret(_) => "voting-secret",
         Reserved(..) => "reserved",
+        Complaint(_) => "complaint",
     }
     name_of_item, ITEM, Item, "item": {
         Request(_) => "request",
@@ -402,6 +403,7 @@ impl Samples {
             Record::Epoch(Epoch::FIRST),
             Record::VotingSecret(voting_secret(ReplicaId(3), 0)),
             Record::Reserved(View(2), Seq(64)),
+            Record::Complaint(View(3)),
         ]
     }
 

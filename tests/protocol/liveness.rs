@@ -527,3 +527,26 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
     }
     assert_eq!(world.replies(0, 1).len(), 4);
 }
+
+/// VC-6, ST-3: replicas 1 and 2 leave many views with the complaints of replica 3 and of the faulty
+/// replicas 5 and 6. They are fewer than `W`, so the others follow only if replica 3 still complains.
+#[test]
+fn complaints_that_ended_a_view_survive_a_restart() {
+    let (mut world, faulty) = (World::new(7), [5, 6].map(ReplicaId));
+    faulty.iter().for_each(|id| world.crash(*id));
+    world.lose(|flight| {
+        let is_up =
+            [(1, 2), (2, 1), (1, 3), (3, 1), (3, 2)].contains(&(flight.from.0, flight.to.0));
+        !(is_up && matches!(flight.message, PeerMessage::Complaint(_)))
+    });
+    for to in [R1, R2, R3] {
+        faulty.iter().for_each(|id| world.inject(*id, to, PeerMessage::Complaint(View(100))));
+    }
+    world.pass(Span::seconds(3));
+    world.submit_to_all(&world.write(0, 1));
+    world.pass(Span::seconds(5));
+    assert_eq!(world.views(), [0, 100, 100, 0, 0].map(View));
+    world.restart(R3);
+    world.heal();
+    world.wait("the request is executed", |world| world.replies(0, 1).len() >= 3);
+}

@@ -381,3 +381,15 @@ fn start_error(solo: &Solo, state: Option<(Seq, Tree)>) -> Option<StartError> {
     other.disk.states = state.into_iter().collect();
     other.try_start().err()
 }
+
+/// ST-3
+#[test]
+fn complaint_survives_a_compaction_and_a_restart() {
+    let mut solo = Solo::new(1);
+    solo.input(Input::Disconnected(ReplicaId(0)));
+    let out = solo.tick();
+    assert_eq!((out.complaints().len(), out.immediate.len()), (1, 0));
+    assert!(solo.advance_to(8).compaction.is_some());
+    solo.restart();
+    assert_eq!((solo.view(), solo.replica().wanted_view().0), (0, 1));
+}

@@ -509,6 +509,9 @@ impl Replica {
         if let Some(own) = self.views.own_view_change() {
             head.push(Record::ViewChange(Signed::clone(own)));
         }
+        if self.wanted_view() > self.view() {
+            head.push(Record::Complaint(self.wanted_view()));
+        }
         head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
         head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
         head

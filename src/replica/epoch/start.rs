@@ -363,6 +363,7 @@ impl Replica {
             VerifiedRecord::Evidence(evidence) => self.watchdog.accusations.restore(evidence),
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
+            VerifiedRecord::Complaint(view) => self.watchdog.complaints.add(self.id, view),
         }
     }
 

@@ -63,7 +63,8 @@ impl Checker {
             | Record::Evidence(_)
             | Record::Epoch(_)
             | Record::VotingSecret(_)
-            | Record::Reserved(..) => {}
+            | Record::Reserved(..)
+            | Record::Complaint(_) => {}
         }
     }
 

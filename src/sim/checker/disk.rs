@@ -153,6 +153,16 @@ impl OnDisk<'_> {
         self.is_reserved(vote) || self.has_left_view(vote.view)
     }
 
+    /// Whether a restart would leave the replica wanting this view, or a later view or epoch (ST-3).
+    pub(super) fn keeps_complaint(&self, epoch: Epoch, view: u64) -> bool {
+        let keeps = |record: &&Record| match record {
+            Record::Complaint(wanted) => wanted.0 >= view,
+            Record::Epoch(current) => *current > epoch,
+            _ => false,
+        };
+        self.records.iter().any(keeps) || self.has_left_view(view - 1)
+    }
+
     /// Whether the replica has left a view. Its reservations for that view are deleted then.
     fn has_left_view(&self, view: u64) -> bool {
         self.records.iter().any(|record| match record {

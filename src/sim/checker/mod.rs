@@ -547,6 +547,13 @@ impl Checker {
         if !self.honest.contains(&from) {
             return;
         }
+        if let PeerMessage::Complaint(view) = message {
+            if !on_disk().keeps_complaint(epoch, view.0) {
+                let problem = format!("the log of {from:?} lacks its complaint for {view:?}");
+                self.fail(Invariant::Durability, problem);
+            }
+            return;
+        }
         let mut votes = votes_in(epoch, message);
         votes.retain(|vote| vote.by == from && self.is_accountable(from, epoch));
         let on_disk = (!votes.is_empty()).then(on_disk);
