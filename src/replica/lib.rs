@@ -122,6 +122,7 @@ pub struct Replica {
     voting_keys: VotingKeys,
     vote_guard: VoteGuard,
     executor: Executor,
+    work_since_tick: quorate_state::Work,
     views: Views,
     entries: Entries,
     checkpoints: Checkpoints,

@@ -12,7 +12,8 @@ struct Timer {
 }
 
 /// All timers, in the order in which they run.
-const TIMERS: [Timer; 11] = [
+const TIMERS: [Timer; 12] = [
+    Timer { deadline: Replica::execution_deadline, run: Replica::resume_execution },
     Timer { deadline: |replica| replica.participation.query_deadline(), run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
     // Only members report the ends of agreed timers.

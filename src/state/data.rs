@@ -316,7 +316,9 @@ impl<'a> Data<'a> {
 
     /// Does work that no client pays for. It has no cap, and must stop at [`Snapshot::is_half_spent`].
     pub fn upkeep(&mut self, work: impl FnOnce(&mut Data<'_>)) {
-        work(&mut Data { meter: &Meter::without_cap(), ..self.reborrow() });
+        let meter = Meter::without_cap();
+        work(&mut Data { meter: &meter, ..self.reborrow() });
+        self.meter.count_upkeep(meter.spent());
     }
 
     /// The same access with a shorter lifetime.

@@ -46,7 +46,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.result.len() as u64 + REPLY_OVERHEAD
     }
 }

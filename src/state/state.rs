@@ -44,6 +44,7 @@ use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
+use super::work::{COMMAND, REPLY_BYTE, Work};
 use super::{Base, Context, QueryOutput, RawService, Space};
 use quorate_core::crypto::PublicKey;
 use quorate_core::operations::Operations;
@@ -108,6 +109,15 @@ pub enum ExecutionOutcome {
     Refused(Refusal),
 }
 
+impl ExecutionOutcome {
+    fn reply_bytes(&self) -> u64 {
+        match self {
+            ExecutionOutcome::Executed(kept) => kept.bytes(),
+            _ => REPLY_OVERHEAD,
+        }
+    }
+}
+
 /// The status of a session's request number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NumberStatus {
@@ -133,6 +143,8 @@ pub struct State {
     accounts: Accounts,
     /// What the service has changed recently. Not part of the replicated state.
     changes: Vec<Change>,
+    /// The recent work. Not part of the replicated state.
+    work: Work,
     cached: BTreeMap<ClientId, CachedClient>,
     /// The clients with newly expired numbers. Not part of the replicated state.
     expired: BTreeSet<ClientId>,
@@ -187,6 +199,7 @@ impl State {
             tree,
             accounts,
             changes,
+            work: Work(0),
             cached: BTreeMap::new(),
             expired: BTreeSet::new(),
             trace: None,
@@ -363,6 +376,7 @@ impl State {
                         ExecutionOutcome::Executed(kept)
                     }
                 };
+                self.work = self.work.plus(REPLY_BYTE.times(outcome.reply_bytes()));
                 outcomes.push(Executed { number, operation: requested, outcome });
             }
             let is_used =
@@ -496,6 +510,9 @@ impl State {
         if let Some((tree, changed)) = registry.finish() {
             self.tree = tree;
             changed.into_iter().for_each(|client| self.follow_client(client, context.seq));
+        }
+        if result.is_some() {
+            self.work = self.work.plus(COMMAND);
         }
         if let Some(result) = result.as_ref().filter(|_| is_charged) {
             self.charge_command(context, &client, operation, result);

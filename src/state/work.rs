@@ -16,6 +16,15 @@ pub struct Work(pub u64);
 /// The work at which an operation, query or timer expiry is stopped.
 pub const CAP: Work = Work(100_000_000);
 
+/// The work after which a batch skips its remaining requests. Its timer reports get as much again.
+pub const BATCH_CAP: Work = CAP.times(2);
+
+/// What a batch counts for each byte of a reply. So its replies take about 25 MB at most.
+pub(super) const REPLY_BYTE: Work = Work(8);
+
+/// What a batch counts for a command (GV-1), which runs without a meter.
+pub(super) const COMMAND: Work = Work(1_000_000);
+
 /// The work of an operation that causes no debt (WK-2). It covers a plain put.
 pub const ALLOWANCE: Work = Work(30_000);
 
@@ -95,6 +104,8 @@ pub struct Meter {
     /// The part of `spent` that is bytes of operations, values and results.
     bytes: Cell<u64>,
     history_bytes: Cell<u64>,
+    /// Further work, which counts only for the batch.
+    upkeep: Cell<Work>,
 }
 
 /// The payload with which a meter unwinds.
@@ -102,8 +113,8 @@ struct Exhausted;
 
 impl Meter {
     pub fn new(cap: Work) -> Meter {
-        let (bytes, history_bytes) = Default::default();
-        Meter { cap: Cell::new(cap), spent: Cell::new(OPERATION), bytes, history_bytes }
+        let (bytes, history_bytes, upkeep) = Default::default();
+        Meter { cap: Cell::new(cap), spent: Cell::new(OPERATION), bytes, history_bytes, upkeep }
     }
 
     /// A meter that never stops the work.
@@ -113,6 +124,14 @@ impl Meter {
 
     pub fn spent(&self) -> Work {
         self.spent.get()
+    }
+
+    pub(super) fn spent_with_upkeep(&self) -> Work {
+        self.spent().plus(self.upkeep.get())
+    }
+
+    pub(super) fn count_upkeep(&self, work: Work) {
+        self.upkeep.set(self.upkeep.get().plus(work));
     }
 
     /// Runs code that counts on this meter. None if it was stopped at the cap. Later work is not stopped.

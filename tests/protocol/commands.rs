@@ -65,7 +65,11 @@ pub fn next_request(
 /// Executes a request in a batch of its own.
 pub fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
     let (batch, seq) = (solo.batch_of(&[request]), solo.executed() + 1);
-    let out = solo.decide(0, seq, &batch);
+    let mut out = solo.decide(0, seq, &batch);
+    // Execution pauses after much work.
+    if solo.executed() < seq {
+        out.extend(solo.tick());
+    }
     assert_eq!(solo.executed(), seq);
     if solo.epoch.is_checkpoint(quorate_core::types::Seq(seq)) {
         solo.stabilise(seq);

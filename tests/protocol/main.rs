@@ -9,6 +9,7 @@
 #![allow(unreachable_pub)]
 
 mod agreed_timers;
+mod batch_work;
 mod checkpoints;
 mod client_changes;
 mod clients;

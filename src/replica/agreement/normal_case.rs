@@ -7,11 +7,12 @@ use super::vote_reservation::ReservableVote;
 use crate::observation::observe;
 use crate::sync::fetches::Missing;
 use crate::{Notice, Record, Replica, To};
-use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq};
 use quorate_message::{
     Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
     Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
+use quorate_state::work;
 
 /// A backup holds proposals of this many times `batch_bytes` (NC-13). A correct primary has less than
 /// half of that in progress.
@@ -371,10 +372,23 @@ impl Replica {
 
     // Executing.
 
-    /// Executes all decided batches in order, up to the first gap (NC-9).
+    /// Returns when execution continues, if it has paused.
+    pub(crate) fn execution_deadline(&self) -> Option<Instant> {
+        (self.work_since_tick >= work::CAP).then_some(self.now.instant)
+    }
+
+    pub(crate) fn resume_execution(&mut self) {
+        if std::mem::take(&mut self.work_since_tick) >= work::CAP {
+            self.execute_decided();
+        }
+    }
+
+    /// Executes decided batches in order, up to the first gap (NC-9).
+    ///
+    /// After much work, it pauses until the next tick, so that the replies leave and other inputs get their turn.
     pub(crate) fn execute_decided(&mut self) {
         let before = self.executed();
-        while self.execute_next() {}
+        while self.execution_deadline().is_none() && self.execute_next() {}
         if self.executed() > before {
             self.fetch_next_batches();
             self.propose();
@@ -393,6 +407,7 @@ impl Replica {
         let digest = certificate.digest();
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
+        self.work_since_tick = self.work_since_tick.plus(executed.work);
         self.out.notice(Notice::Executed(seq, digest));
         self.out.archive(LedgerRecord::Decided(CommitCertificate::clone(certificate), batch));
         self.mempool.on_executed(&executed, observe!(self));

@@ -216,6 +216,7 @@ impl Replica {
             vote_guard: VoteGuard::new(disk.epoch.id(), signer),
             agreed_timers: AgreedTimers::new(executor.state(), now.instant),
             executor,
+            work_since_tick: Default::default(),
             views: Views::new(options.id, committee, start),
             entries: Entries::new(start),
             checkpoints: Checkpoints::default(),

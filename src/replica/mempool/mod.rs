@@ -22,7 +22,7 @@ mod pool;
 pub(crate) use pool::Pool;
 
 use crate::observation::Observation;
-use crate::serve::executor::Executed;
+use crate::serve::executor::{Executed, ItemOutcome};
 use batching_delay::{BatchingDelay, batch_limits};
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
 use quorate_message::batch::ItemKey;
@@ -67,8 +67,12 @@ impl Mempool {
     pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) {
         let executor = replica.executor;
         let mut sessions = BTreeMap::new();
-        for item in &executed.items {
-            self.pool.remove(item.key);
+        // In reverse, so that the first skipped request gets the next turn.
+        for item in executed.items.iter().rev() {
+            match item.outcome {
+                ItemOutcome::Skipped => self.pool.propose_again(item.key),
+                _ => self.pool.remove(item.key),
+            }
             if let ItemKey::Request(key) = item.key {
                 let through = sessions.entry((key.client, key.session)).or_insert(0);
                 *through = item.last.max(*through);

@@ -20,6 +20,9 @@ const MAX_ITEMS_OF_REPLICA: usize = 4;
 /// Above this pool size in bytes, each client may queue only one request.
 const MAX_BYTES: usize = 1 << 30;
 
+/// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
+const ENOUGH_OPERATIONS: u64 = 4_096;
+
 /// Maximum bytes of large items forwarded to the primary at once; one larger item is
 /// allowed. Every backup forwards them, and the primary has most of them from the clients.
 const MAX_BYTES_FORWARDED: usize = 1 << 20;
@@ -102,8 +105,8 @@ pub struct Pool {
     bytes: usize,
     unproposed_bytes: usize,
     unproposed: usize,
-    /// The requester of the last picked item.
-    last_served: Option<Requester>,
+    /// Where the search for the next requester to serve begins.
+    turn: Bound<Requester>,
     /// Cap on the bytes of one client's waiting requests.
     max_bytes_each: usize,
 }
@@ -118,7 +121,7 @@ impl Pool {
             bytes: 0,
             unproposed_bytes: 0,
             unproposed: 0,
-            last_served: None,
+            turn: Bound::Unbounded,
             max_bytes_each,
         }
     }
@@ -194,8 +197,8 @@ impl Pool {
     /// Picks the items of a batch: one of each requester in turn, until the batch is full.
     pub(super) fn pick(&mut self, max_items: usize, max_bytes: usize) -> Vec<Item> {
         let mut picked = Vec::new();
-        let mut bytes = 0;
-        while picked.len() < max_items {
+        let (mut bytes, mut operations) = (0, 0);
+        while picked.len() < max_items && operations < ENOUGH_OPERATIONS {
             let Some(requester) = self.next_requester() else { break };
             let queue = self.queues.get_mut(&requester).expect("a ready requester has a queue");
             let key = *queue.unproposed.values().next().expect("its queue has an item");
@@ -204,19 +207,16 @@ impl Pool {
             if bytes > max_bytes && !picked.is_empty() {
                 break;
             }
+            operations += operations_in(&pending.item);
             picked.push(pending.item.clone());
             self.set_proposed(key);
-            self.last_served = Some(requester);
+            self.turn = Bound::Excluded(requester);
         }
         picked
     }
 
     fn next_requester(&self) -> Option<Requester> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let after = self
-            .last_served
-            .and_then(|last| self.ready.range((Excluded(last), Unbounded)).next().copied());
-        after.or_else(|| self.ready.first().copied())
+        self.ready.range((self.turn, Bound::Unbounded)).next().or(self.ready.first()).copied()
     }
 
     /// The clients of waiting requests.
@@ -264,6 +264,19 @@ impl Pool {
         if queue.unproposed.is_empty() {
             self.ready.remove(&requester);
         }
+    }
+
+    /// Marks a request that its batch has skipped as unproposed, and gives its client the next turn.
+    pub(super) fn propose_again(&mut self, key: ItemKey) {
+        let requester = requester_of(key);
+        let Some(queue) = self.queues.get_mut(&requester) else { return };
+        let Some(pending) = queue.items.get_mut(&key).filter(|it| it.proposed) else { return };
+        pending.proposed = false;
+        self.unproposed_bytes += wire::size(&pending.item);
+        self.unproposed += 1;
+        queue.unproposed.insert(pending.arrival, key);
+        self.ready.insert(requester);
+        self.turn = Bound::Included(requester);
     }
 
     /// Prepares the pool for a new view: no item is proposed, and all timers start again.

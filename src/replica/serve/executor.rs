@@ -19,6 +19,7 @@ use quorate_message::{
     Batch, ChangeRecord, Command, Configuration, ExecutedOperation, Item, NextKey, Parameters,
     Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis, version,
 };
+use quorate_state::work::{BATCH_CAP, Work};
 use quorate_state::{
     Base, Cause, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
     Registry, RequestRef, State, Step, Tree,
@@ -62,6 +63,24 @@ pub struct ExecutedItem {
     pub key: ItemKey,
     /// The last number of the request.
     pub last: u64,
+    pub outcome: ItemOutcome,
+}
+
+impl ExecutedItem {
+    fn new(item: &Item, outcome: ItemOutcome) -> ExecutedItem {
+        ExecutedItem { key: item.key(), last: item.last(), outcome }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ItemOutcome {
+    Executed,
+    /// All numbers of the request were executed before, or have expired.
+    Repeated,
+    /// The request's key is not its client's (CM-2).
+    Unsigned,
+    /// The batch had reached its cap of work. The request must be ordered again (NC-9).
+    Skipped,
 }
 
 /// The outcome of executing a batch.
@@ -70,6 +89,7 @@ pub struct Executed {
     /// Outcomes to report to clients.
     pub answers: Vec<OperationReply>,
     pub items: Vec<ExecutedItem>,
+    pub work: Work,
     /// What was executed, in order. Empty without [`Executor::start_trace`].
     pub operations: Vec<ExecutedOperation>,
     /// Whether the batch may have changed the plan for the next epoch.
@@ -229,31 +249,25 @@ impl Executor {
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
         for item in batch.into_iter().flat_map(Batch::items) {
-            match item {
-                // Anybody may sign a request in the name of a client. It has no effect.
-                Item::Request(request) if !self.is_signed(&request.body) => {}
-                Item::Request(request) => self.apply(&request.body, &mut executed),
+            let outcome = match item {
+                Item::Request(request) => self.execute_request(&request.body, &mut executed),
                 Item::NextKey(next) => {
                     if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
                         self.agreed.next_epoch.announce(&next.body, self.agreed.time);
                     }
+                    ItemOutcome::Executed
                 }
                 // A renewal in the same batch counts.
                 Item::TimerReport(_) => continue,
-            }
-            let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last });
+            };
+            executed.items.push(ExecutedItem::new(item, outcome));
         }
+        let cap = executed.work.plus(BATCH_CAP);
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
-            executed
-                .reporters
-                .extend(self.accepts_report(&report.body).then_some(report.body.replica));
-            self.report_timers(&report.body);
-            self.take_operations(&mut executed, None);
-            let (key, last) = (item.key(), item.last());
-            executed.items.push(ExecutedItem { key, last });
+            self.execute_report(&report.body, cap, &mut executed);
+            executed.items.push(ExecutedItem::new(item, ItemOutcome::Executed));
         }
         executed.expired = self.state.take_expired_clients();
         executed.changed_keys = self.state.take_changed_keys();
@@ -278,15 +292,21 @@ impl Executor {
             && report.ended.iter().any(is_open)
     }
 
-    /// Executes a report of timers.
-    fn report_timers(&mut self, report: &TimerReport) {
+    /// Executes a report of timers until the batch has reached this work. Its replica repeats the rest.
+    fn execute_report(&mut self, report: &TimerReport, cap: Work, executed: &mut Executed) {
         let committee = self.configuration.committee();
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
+        executed.reporters.insert(report.replica);
         for (id, started) in &report.ended {
+            if executed.work >= cap {
+                break;
+            }
             self.state.report_timer(&moment, *id, (report.replica, epoch, *started), needed);
+            executed.work = executed.work.plus(self.state.take_work());
         }
+        self.take_operations(executed, None);
     }
 
     /// Whether the client of a request has the key that signed it.
@@ -319,6 +339,20 @@ impl Executor {
             Item::NextKey(next) => self.accepts_next_key(&next.body, now),
             Item::TimerReport(report) => self.accepts_report(&report.body),
         }
+    }
+
+    /// Executes a whole request, unless the batch has reached its cap. The work of one request is bounded
+    /// by its client's debt (WK-2), and its results by the room in its session (CL-8).
+    fn execute_request(&mut self, request: &Request, executed: &mut Executed) -> ItemOutcome {
+        let outcome = match self.require_open(request) {
+            Err(Reject::UnknownClient) => return ItemOutcome::Unsigned,
+            _ if executed.work >= BATCH_CAP => return ItemOutcome::Skipped,
+            Ok(()) => ItemOutcome::Executed,
+            Err(_) => ItemOutcome::Repeated,
+        };
+        self.apply(request, executed);
+        executed.work = executed.work.plus(self.state.take_work());
+        outcome
     }
 
     fn apply(&mut self, request: &Request, executed: &mut Executed) {

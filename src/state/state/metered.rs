@@ -15,6 +15,11 @@ impl State {
         self.changes.drain(..).map(|change| change.key).collect()
     }
 
+    /// The work that counts for a batch (NC-9), since the last call.
+    pub fn take_work(&mut self) -> Work {
+        std::mem::take(&mut self.work)
+    }
+
     /// Applies an operation of a listed client outside any session, for tests and benchmarks.
     pub fn apply_without_session(
         &mut self,
@@ -51,6 +56,7 @@ impl State {
         meter.count_bytes(result.len());
         let (bytes, max_rate) = (operation.len(), client.rights.max_rate);
         self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
+        self.work = self.work.plus(meter.spent_with_upkeep());
         (result, meter.spent())
     }
 
@@ -86,5 +92,6 @@ impl State {
         context.space.client =
             client_in(&self.tree, owner).and_then(|owner| owner.rights.max_bytes);
         self.accounts.pay(&mut self.tree, &context, Purchase::Expiry, &meter);
+        self.work = self.work.plus(meter.spent_with_upkeep());
     }
 }
