@@ -12,6 +12,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
+use quorate_message::batch::Lane;
 use quorate_message::{
     ActiveEpoch, ClientMessage, LedgerQuery, LedgerResponse, Member, ToClient, VerifiedGenesis,
 };
@@ -93,11 +94,12 @@ pub(super) struct Driver {
     clock_offset: i128,
     observer: Option<MessageObserver>,
     waiting: VecDeque<Waiting>,
-    bundler: Bundler,
+    /// One for each lane: a lease renewal must not share a request with data that is held back (LI-6).
+    bundlers: [Bundler; Lane::ALL.len()],
     ledger_queries: LedgerQueries,
     in_progress: BTreeMap<Ticket, Pending>,
-    /// The tickets in progress that came from the bundler, and when they did.
-    bundles: BTreeMap<Ticket, Instant>,
+    /// The tickets in progress that came from a bundler, and when they did.
+    bundles: BTreeMap<Ticket, (Lane, Instant)>,
     /// When the bundler was last asked for a bundle.
     last_bundling: Instant,
     connection_check_due: Instant,
@@ -131,7 +133,7 @@ impl Driver {
             clock_offset: clock_offset(began),
             observer,
             waiting: VecDeque::new(),
-            bundler: Bundler::new(&genesis.parameters),
+            bundlers: Lane::ALL.map(|_| Bundler::new(&genesis.parameters)),
             ledger_queries: LedgerQueries::default(),
             in_progress: BTreeMap::new(),
             bundles: BTreeMap::new(),
@@ -171,7 +173,8 @@ impl Driver {
                     for command in taken.drain(..) {
                         match command {
                             Command::Submit { operations, deadline, reply } => {
-                                self.bundler.push(self.now(), operations, deadline, reply);
+                                let (lane, now) = (Lane::of(&operations), self.now());
+                                self.bundler(lane).push(now, operations, deadline, reply);
                             }
                             Command::Call { call, deadline } => {
                                 self.waiting.push_back(Waiting { call, deadline });
@@ -230,7 +233,9 @@ impl Driver {
 
     fn deadline(&self) -> Option<Instant> {
         let waiting = self.waiting.iter().map(|waiting| waiting.deadline).min();
-        let bundle = self.bundler.due(self.last_bundling, self.bundles.len());
+        let due =
+            |lane| self.bundlers[lane as usize].due(self.last_bundling, self.bundles_in(lane));
+        let bundle = Lane::ALL.into_iter().filter_map(due).min();
         let is_idle = waiting.is_none() && bundle.is_none() && self.in_progress.is_empty();
         let check = (!is_idle).then_some(self.connection_check_due);
         [self.session.next_deadline(), waiting, bundle, check].into_iter().flatten().min()
@@ -238,7 +243,7 @@ impl Driver {
 
     /// Whether the driver accepts more requests.
     fn has_room(&self) -> bool {
-        self.waiting.is_empty() && self.bundler.has_room()
+        self.waiting.is_empty() && self.bundlers.iter().all(Bundler::has_room)
     }
 
     fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
@@ -372,7 +377,7 @@ impl Driver {
             self.followed == (epoch.number(), true) || self.session.is_confirmed(self.now());
         if self.followed != (epoch.number(), is_confirmed) {
             self.followed = (epoch.number(), is_confirmed);
-            self.bundler.begin_epoch(&epoch.parameters);
+            self.bundlers.iter_mut().for_each(|bundler| bundler.begin_epoch(&epoch.parameters));
             self.connections.follow(epoch, is_confirmed);
             *self.epoch.lock() = Arc::clone(epoch);
             let file = self.cluster_file.as_mut().filter(|_| is_confirmed);
@@ -418,7 +423,7 @@ impl Driver {
             }
             self.on_submitted(submitted, Pending::Call(call));
         }
-        self.submit_bundles(now);
+        Lane::ALL.into_iter().for_each(|lane| self.submit_bundles(lane, now));
     }
 
     fn submit_call(&mut self, now: Instant, call: &Call) -> Result<Ticket, SubmitError> {
@@ -445,18 +450,28 @@ impl Driver {
         });
     }
 
-    fn submit_bundles(&mut self, now: Instant) {
+    fn bundler(&mut self, lane: Lane) -> &mut Bundler {
+        &mut self.bundlers[lane as usize]
+    }
+
+    fn bundles_in(&self, lane: Lane) -> usize {
+        self.bundles.values().filter(|(of, _)| *of == lane).count()
+    }
+
+    fn submit_bundles(&mut self, lane: Lane, now: Instant) {
         self.last_bundling = now;
-        while let Some(reply) = self.bundler.take_late(now) {
+        while let Some(reply) = self.bundler(lane).take_late(now) {
             let _ = reply.send(Err(self.error_of_unsent()));
         }
-        while let Some((operations, callers)) = self.bundler.take_bundle(now, self.bundles.len()) {
+        while let in_progress = self.bundles_in(lane)
+            && let Some((operations, callers)) = self.bundler(lane).take_bundle(now, in_progress)
+        {
             let submitted = self.session.submit(now, operations);
             if submitted.is_err_and(is_temporary) {
-                self.bundler.put_back(callers);
+                self.bundler(lane).put_back(callers);
                 return;
             }
-            self.bundles.extend(submitted.map(|ticket| (ticket, now)));
+            self.bundles.extend(submitted.map(|ticket| (ticket, (lane, now))));
             self.on_submitted(submitted, Pending::Bundle(callers));
         }
     }
@@ -483,8 +498,9 @@ impl Driver {
         let Some(pending) = self.take_pending(ticket) else { return };
         match (outcome, pending) {
             (TicketOutcome::Done(done), Pending::Bundle(callers)) => {
-                if let Some(sent) = sent {
-                    self.bundler.on_done(self.now(), sent, callers.len());
+                if let Some((lane, sent)) = sent {
+                    let now = self.now();
+                    self.bundler(lane).on_done(now, sent, callers.len());
                 }
                 share_results(callers, done);
             }
@@ -619,7 +635,7 @@ impl Driver {
             }
         }
         self.waiting.drain(..).for_each(|waiting| waiting.call.fail(error.clone()));
-        for reply in self.bundler.take_all() {
+        for reply in self.bundlers.iter_mut().flat_map(Bundler::take_all) {
             let _ = reply.send(Err(error.clone()));
         }
         drop(self.session.take_outgoing());
@@ -666,6 +682,7 @@ mod tests {
     use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
+    use quorate_kv::{KvOperation, LeaseOperation};
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
     use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
     use quorate_session::{Settings, Setup};
@@ -815,7 +832,7 @@ mod tests {
 
     fn submit(driver: &mut Driver) -> Receiver<Vec<Done>> {
         let (reply, receiver) = oneshot::channel();
-        driver.bundler.push(LATER, vec![Blob::from("x")], Instant(u64::MAX), reply);
+        driver.bundler(Lane::Control).push(LATER, vec![Blob::from("x")], Instant(u64::MAX), reply);
         driver.advance();
         receiver
     }
@@ -864,6 +881,22 @@ mod tests {
             assert!(matches!(other.try_recv(), Ok(Ok(_))));
         });
         assert_eq!(driver.deadline(), None);
+    }
+
+    /// LI-6
+    #[tokio::test]
+    async fn lease_renewal_does_not_wait_for_data_that_is_held_back() {
+        let (mut driver, mut callers) = (connected_driver(), Vec::new());
+        let mut sent_after = |operation: Vec<u8>| {
+            let ((reply, caller), operations) = (oneshot::channel(), vec![Blob::from(operation)]);
+            driver.bundler(Lane::of(&operations)).push(LATER, operations, Instant(u64::MAX), reply);
+            callers.push(caller);
+            driver.advance();
+            sent_to_primary(&driver)
+        };
+        let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7)).to_bytes();
+        let put = KvOperation::put(b"key", b"value").to_bytes();
+        assert_eq!([put.clone(), put, renewal].map(&mut sent_after), [1, 1, 2]);
     }
 
     #[tokio::test]

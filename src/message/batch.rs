@@ -1,13 +1,14 @@
 //! Batches: the unit that the replicas order.
 
 use super::bodies::{NextKey, Request, Signed, TimerReport};
+use super::command::Command;
 use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Timestamp};
-use quorate_core::wire::{self, List};
+use quorate_core::wire::{self, Blob, List};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -45,6 +46,29 @@ pub struct RequestKey {
     pub acknowledged: RequestNumber,
     /// The key that signed it. Any key can sign a request in the name of a client.
     pub key: PublicKey,
+    pub lane: Lane,
+}
+
+/// A client's requests wait in two queues, so that its bulk data cannot cost it a lease, or delay its
+/// revocation (LI-6).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Lane {
+    /// Only commands (GV-1), and operations as small as those on leases.
+    Control,
+    Data,
+}
+
+impl Lane {
+    pub const ALL: [Lane; 2] = [Lane::Control, Lane::Data];
+
+    /// The size of a lease grant.
+    const MAX_CONTROL_BYTES: usize = 24;
+
+    /// The lane of a request with these operations.
+    pub fn of(operations: &[Blob]) -> Lane {
+        let is_control = |it: &Blob| it.len() <= Lane::MAX_CONTROL_BYTES || Command::is_one(it);
+        if operations.iter().all(is_control) { Lane::Control } else { Lane::Data }
+    }
 }
 
 impl Item {
@@ -53,7 +77,8 @@ impl Item {
         match self {
             Item::Request(Signed { body, .. }) => {
                 let Request { client, session, first, acknowledged, key, .. } = *body;
-                ItemKey::Request(RequestKey { client, session, first, acknowledged, key })
+                let lane = Lane::of(&body.operations);
+                ItemKey::Request(RequestKey { client, session, first, acknowledged, key, lane })
             }
             Item::NextKey(Signed { body, .. }) => {
                 ItemKey::NextKey(body.replica, Digest::of(&wire::encode(body)))
@@ -61,6 +86,14 @@ impl Item {
             Item::TimerReport(Signed { body, .. }) => {
                 ItemKey::TimerReport(body.replica, Digest::of(&wire::encode(body)))
             }
+        }
+    }
+
+    /// The number of a request's operations; 0 for other items.
+    pub fn operations(&self) -> u64 {
+        match self {
+            Item::Request(request) => request.body.operations.len() as u64,
+            Item::NextKey(_) | Item::TimerReport(_) => 0,
         }
     }
 

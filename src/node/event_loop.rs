@@ -46,10 +46,6 @@ const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Minimum time between two updates of the published status.
 const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
 
-/// CPU time that a client pays for each operation beyond twice its window (LI-6). Every replica must
-/// execute or refuse the operation.
-const EXCESS_OPERATION_COST: Span = Span::microseconds(16);
-
 /// Time between two attempts to write to a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
@@ -481,9 +477,6 @@ impl EventLoop {
         }
         if let Notice::Worked(client, time) = notice {
             self.budgets.charge(Source::Client(*client), *time);
-        }
-        if let Notice::ExceededWindow(client, operations) = notice {
-            self.budgets.charge(Source::Client(*client), EXCESS_OPERATION_COST.times(*operations));
         }
         if matches!(notice, Notice::TransferDone(_)) {
             // After a divergence, the previous state may have had other clients.

@@ -155,7 +155,7 @@ impl Monitor {
     /// Observes a notice of the replica.
     pub(super) fn on_notice(&mut self, now: Instant, notice: &Notice, epoch: &ActiveEpoch) {
         match notice {
-            Notice::Worked(..) | Notice::ExceededWindow(..) => {}
+            Notice::Worked(..) => {}
             Notice::Rejected(from, reject) => self.on_rejected(*from, *reject),
             Notice::Decided(seq, _, view) => {
                 tracing::trace!(%seq, %view, "decided a batch");

@@ -173,8 +173,6 @@ pub enum Notice {
     Rejected(Option<ReplicaId>, Reject),
     /// A client's query took this much more work in this step than a plain read (LI-2).
     Worked(ClientId, Span),
-    /// A client has sent this number of operations, while more than twice its window waits.
-    ExceededWindow(ClientId, u64),
     /// A batch was decided in this view.
     Decided(Seq, Digest, View),
     /// A batch was executed.

@@ -431,7 +431,7 @@ pub struct MemoryUsage {
     pub signed_votes: usize,
     /// View-changes; at most one for each replica.
     pub view_changes: usize,
-    /// Waiting requests; at most four windows for each client.
+    /// Waiting requests; at most four windows for each lane of a client.
     pub waiting: usize,
     /// Fetches in progress. For each number of the window, at most two of batches and one of a
     /// proposal.

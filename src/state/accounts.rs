@@ -7,7 +7,7 @@
 use super::namespace::{ACCOUNTS, key_in};
 use super::tree::{KeyRange, Tree};
 use super::work::{CLIENT_SHARE, Meter};
-use super::{Context, Denial, Space};
+use super::{Context, Denial, Rights, Space};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
@@ -21,6 +21,17 @@ const RENEWAL_GRACE: Span = Span::seconds(120);
 
 /// The time in which a client with a quota may fill the whole history.
 const HISTORY_TIME: Span = Span::seconds(180);
+
+/// The lowest ledger rate in bytes per second. Each operation per second of a maximum rate allows as much.
+const MIN_LEDGER_RATE: u64 = 64 << 10;
+
+/// Returns the bytes per second that a client with a maximum rate or a quota may add to the ledger (LI-6).
+pub(super) fn ledger_rate(rights: &Rights, history_bytes: u64) -> Option<u64> {
+    let of_rate = rights.max_rate.map(|rate| MIN_LEDGER_RATE * u64::from(rate));
+    let of_history = history_bytes / (HISTORY_TIME.0 / Span::seconds(1).0);
+    let of_quota = rights.max_bytes.map(|quota| quota.min(of_history));
+    of_rate.into_iter().chain(of_quota).min().map(|rate| rate.max(MIN_LEDGER_RATE))
+}
 
 /// The agreed times at which the debts of a client are repaid.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]

@@ -167,18 +167,6 @@ fn request_that_overlaps_executed_numbers_gets_their_results_from_its_recipient_
     assert_eq!((world.replies(0, 1).len(), world.replies(0, 2).len()), (1, 4));
 }
 
-/// LI-6: the window has 512 numbers, and the requests overlap.
-#[test]
-fn client_pays_for_operations_beyond_twice_its_window() {
-    let mut world = World::new(4);
-    let mut charges_after = |first| {
-        world.submit(&world.request(0, first, 0, &[&b""[..]; 256]), R0);
-        let is_charge = |notice: &&Notice| matches!(notice, Notice::ExceededWindow(_, 256));
-        world.notices_of(R0).filter(is_charge).count()
-    };
-    assert_eq!([1, 2, 3, 4, 5, 5].map(&mut charges_after), [0, 0, 0, 0, 1, 1]);
-}
-
 /// LI-2
 #[test]
 fn client_pays_for_long_search_of_history_that_finds_a_change() {

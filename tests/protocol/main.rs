@@ -29,6 +29,7 @@ mod restore;
 mod safety;
 mod sessions;
 mod shared_checks;
+mod shares;
 mod specification;
 mod start_queries;
 mod synchronisation;

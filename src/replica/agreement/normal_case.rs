@@ -29,7 +29,7 @@ impl Replica {
             if should_delay && !self.is_empty_batch_due() {
                 return;
             }
-            let items = self.mempool.take_batch(&self.epoch.parameters);
+            let items = self.mempool.take_batch(observe!(self));
             if items.is_empty() && !self.is_empty_batch_due() {
                 return;
             }

@@ -49,7 +49,7 @@ impl BatchingDelay {
     pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
         let served: BTreeSet<Requester> =
             executed.iter().map(|item| requester_of(item.key)).collect();
-        let clients = served.into_iter().filter(|served| matches!(served, Requester::Client(_)));
+        let clients = served.into_iter().filter(|served| served.client().is_some());
         self.expected_clients =
             pool.requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();
     }

@@ -14,37 +14,43 @@
 //! | --- | --- |
 //! | this one | the events, and forwarding to the primary (NC-2) |
 //! | `pool` | the queue of each requester |
+//! | `shares` | how much the primary proposes for one client (LI-6) |
 //! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
 mod batching_delay;
 mod pool;
+mod shares;
 
 pub(crate) use pool::Pool;
 
 use crate::observation::Observation;
-use crate::serve::executor::{Executed, ItemOutcome};
+use crate::serve::executor::{Executed, ExecutedItem, ItemOutcome};
 use batching_delay::{BatchingDelay, batch_limits};
+use pool::requester_of;
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::{Item, Parameters};
 use quorate_state::{NumberStatus, State};
+use shares::{Shares, share};
 use std::collections::BTreeMap;
 
 /// Maximum requests of each client that a replica forwards to a new primary.
 const MAX_FORWARDED_PER_CLIENT: usize = 512;
 
-/// Maximum waiting requests of all sessions of a client, in client windows (LI-6).
+/// Maximum waiting requests in one queue of a client, in client windows (LI-6).
 const MAX_WINDOWS: u64 = 4;
 
 /// The waiting items, and the rules for batching and forwarding them.
 pub(crate) struct Mempool {
     pool: Pool,
+    shares: Shares,
     delay: BatchingDelay,
 }
 
 impl Mempool {
     pub(crate) fn new(max_bytes_per_client: usize) -> Mempool {
-        Mempool { pool: Pool::new(max_bytes_per_client), delay: BatchingDelay::default() }
+        let (shares, delay) = Default::default();
+        Mempool { pool: Pool::new(max_bytes_per_client), shares, delay }
     }
 
     pub(crate) fn pool(&self) -> &Pool {
@@ -55,7 +61,11 @@ impl Mempool {
 
     /// Adds a verified item. Returns false if it waits already or its requester's queue is full.
     pub(crate) fn add(&mut self, item: Item, now: Instant, parameters: &Parameters) -> bool {
-        self.pool.insert(item, now, parameters.client_window.saturating_mul(MAX_WINDOWS))
+        let requester = requester_of(item.key());
+        let max_requests = parameters.client_window.saturating_mul(MAX_WINDOWS);
+        let is_added = self.pool.insert(item, now, max_requests);
+        self.pool.delay_timers(requester, self.shares.paused_until(requester));
+        is_added
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
@@ -76,6 +86,7 @@ impl Mempool {
             if let ItemKey::Request(key) = item.key {
                 let through = sessions.entry((key.client, key.session)).or_insert(0);
                 *through = item.last.max(*through);
+                self.count_against_share(item, replica);
             }
         }
         for session in executed.expired.iter().flat_map(|client| self.pool.sessions_of(*client)) {
@@ -100,6 +111,15 @@ impl Mempool {
         }
         self.delay.count_expected_clients(&executed.items, &self.pool);
         self.delay.measure_agreement(replica);
+    }
+
+    fn count_against_share(&mut self, request: &ExecutedItem, replica: &Observation<'_>) {
+        if request.outcome != ItemOutcome::Unsigned {
+            let requester = requester_of(request.key);
+            self.shares.on_ordered(requester, request.bytes, replica);
+            self.pool.delay_timers(requester, self.shares.paused_until(requester));
+            self.pool.count_ordered(request, share(replica), replica.now);
+        }
     }
 
     /// Removes the requests of a session that have no open number left. No number above `through` was newly
@@ -162,6 +182,7 @@ impl Mempool {
         agreement_time: impl FnOnce() -> Span,
         replica: &Observation<'_>,
     ) -> bool {
+        self.pool.release(|it, in_progress| self.shares.holds_back(it, in_progress, replica));
         self.delay.should_delay(seq, &self.pool, agreement_time, replica)
     }
 
@@ -172,14 +193,20 @@ impl Mempool {
         agreement_time: impl FnOnce() -> Span,
         replica: &Observation<'_>,
     ) -> Option<Instant> {
-        self.delay.deadline(seq, &self.pool, agreement_time, replica)
+        let pauses = self.pool.paused().map(|requester| self.shares.paused_until(requester));
+        pauses.chain(self.delay.deadline(seq, &self.pool, agreement_time, replica)).min()
     }
 
     /// Returns the items of the next batch, and marks them as proposed.
-    pub(crate) fn take_batch(&mut self, parameters: &Parameters) -> Vec<Item> {
-        let (max_items, max_bytes) = batch_limits(parameters);
+    pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<Item> {
         self.delay.end();
-        self.pool.pick(max_items, max_bytes)
+        self.pool.pick(batch_limits(&replica.epoch.parameters), |requester, in_progress, bytes| {
+            let is_admitted = !self.shares.holds_back(requester, in_progress, replica);
+            if is_admitted {
+                self.shares.on_proposed(requester, bytes, replica);
+            }
+            is_admitted
+        })
     }
 
     // Forwarding, as a backup (NC-2).

@@ -3,14 +3,15 @@
 //! The primary picks batches from the pool, one requester after another (NC-3). A backup
 //! watches the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
 //!
-//! The requests of all sessions of a client share one queue, which is limited in count and in bytes (LI-6).
+//! The requests of all sessions of a client share one queue for each lane, limited in count and in bytes (LI-6).
 //! Requests that find no room are dropped, and the client repeats them.
 
+use crate::serve::executor::{ExecutedItem, ItemOutcome};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId, Span};
 use quorate_core::wire;
 use quorate_message::Item;
-use quorate_message::batch::{ItemKey, RequestKey};
+use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -42,8 +43,16 @@ pub enum Requester {
     NextKey(ReplicaId),
     /// A replica that reports timers.
     TimerReport(ReplicaId),
-    /// A client.
-    Client(ClientId),
+    Client(ClientId, Lane),
+}
+
+impl Requester {
+    pub(super) fn client(self) -> Option<ClientId> {
+        match self {
+            Requester::Client(client, _) => Some(client),
+            Requester::NextKey(_) | Requester::TimerReport(_) => None,
+        }
+    }
 }
 
 /// Counts the items that arrived at this replica. Each requester is served in this order, so
@@ -52,7 +61,7 @@ type Arrival = u64;
 
 pub(super) fn requester_of(key: ItemKey) -> Requester {
     match key {
-        ItemKey::Request(key) => Requester::Client(key.client),
+        ItemKey::Request(key) => Requester::Client(key.client, key.lane),
         ItemKey::NextKey(replica, _) => Requester::NextKey(replica),
         ItemKey::TimerReport(replica, _) => Requester::TimerReport(replica),
     }
@@ -91,7 +100,12 @@ struct Queue {
     arrived: BTreeMap<Arrival, ItemKey>,
     unproposed: BTreeMap<Arrival, ItemKey>,
     bytes: usize,
-    operations: u64,
+    unproposed_bytes: usize,
+    proposed_operations: u64,
+    /// No timer of an item starts earlier, because the primary may have held the queue back (LI-6).
+    timers_from: Instant,
+    /// The operations that were ordered since the timers last started.
+    ordered_operations: u64,
 }
 
 /// All items that wait for their execution.
@@ -99,6 +113,8 @@ pub struct Pool {
     queues: BTreeMap<Requester, Queue>,
     /// Requesters with an unproposed item.
     ready: BTreeSet<Requester>,
+    /// Those of them that this primary holds back.
+    held_back: BTreeSet<Requester>,
     /// All items in order of arrival.
     arrived: BTreeMap<Arrival, ItemKey>,
     next: Arrival,
@@ -116,6 +132,7 @@ impl Pool {
         Pool {
             queues: BTreeMap::new(),
             ready: BTreeSet::new(),
+            held_back: BTreeSet::new(),
             arrived: BTreeMap::new(),
             next: 0,
             bytes: 0,
@@ -138,7 +155,7 @@ impl Pool {
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
         queue.bytes += bytes;
-        queue.operations += operations_in(&item);
+        queue.unproposed_bytes += bytes;
         self.bytes += bytes;
         self.unproposed_bytes += bytes;
         self.unproposed += 1;
@@ -156,8 +173,8 @@ impl Pool {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get(&requester) else { return true };
         let is_full = match requester {
-            Requester::Client(_) if self.bytes >= MAX_BYTES => !queue.items.is_empty(),
-            Requester::Client(_) => {
+            Requester::Client(..) if self.bytes >= MAX_BYTES => !queue.items.is_empty(),
+            Requester::Client(..) => {
                 queue.bytes >= self.max_bytes_each || queue.items.len() as u64 >= max_requests
             }
             _ => queue.items.len() >= MAX_ITEMS_OF_REPLICA,
@@ -170,45 +187,54 @@ impl Pool {
         self.arrived.len()
     }
 
-    /// Returns the number of operations in all requests of a client. Requests may overlap.
-    pub(crate) fn operations_of(&self, client: ClientId) -> u64 {
-        self.queues.get(&Requester::Client(client)).map_or(0, |queue| queue.operations)
-    }
-
-    /// Returns the number of requesters with an item.
+    /// Returns the number of requesters that have an item, and are not held back.
     pub(super) fn requesters(&self) -> usize {
-        self.queues.len()
+        self.queues.len() - self.held_back.len()
     }
 
     pub(super) fn has_item_of(&self, requester: Requester) -> bool {
         self.queues.contains_key(&requester)
     }
 
-    /// Returns the number of requesters with an unproposed item.
+    /// Returns the number of requesters with an item that may be proposed.
     pub(super) fn ready_requesters(&self) -> usize {
-        self.ready.len()
+        self.ready.len() - self.held_back.len()
     }
 
-    /// Returns the number of unproposed items, and their bytes.
+    /// Returns the number of items that may be proposed, and their bytes.
     pub(crate) fn backlog(&self) -> (usize, usize) {
-        (self.unproposed, self.unproposed_bytes)
+        let held_back = self.held_back.iter().map(|requester| &self.queues[requester]);
+        held_back.fold((self.unproposed, self.unproposed_bytes), |(items, bytes), queue| {
+            (items - queue.unproposed.len(), bytes - queue.unproposed_bytes)
+        })
     }
 
     /// Picks the items of a batch: one of each requester in turn, until the batch is full.
-    pub(super) fn pick(&mut self, max_items: usize, max_bytes: usize) -> Vec<Item> {
+    ///
+    /// `admit` gets the requester, its operations in progress, and the bytes of its next item. A requester
+    /// that it refuses is held back until [`Pool::release`].
+    pub(super) fn pick(
+        &mut self,
+        (max_items, max_bytes): (usize, usize),
+        mut admit: impl FnMut(Requester, u64, usize) -> bool,
+    ) -> Vec<Item> {
         let mut picked = Vec::new();
         let (mut bytes, mut operations) = (0, 0);
         while picked.len() < max_items && operations < ENOUGH_OPERATIONS {
             let Some(requester) = self.next_requester() else { break };
-            let queue = self.queues.get_mut(&requester).expect("a ready requester has a queue");
-            let key = *queue.unproposed.values().next().expect("its queue has an item");
-            let pending = queue.items.get(&key).expect("an unproposed item is in the queue");
-            bytes += wire::size(&pending.item);
-            if bytes > max_bytes && !picked.is_empty() {
+            let queue = &self.queues[&requester];
+            let key = *queue.unproposed.values().next().expect("a ready requester has an item");
+            let item = &queue.items[&key].item;
+            let size = wire::size(item);
+            if bytes + size > max_bytes && !picked.is_empty() {
                 break;
             }
-            operations += operations_in(&pending.item);
-            picked.push(pending.item.clone());
+            if !admit(requester, queue.proposed_operations, size) {
+                self.held_back.insert(requester);
+                continue;
+            }
+            (bytes, operations) = (bytes + size, operations + item.operations());
+            picked.push(item.clone());
             self.set_proposed(key);
             self.turn = Bound::Excluded(requester);
         }
@@ -216,16 +242,46 @@ impl Pool {
     }
 
     fn next_requester(&self) -> Option<Requester> {
-        self.ready.range((self.turn, Bound::Unbounded)).next().or(self.ready.first()).copied()
+        let mut in_turn = self.ready.range((self.turn, Bound::Unbounded)).chain(&self.ready);
+        in_turn.find(|requester| !self.held_back.contains(requester)).copied()
+    }
+
+    /// Releases the requesters that need not be held back with their operations in progress.
+    pub(super) fn release(&mut self, holds_back: impl Fn(Requester, u64) -> bool) {
+        self.held_back.retain(|it| holds_back(*it, self.queues[it].proposed_operations));
+    }
+
+    /// Returns the requesters that are held back, although they have nothing in progress.
+    pub(super) fn paused(&self) -> impl Iterator<Item = Requester> {
+        self.held_back.iter().copied().filter(|it| self.queues[it].proposed_operations == 0)
+    }
+
+    /// Starts the timers of a requester's items no earlier than this.
+    pub(super) fn delay_timers(&mut self, requester: Requester, until: Instant) {
+        if let Some(queue) = self.queues.get_mut(&requester) {
+            queue.timers_from = queue.timers_from.max(until);
+        }
+    }
+
+    /// Counts an ordered request, and restarts the timers of its queue after each full share.
+    ///
+    /// Repeated requests take up the share, too. But with these alone, a faulty primary cannot stop the timers.
+    pub(super) fn count_ordered(&mut self, item: &ExecutedItem, share: u64, now: Instant) {
+        let Some(queue) = self.queues.get_mut(&requester_of(item.key)) else { return };
+        queue.ordered_operations += item.operations;
+        if queue.ordered_operations >= share && item.outcome == ItemOutcome::Executed {
+            (queue.ordered_operations, queue.timers_from) = (0, queue.timers_from.max(now));
+        }
     }
 
     /// The clients of waiting requests.
-    pub(super) fn clients(&self) -> Vec<ClientId> {
-        let client = |requester: &Requester| match requester {
-            Requester::Client(client) => Some(*client),
-            Requester::NextKey(_) | Requester::TimerReport(_) => None,
-        };
-        self.queues.keys().filter_map(client).collect()
+    pub(super) fn clients(&self) -> BTreeSet<ClientId> {
+        self.queues.keys().copied().filter_map(Requester::client).collect()
+    }
+
+    fn queues_of(&self, client: ClientId) -> impl Iterator<Item = &Queue> {
+        let requesters = Lane::ALL.map(|lane| Requester::Client(client, lane));
+        requesters.into_iter().filter_map(|requester| self.queues.get(&requester))
     }
 
     fn find(&self, key: ItemKey) -> Option<&PendingItem> {
@@ -234,11 +290,7 @@ impl Pool {
 
     /// The sessions of a client's waiting requests.
     pub(super) fn sessions_of(&self, client: ClientId) -> BTreeSet<(ClientId, SessionId)> {
-        let keys = self
-            .queues
-            .get(&Requester::Client(client))
-            .into_iter()
-            .flat_map(|queue| queue.items.keys());
+        let keys = self.queues_of(client).flat_map(|queue| queue.items.keys());
         let session = |key: &ItemKey| match key {
             ItemKey::Request(key) => Some((client, key.session)),
             ItemKey::NextKey(..) | ItemKey::TimerReport(..) => None,
@@ -257,12 +309,16 @@ impl Pool {
         let Some(pending) = queue.items.get_mut(&key) else { return };
         if !pending.proposed {
             pending.proposed = true;
-            self.unproposed_bytes -= wire::size(&pending.item);
+            let bytes = wire::size(&pending.item);
+            queue.proposed_operations += pending.item.operations();
+            queue.unproposed_bytes -= bytes;
+            self.unproposed_bytes -= bytes;
             self.unproposed -= 1;
         }
         queue.unproposed.remove(&pending.arrival);
         if queue.unproposed.is_empty() {
             self.ready.remove(&requester);
+            self.held_back.remove(&requester);
         }
     }
 
@@ -272,7 +328,10 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.get_mut(&key).filter(|it| it.proposed) else { return };
         pending.proposed = false;
-        self.unproposed_bytes += wire::size(&pending.item);
+        let bytes = wire::size(&pending.item);
+        queue.proposed_operations -= pending.item.operations();
+        queue.unproposed_bytes += bytes;
+        self.unproposed_bytes += bytes;
         self.unproposed += 1;
         queue.unproposed.insert(pending.arrival, key);
         self.ready.insert(requester);
@@ -295,6 +354,7 @@ impl Pool {
         for (requester, queue) in &mut self.queues {
             queue.items.values_mut().for_each(|pending| pending.proposed = false);
             queue.unproposed = queue.arrived.clone();
+            (queue.unproposed_bytes, queue.proposed_operations) = (queue.bytes, 0);
             self.ready.insert(*requester);
         }
     }
@@ -305,9 +365,11 @@ impl Pool {
         let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = wire::size(&pending.item);
         queue.bytes -= bytes;
-        queue.operations -= operations_in(&pending.item);
         self.bytes -= bytes;
-        if !pending.proposed {
+        if pending.proposed {
+            queue.proposed_operations -= pending.item.operations();
+        } else {
+            queue.unproposed_bytes -= bytes;
             self.unproposed_bytes -= bytes;
             self.unproposed -= 1;
         }
@@ -316,6 +378,7 @@ impl Pool {
         self.arrived.remove(&pending.arrival);
         if queue.unproposed.is_empty() {
             self.ready.remove(&requester);
+            self.held_back.remove(&requester);
         }
         if queue.items.is_empty() {
             self.queues.remove(&requester);
@@ -331,20 +394,22 @@ impl Pool {
         through: u64,
         is_open: impl Fn(RequestNumber) -> bool,
     ) {
-        let Some(queue) = self.queues.get(&Requester::Client(client)) else { return };
-        let (first, key) = (RequestNumber(0), PublicKey([0; 32]));
-        let lowest = RequestKey { client, session, first, acknowledged: first, key };
-        // Requests may overlap. Each search for an open number continues where the last one ended.
-        let (mut searched_to, mut settled) = (acknowledged.0, Vec::new());
-        for (key, pending) in queue.items.range(ItemKey::Request(lowest)..) {
-            let ItemKey::Request(request) = key else { break };
-            if request.session != session || request.first.0 > through.max(acknowledged.0) {
-                break;
+        let (first, key, lane) = (RequestNumber(0), PublicKey([0; 32]), Lane::Control);
+        let lowest = RequestKey { client, session, first, acknowledged: first, key, lane };
+        let mut settled = Vec::new();
+        for queue in self.queues_of(client) {
+            // Requests may overlap. Each search for an open number continues where the last one ended.
+            let mut searched_to = acknowledged.0;
+            for (key, pending) in queue.items.range(ItemKey::Request(lowest)..) {
+                let ItemKey::Request(request) = key else { break };
+                if request.session != session || request.first.0 > through.max(acknowledged.0) {
+                    break;
+                }
+                let (from, last) = (searched_to.max(request.first.0), pending.item.last());
+                let open = (from..=last).find(|number| is_open(RequestNumber(*number)));
+                searched_to = searched_to.max(open.unwrap_or(last));
+                settled.extend(open.is_none().then_some(*key));
             }
-            let (from, last) = (searched_to.max(request.first.0), pending.item.last());
-            let open = (from..=last).find(|number| is_open(RequestNumber(*number)));
-            searched_to = searched_to.max(open.unwrap_or(last));
-            settled.extend(open.is_none().then_some(*key));
         }
         settled.into_iter().for_each(|key| self.remove(key));
     }
@@ -355,7 +420,7 @@ impl Pool {
 
     /// Removes the items of replicas that are invalid.
     pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&Item) -> bool) {
-        self.remove_void_below(Some(Requester::Client(ClientId(0))), is_void);
+        self.remove_void_below(Some(Requester::Client(ClientId(0), Lane::Control)), is_void);
     }
 
     fn remove_void_below(&mut self, end: Option<Requester>, is_void: impl Fn(&Item) -> bool) {
@@ -365,9 +430,12 @@ impl Pool {
         void.map(|(key, _)| *key).collect::<Vec<_>>().into_iter().for_each(|key| self.remove(key));
     }
 
-    /// Returns when the oldest item arrived.
+    /// Returns the earliest start of an item's timer.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.find(*self.arrived.values().next()?).map(|pending| pending.since)
+        let start = |queue: &Queue| {
+            Some(queue.items[queue.arrived.values().next()?].since.max(queue.timers_from))
+        };
+        self.queues.values().filter_map(start).min()
     }
 
     /// Returns the oldest items of each requester, to forward them to a new primary.
@@ -430,9 +498,11 @@ impl Pool {
         // The timers of all these items run. One for each interval would be too slow.
         let mut left = MAX_FURTHER_FORWARDED;
         for key in self.arrived.values() {
-            let queue = self.queues.get_mut(&requester_of(*key));
-            let pending = queue.and_then(|queue| queue.items.get_mut(key));
-            let pending = pending.expect("arrived items are in the pool");
+            let queue = self.queues.get_mut(&requester_of(*key)).expect("items have a queue");
+            if queue.timers_from > now {
+                continue;
+            }
+            let pending = queue.items.get_mut(key).expect("arrived items are in the pool");
             if left == 0 || pending.since.plus(interval) > now {
                 break;
             }
@@ -454,7 +524,7 @@ impl Pool {
         start: usize,
     ) -> Vec<Item> {
         let overdue = |requester: &Requester| -> Option<(Instant, Requester, ItemKey)> {
-            let queue = self.queues.get(requester)?;
+            let queue = self.queues.get(requester).filter(|queue| queue.timers_from <= now)?;
             let key = queue.unproposed.values().next()?;
             let pending = queue.items.get(key)?;
             pending.is_due(now, interval).then_some((pending.forwarded, *requester, *key))
@@ -504,13 +574,6 @@ impl ForwardingBudget {
     }
 }
 
-fn operations_in(item: &Item) -> u64 {
-    match item {
-        Item::Request(request) => request.body.operations.len() as u64,
-        Item::NextKey(_) | Item::TimerReport(_) => 0,
-    }
-}
-
 fn is_large(item: &Item) -> bool {
     wire::size(item) >= MIN_LARGE_BYTES
 }
@@ -531,6 +594,7 @@ mod tests {
     use std::ops::RangeInclusive;
 
     const SESSION: SessionId = SessionId::first(ProcessId(0));
+    const SMALL: &[u8] = &[0; 32];
     const ANNA: ClientId = ClientId(0);
     const BERT: ClientId = ClientId(1);
 
@@ -538,14 +602,13 @@ mod tests {
     fn pick_alternates_between_clients_and_keeps_each_clients_arrival_order() {
         let mut pool = Pool::new(usize::MAX);
         for first in [7, 3, 5] {
-            assert!(add(&mut pool, request(ANNA, first, &[b"x"]), first));
+            assert!(add(&mut pool, request(ANNA, first, &[SMALL]), first));
         }
-        assert!(add(&mut pool, request(BERT, 1, &[b"x"]), 9));
-        let (anna, bert) = (Requester::Client(ANNA), Requester::Client(BERT));
-        assert_eq!(pick_all(&mut pool), [(anna, 7), (bert, 1), (anna, 3), (anna, 5)]);
+        assert!(add(&mut pool, request(BERT, 1, &[SMALL]), 9));
+        assert_eq!(pick_all(&mut pool), [(ANNA, 7), (BERT, 1), (ANNA, 3), (ANNA, 5)]);
         assert_eq!(pick_all(&mut pool), []);
         pool.restart_timers(Instant(20));
-        assert_eq!(pick_all(&mut pool), [(bert, 1), (anna, 7), (anna, 3), (anna, 5)]);
+        assert_eq!(pick_all(&mut pool), [(BERT, 1), (ANNA, 7), (ANNA, 3), (ANNA, 5)]);
     }
 
     /// Covers K6.
@@ -557,7 +620,7 @@ mod tests {
         assert_eq!(added.count(), 2);
         assert!(add(&mut pool, request(BERT, 1, &[&large]), 1), "other clients keep their room");
         assert_eq!(pool.backlog().0, 3);
-        pool.remove(request(ANNA, 1, &[b"x"]).key());
+        pool.remove(request(ANNA, 1, &[SMALL]).key());
         assert!(add(&mut pool, request(ANNA, 9, &[&large]), 1));
         assert_eq!(pool.held(), 3);
         assert_eq!(pick_all(&mut pool).len(), 3);
@@ -569,23 +632,22 @@ mod tests {
     #[test]
     fn unproposed_large_requests_are_forwarded_with_doubling_pauses() {
         let mut pool = Pool::new(usize::MAX);
-        add(&mut pool, request(BERT, 1, &[b"x"]), 0);
+        add(&mut pool, request(BERT, 1, &[SMALL]), 0);
         let times = (0..350).filter(|now| !forwarded(&mut pool, *now).is_empty());
         assert_eq!(times.collect::<Vec<_>>(), [100, 200, 300], "small requests, fixed pauses");
-        pool.remove(request(BERT, 1, &[b"x"]).key());
+        pool.remove(request(BERT, 1, &[SMALL]).key());
         let (first, second) =
-            (request(ANNA, 1, &[&[7; MIN_LARGE_BYTES]]), request(ANNA, 2, &[b"x"]));
+            (request(ANNA, 1, &[&[7; MIN_LARGE_BYTES]]), request(ANNA, 2, &[SMALL]));
         add(&mut pool, first.clone(), 1_000);
         add(&mut pool, second, 1_000);
         let times = (1_000..3_000).filter(|now| !forwarded(&mut pool, *now).is_empty());
         assert_eq!(times.collect::<Vec<_>>(), [1_100, 1_300, 1_700, 2_400]);
         pool.mark_proposed(&first);
-        let anna = Requester::Client(ANNA);
-        assert_eq!(forwarded(&mut pool, 3_100), [(anna, 2)]);
+        assert_eq!(forwarded(&mut pool, 3_100), [(ANNA, 2)]);
         assert!(!pool.try_forward_again(first.key(), Instant(9_000), Span(100)));
         pool.restart_timers(Instant(9_000));
         assert_eq!(forwarded(&mut pool, 9_099), []);
-        assert_eq!(forwarded(&mut pool, 9_100), [(anna, 1), (anna, 2)]);
+        assert_eq!(forwarded(&mut pool, 9_100), [(ANNA, 1), (ANNA, 2)]);
     }
 
     #[test]
@@ -594,28 +656,27 @@ mod tests {
         let large = vec![7; MAX_BYTES_FORWARDED];
         for client in [ANNA, BERT] {
             add(&mut pool, request(client, 1, &[&large]), 1);
-            add(&mut pool, request(client, 2, &[b"x"]), 1);
+            add(&mut pool, request(client, 2, &[SMALL]), 1);
         }
-        let (anna, bert) = (Requester::Client(ANNA), Requester::Client(BERT));
         let earliest = |start| -> Vec<_> {
             let items = pool.earliest_of_each(9, start);
             items.iter().map(name).collect()
         };
-        assert_eq!(earliest(0), [(anna, 1), (anna, 2), (bert, 2)], "small requests always fit");
-        assert_eq!(earliest(3), [(bert, 1), (bert, 2), (anna, 2)], "another replica's start");
-        assert_eq!(forwarded(&mut pool, 101), [(anna, 1), (anna, 2), (bert, 2)]);
-        assert_eq!(forwarded(&mut pool, 102), [(bert, 1)]);
+        assert_eq!(earliest(0), [(ANNA, 1), (ANNA, 2), (BERT, 2)], "small requests always fit");
+        assert_eq!(earliest(3), [(BERT, 1), (BERT, 2), (ANNA, 2)], "another replica's start");
+        assert_eq!(forwarded(&mut pool, 101), [(ANNA, 1), (ANNA, 2), (BERT, 2)]);
+        assert_eq!(forwarded(&mut pool, 102), [(BERT, 1)]);
         assert_eq!(forwarded(&mut pool, 103), []);
     }
 
     #[test]
     fn oldest_request_of_each_client_is_forwarded_besides_a_limited_number_of_others() {
         let mut pool = Pool::new(usize::MAX);
-        (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[b"x"]), 0)));
-        add(&mut pool, request(BERT, 1, &[b"x"]), 0);
+        (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[SMALL]), 0)));
+        add(&mut pool, request(BERT, 1, &[SMALL]), 0);
         let first = forwarded(&mut pool, 100);
         assert_eq!(first.len(), 2 + MAX_FURTHER_FORWARDED);
-        assert!(first.contains(&(Requester::Client(BERT), 1)));
+        assert!(first.contains(&(BERT, 1)));
         assert_eq!(forwarded(&mut pool, 101).len(), 599 - MAX_FURTHER_FORWARDED);
     }
 
@@ -623,12 +684,11 @@ mod tests {
     fn overlapping_requests_stay_while_one_of_their_numbers_is_open() {
         let mut pool = Pool::new(usize::MAX);
         for (first, count) in [(1, 2), (2, 5), (3, 2), (4, 2), (5, 1), (6, 2), (8, 1)] {
-            add(&mut pool, request(ANNA, first, &vec![&b"x"[..]; count]), 0);
+            add(&mut pool, request(ANNA, first, &vec![SMALL; count]), 0);
         }
         pool.remove_settled((ANNA, SESSION), RequestNumber(2), u64::MAX, |number| {
             [5, 8].contains(&number.0)
         });
-        assert_eq!(pool.operations_of(ANNA), 5 + 2 + 1 + 1);
         let left: Vec<u64> = pick_all(&mut pool).into_iter().map(|(_, first)| first).collect();
         assert_eq!(left, [2, 4, 5, 8]);
     }
@@ -671,7 +731,7 @@ mod tests {
         ];
         let mut pool = Pool::new(usize::MAX);
         let items = changes.map(|change| {
-            let Item::Request(mut request) = request(ANNA, 4, &[b"x"]) else { unreachable!() };
+            let Item::Request(mut request) = request(ANNA, 4, &[SMALL]) else { unreachable!() };
             change(&mut request.body);
             Item::Request(request)
         });
@@ -679,17 +739,17 @@ mod tests {
         pool.remove(items[0].key());
         assert_eq!(pool.held(), 3);
         pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
-        assert_eq!(pool.pick(9, usize::MAX), items[3..]);
+        assert_eq!(pool.pick((9, usize::MAX), |_, _, _| true), items[3..]);
     }
 
     #[test]
     fn oldest_request_is_found_by_arrival_not_by_number() {
         let mut pool = Pool::new(usize::MAX);
-        add(&mut pool, request(BERT, 9, &[b"x"]), 1);
-        add(&mut pool, request(ANNA, 2, &[b"x"]), 2);
-        add(&mut pool, request(BERT, 1, &[b"x"]), 3);
+        add(&mut pool, request(BERT, 9, &[SMALL]), 1);
+        add(&mut pool, request(ANNA, 2, &[SMALL]), 2);
+        add(&mut pool, request(BERT, 1, &[SMALL]), 3);
         assert_eq!(pool.oldest(), Some(Instant(1)));
-        pool.remove(request(BERT, 9, &[b"x"]).key());
+        pool.remove(request(BERT, 9, &[SMALL]).key());
         assert_eq!(pool.oldest(), Some(Instant(2)));
     }
 
@@ -719,17 +779,17 @@ mod tests {
         pool.insert(item, Instant(since), u64::MAX)
     }
 
-    /// The requester and the first number of a request.
-    fn name(item: &Item) -> (Requester, u64) {
+    /// The client and the first number of a request.
+    fn name(item: &Item) -> (ClientId, u64) {
         let ItemKey::Request(key) = item.key() else { panic!("not a request") };
-        (Requester::Client(key.client), key.first.0)
+        (key.client, key.first.0)
     }
 
-    fn pick_all(pool: &mut Pool) -> Vec<(Requester, u64)> {
-        pool.pick(100, usize::MAX).iter().map(name).collect()
+    fn pick_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
+        pool.pick((100, usize::MAX), |_, _, _| true).iter().map(name).collect()
     }
 
-    fn forwarded(pool: &mut Pool, now: u64) -> Vec<(Requester, u64)> {
+    fn forwarded(pool: &mut Pool, now: u64) -> Vec<(ClientId, u64)> {
         let overdue = pool.take_overdue(Instant(now), Span(100), Span(700), 0);
         overdue.iter().map(name).collect()
     }

@@ -3,7 +3,6 @@
 use super::deferred::DeferredAnswer;
 use super::reads::Query;
 use crate::Replica;
-use crate::effects::Notice;
 use crate::observation::observe;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Nonce, RequestNumber, SessionId,
@@ -61,7 +60,6 @@ impl Replica {
         if body.client != from.client {
             return Err(Reject::NotFromAuthor);
         }
-        let window = self.epoch.parameters.client_window;
         let open = self.executor.require_open(body);
         if open == Err(Reject::UnknownClient) {
             // Without a refusal, the client repeats its request.
@@ -70,14 +68,8 @@ impl Replica {
         self.report_expiry(from, body.session, body.numbers());
         self.resend_results(from, body);
         open?;
-        let operations = body.operations.len() as u64;
         let item = Item::Request(request.into_inner());
         let result = self.enqueue_item(item.clone());
-        if result.is_ok()
-            && self.mempool.pool().operations_of(from.client) > window.saturating_mul(2)
-        {
-            self.out.notice(Notice::ExceededWindow(from.client, operations));
-        }
         if self.mempool.should_forward(item.key(), result.is_ok(), observe!(self)) {
             self.forward([item]);
         }

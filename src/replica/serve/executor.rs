@@ -63,12 +63,15 @@ pub struct ExecutedItem {
     pub key: ItemKey,
     /// The last number of the request.
     pub last: u64,
+    pub operations: u64,
+    pub bytes: usize,
     pub outcome: ItemOutcome,
 }
 
 impl ExecutedItem {
     fn new(item: &Item, outcome: ItemOutcome) -> ExecutedItem {
-        ExecutedItem { key: item.key(), last: item.last(), outcome }
+        let (operations, bytes) = (item.operations(), wire::size(item));
+        ExecutedItem { key: item.key(), last: item.last(), operations, bytes, outcome }
     }
 }
 

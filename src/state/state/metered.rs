@@ -1,7 +1,7 @@
 //! Runs the service under the meter, and charges its clients (WK).
 
 use super::{Cause, Moment, State};
-use crate::accounts::Purchase;
+use crate::accounts::{self, Purchase};
 use crate::clients::{ClientRecord, client_in};
 use crate::data::Data;
 use crate::timers::{self, Timer};
@@ -18,6 +18,11 @@ impl State {
     /// The work that counts for a batch (NC-9), since the last call.
     pub fn take_work(&mut self) -> Work {
         std::mem::take(&mut self.work)
+    }
+
+    /// The bytes per second that a correct primary orders for a client, if its rights limit them (LI-6).
+    pub fn ledger_rate(&self, client: ClientId) -> Option<u64> {
+        accounts::ledger_rate(&self.client(client)?.rights, self.limits.history_bytes)
     }
 
     /// Applies an operation of a listed client outside any session, for tests and benchmarks.

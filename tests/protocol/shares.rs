@@ -1,0 +1,144 @@
+//! What a correct primary proposes for one client (LI-6).
+
+use crate::commands::{approved, party, revoke};
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
+use quorate_kv::{KvOperation, LeaseOperation};
+use quorate_message::{
+    Batch, Change, ClientChange, Command, Item, Parameters, PeerMessage, Request, Signed,
+};
+use quorate_replica::{Notice, Settings};
+use quorate_state::Rights;
+use world::solo::Solo;
+use world::{Cluster, R0, R1, World, parameters, put};
+
+const GUEST: u32 = 2;
+
+/// The guest's first request in a session of its own.
+fn request(cluster: &Cluster, process: u128, operations: &[&[u8]]) -> Signed<Request> {
+    let body = cluster.request(GUEST, 1, 0, operations).body;
+    cluster.sign(Request { session: SessionId::first(ProcessId(1_000 + process)), ..body })
+}
+
+fn has_complaints(world: &World) -> bool {
+    world.notices.iter().any(|(_, notice)| matches!(notice, Notice::Complains { .. }))
+}
+
+#[test]
+fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
+    for is_relayed in [false, true] {
+        let settings = Settings { eager_batches: u64::MAX, ..Settings::default() };
+        let (mut primary, mut proposed) = (Solo::with(4, 0, parameters(), settings), 0);
+        for process in 0..20 {
+            let request = request(&primary, process, &[&put("a", "")[..]; 256]);
+            let out = if is_relayed {
+                primary.peer(3, PeerMessage::Relay(request))
+            } else {
+                primary.submit(&request)
+            };
+            let batches = out.proposals();
+            proposed += batches.iter().flat_map(|(_, it)| it.items()).map(Item::last).sum::<u64>();
+        }
+        assert_eq!(proposed, 2 * parameters().client_window);
+        let other = primary.write(0, 1);
+        assert_eq!(primary.submit(&other).proposals().len(), 1, "other clients do not wait");
+    }
+}
+
+/// VC-2: each message takes 100 ms, so the last request waits for more than four timeouts.
+#[test]
+fn backlog_of_a_client_causes_no_view_change() {
+    let parameters = Parameters { client_window: 2, bundle_operations: 2, ..parameters() };
+    let mut world = World::with(4, parameters, Settings::default());
+    world.hold(|_| true);
+    let requests = Vec::from_iter((0..8).map(|n| request(&world, n, &[&put("a", "")[..]; 2])));
+    requests.iter().for_each(|request| world.submit(request, R0));
+    // The guest keeps its queue at the primary full, so the forwarded request finds no room.
+    world.submit(&request(&world, 999, &[&put("a", "")]), R1);
+    for round in 1..=60 {
+        world.pass(Span::milliseconds(100));
+        for flight in std::mem::take(&mut world.held) {
+            if !matches!(flight.message, PeerMessage::Relay(_)) {
+                world.arrive(flight);
+            }
+        }
+        world.submit(&request(&world, 8 + round, &[&put("a", "")[..]; 2]), R0);
+    }
+    assert!(world.executed()[1] > 10 && !has_complaints(&world));
+}
+
+fn world_with_guest(to: Rights) -> World {
+    let mut world = World::new(4);
+    let (name, from) = (Name::numbered("client", GUEST).into(), Rights::default());
+    let change = Change::Client(ClientChange::SetRights { name, from, to });
+    let command = approved(&world, 1, world.now_at(R0).wall, change).to_operation();
+    world.submit(&world.request(0, 1, 0, &[&command]), R0);
+    world.deliver_all();
+    world
+}
+
+/// The guest sends 5 MiB to all replicas, in sessions that are born at this number.
+fn flood(world: &mut World, born: Seq) {
+    let operation = put("x", &"x".repeat(256 << 10));
+    for process in 0..20 {
+        let mut body = request(world, process, &[&operation]).body;
+        body.session.born = born;
+        world.submit_to_all(&world.sign(body));
+    }
+}
+
+fn ledger_bytes(world: &World) -> usize {
+    world.batches.values().map(Batch::size).sum()
+}
+
+/// Refused operations count, and so do requests without any effect (CL-14).
+#[test]
+fn rate_and_quota_limit_what_a_client_adds_to_the_ledger() {
+    let no_keys = Rights { keys: Default::default(), ..Rights::default() };
+    let slow = Rights { max_rate: Some(1), ..no_keys.clone() };
+    let small = Rights { max_bytes: Some(1), ..no_keys };
+    for (rights, born) in [(slow, Seq(1)), (small, Seq(u64::MAX))] {
+        let mut world = world_with_guest(rights);
+        flood(&mut world, born);
+        world.pass(Span::seconds(20));
+        // 64 KiB for each second, ten seconds in advance, and one request.
+        assert!((28..=35).contains(&(ledger_bytes(&world) >> 16)), "{}", ledger_bytes(&world));
+        assert!(!has_complaints(&world));
+    }
+}
+
+#[test]
+fn client_without_rate_and_quota_is_not_held_back() {
+    let mut world = World::new(4);
+    flood(&mut world, Seq(1));
+    world.pass(Span::milliseconds(50));
+    assert!(ledger_bytes(&world) > 5 << 20);
+}
+
+#[test]
+fn client_that_is_held_back_renews_leases_and_revokes_itself() {
+    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    flood(&mut world, Seq(1));
+    world.pass(Span::milliseconds(50));
+    let leases = [LeaseOperation::KeepAlive(7), LeaseOperation::Revoke(7)];
+    let leases = leases.map(|operation| KvOperation::Lease(operation).to_bytes());
+    let revocation = Command::Client(revoke("client-2", party("admin-0"))).to_operation().to_vec();
+    for (number, operation) in (2..).zip(leases.iter().chain([&revocation])) {
+        assert!(world.replica(0).memory_usage().waiting > 10);
+        world.submit(&world.request(GUEST, number, 0, &[operation]), R0);
+        world.pass(Span::milliseconds(50));
+        assert_eq!(world.replies(GUEST, number).len(), 4);
+    }
+    assert!(world.replica(0).state().client(ClientId(GUEST)).is_none());
+}
+
+/// VC-1
+#[test]
+fn silent_primary_is_replaced_although_the_only_client_is_held_back() {
+    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    flood(&mut world, Seq(1));
+    world.pass(Span::milliseconds(50));
+    world.isolate(R0);
+    world.pass(Span::seconds(6));
+    assert_eq!(world.replica(1).view().0, 1);
+}
