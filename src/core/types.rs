@@ -155,6 +155,11 @@ impl RequestNumber {
 
 #[doc(hidden)]
 impl Timestamp {
+    /// This much earlier, but not before the Unix epoch.
+    pub fn minus(self, span: Span) -> Timestamp {
+        Timestamp(self.0.saturating_sub(span.0))
+    }
+
     /// The absolute difference of two times.
     pub fn distance(self, other: Timestamp) -> Span {
         Span(self.0.abs_diff(other.0))

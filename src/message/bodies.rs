@@ -136,7 +136,8 @@ pub struct NextKey {
 /// Maximum timers in a report.
 pub const MAX_REPORTED_TIMERS: usize = 256;
 
-/// A replica reports agreed timers that have ended by its own clock (TM-2).
+/// A replica reports what its own clocks say: that agreed timers have ended (TM-2), or that the agreed
+/// time is in the future (TM-6).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
     pub replica: ReplicaId,
@@ -144,6 +145,15 @@ pub struct TimerReport {
     pub identity: PublicKey,
     /// The timers, each with the batch that started it.
     pub ended: List<(u64, Seq)>,
+    pub future_time: Option<FutureTime>,
+}
+
+/// An agreed time that is far ahead of a replica's clock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct FutureTime {
+    pub time: Timestamp,
+    /// How often the agreed time was set back before. So the report cannot count again when that time has come.
+    pub corrections: u64,
 }
 
 /// The primary proposes a batch for a sequence number.

@@ -36,8 +36,8 @@ mod vote;
 pub use admins::Admins;
 pub use batch::{Batch, Item};
 pub use bodies::{
-    Author, Body, Checkpoint, Commit, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey,
-    PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
+    Author, Body, Checkpoint, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS, NewView,
+    NextKey, PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
 };
 pub use certificate::{
     Certificate, CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate,

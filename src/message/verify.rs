@@ -514,7 +514,8 @@ impl Rules for NextKey {
 
 impl Rules for TimerReport {
     fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
-        ensure((1..=MAX_REPORTED_TIMERS).contains(&self.ended.len()), Reject::WrongTimer)
+        let is_empty = self.ended.is_empty() && self.future_time.is_none();
+        ensure(!is_empty && self.ended.len() <= MAX_REPORTED_TIMERS, Reject::WrongTimer)
     }
 }
 

@@ -156,6 +156,11 @@ impl Monitor {
     pub(super) fn on_notice(&mut self, now: Instant, notice: &Notice, epoch: &ActiveEpoch) {
         match notice {
             Notice::Worked(..) => {}
+            Notice::TimeSetBack(step) => tracing::warn!(
+                step_ms = milliseconds(*step),
+                "set the agreed time back, because wrong clocks had moved it into the future: check \
+                 the time sources; previous client keys and proposals may have expired early"
+            ),
             Notice::Rejected(from, reject) => self.on_rejected(*from, *reject),
             Notice::Decided(seq, _, view) => {
                 tracing::trace!(%seq, %view, "decided a batch");

@@ -177,6 +177,8 @@ pub enum Notice {
     Decided(Seq, Digest, View),
     /// A batch was executed.
     Executed(Seq, Digest),
+    /// A batch set the agreed time back by this much (TM-6).
+    TimeSetBack(Span),
     /// A command made a change, in a batch that this replica executed or skipped (GV-7).
     Changed(Box<quorate_message::ChangeRecord>),
     /// A state transfer skipped this many changes that the state no longer describes.

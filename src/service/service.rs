@@ -11,7 +11,8 @@ use std::time::Duration;
 pub struct Context {
     /// The number of the client that signed the operation.
     pub client: u32,
-    /// The agreed time since the Unix epoch. It never decreases.
+    /// The agreed time since the Unix epoch. It decreases only if wrong clocks had moved it into the
+    /// future, and were corrected. Timers do not depend on it.
     pub time: Duration,
 }
 

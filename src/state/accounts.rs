@@ -9,7 +9,7 @@ use super::tree::{KeyRange, Tree};
 use super::work::{CLIENT_SHARE, Meter};
 use super::{Context, Denial, Rights, Space};
 use bincode::{Decode, Encode};
-use quorate_core::types::{ClientId, Span, Timestamp};
+use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
 use std::collections::BTreeMap;
 
@@ -38,6 +38,12 @@ pub(super) fn ledger_rate(rights: &Rights, history_bytes: u64) -> Option<u64> {
 struct Account {
     paid_until: Timestamp,
     timers_paid_until: Timestamp,
+}
+
+impl Account {
+    fn store(&self, tree: &mut Tree, client: ClientId, seq: Seq) {
+        tree.put(&key_in(ACCOUNTS, &[&client.0.to_be_bytes()]), wire::encode(self).into(), seq);
+    }
 }
 
 /// A copy of all accounts in the tree, so that operations without debt need not read the tree.
@@ -117,8 +123,16 @@ impl Accounts {
         if let Purchase::Expiry = purchase {
             account.timers_paid_until = extended(account.timers_paid_until);
         }
-        let key = key_in(ACCOUNTS, &[&context.client.0.to_be_bytes()]);
-        tree.put(&key, wire::encode(account).into(), context.seq);
+        account.store(tree, context.client, context.seq);
+    }
+
+    /// Keeps all debts as they are while the agreed time is set back (TM-6).
+    pub(super) fn set_time_back(&mut self, tree: &mut Tree, step: Span, seq: Seq) {
+        for (client, account) in &mut self.0 {
+            account.paid_until = account.paid_until.minus(step);
+            account.timers_paid_until = account.timers_paid_until.minus(step);
+            account.store(tree, *client, seq);
+        }
     }
 
     fn of(&self, client: ClientId) -> Account {

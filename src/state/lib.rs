@@ -54,7 +54,7 @@ pub struct Context {
     /// The client that signed the operation. The client is listed; the service decides what it may
     /// do.
     pub client: ClientId,
-    /// The agreed time. It never decreases.
+    /// The agreed time. It decreases only after wrong clocks (TM-6).
     pub time: Timestamp,
     /// The sequence number of the batch, which all operations in the batch share.
     pub seq: Seq,

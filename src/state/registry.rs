@@ -87,6 +87,29 @@ impl<'a> Registry<'a> {
         self.tree.to_mut().put(&protocol_key(name), value, self.at.seq);
     }
 
+    /// Replaces the value of each of the protocol's entries whose name has this prefix.
+    pub fn update_system(&mut self, prefix: &[u8], update: impl Fn(&Blob) -> Blob) {
+        let before = Tree::clone(&self.tree);
+        for (key, entry) in before.range(&KeyRange::prefix(&protocol_key(prefix))) {
+            self.tree.to_mut().put(key, update(&entry.value), self.at.seq);
+        }
+    }
+
+    /// Moves the ends of all previous keys back with the agreed time (TM-6).
+    pub(super) fn set_time_back(&mut self, step: Span) {
+        let before = Tree::clone(&self.tree);
+        for (client, record) in clients::clients_since(&before, None) {
+            let shift = |keys: &ClientKeys| ClientKeys {
+                until: keys.until.map(|until| until.minus(step)),
+                ..*keys
+            };
+            let keys = record.keys.iter().map(shift).collect();
+            if keys != record.keys {
+                self.put(client, &ClientRecord { keys, ..record });
+            }
+        }
+    }
+
     /// The record of a client that was not revoked.
     pub fn client(&self, client: ClientId) -> Result<ClientRecord, ClientRefusal> {
         let record = client_in(&self.tree, client).filter(|record| !record.is_revoked);

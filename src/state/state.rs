@@ -49,7 +49,7 @@ use super::{Base, Context, QueryOutput, RawService, Space};
 use quorate_core::crypto::PublicKey;
 use quorate_core::operations::Operations;
 use quorate_core::types::{
-    ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
+    ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
 };
 use quorate_core::wire::{self, Blob, MAX_BYTES};
 use std::borrow::Cow;
@@ -507,10 +507,7 @@ impl State {
         let mut registry = Registry::new(&self.tree, at, self.accounts.retry_after(context));
         let result = protocol(operation, &mut registry);
         let is_charged = registry.is_charged;
-        if let Some((tree, changed)) = registry.finish() {
-            self.tree = tree;
-            changed.into_iter().for_each(|client| self.follow_client(client, context.seq));
-        }
+        self.adopt(registry.finish(), context.seq);
         if result.is_some() {
             self.work = self.work.plus(COMMAND);
         }
@@ -520,6 +517,28 @@ impl State {
         let result = result.or_else(|| clients::answer(&self.tree, operation));
         let result = result.unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
         Some(self.limits.bounded(result, &*self.service).into())
+    }
+
+    /// Adopts the changes of a [`Registry`].
+    fn adopt(&mut self, draft: Option<(Tree, BTreeSet<ClientId>)>, seq: Seq) {
+        if let Some((tree, changed)) = draft {
+            self.tree = tree;
+            changed.into_iter().for_each(|client| self.follow_client(client, seq));
+        }
+    }
+
+    /// Moves debts and the ends of keys back with the agreed time (TM-6). `protocol` does the same for its entries.
+    pub fn set_time_back(
+        &mut self,
+        at: Moment,
+        step: Span,
+        protocol: impl FnOnce(&mut Registry<'_>),
+    ) {
+        self.accounts.set_time_back(&mut self.tree, step, at.seq);
+        let mut registry = Registry::new(&self.tree, at, Span::ZERO);
+        registry.set_time_back(step);
+        protocol(&mut registry);
+        self.adopt(registry.finish(), at.seq);
     }
 
     /// The outcome of an operation that must not be executed now.

@@ -14,10 +14,10 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
-    Endorsement, EpochProof, Evidence, Fetch, Genesis, Item, NewView, NextKey, Parameters,
-    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Reject,
-    Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer, Status, TimerReport, ToClient,
-    Verifier, ViewChange,
+    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Item, NewView, NextKey,
+    Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate,
+    Reject, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer, Status, TimerReport,
+    ToClient, Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::Refusal;
@@ -170,11 +170,14 @@ fn next_key() -> impl Strategy<Value = Signed<NextKey>> {
 
 fn timer_report() -> impl Strategy<Value = Signed<TimerReport>> {
     let ended = vec((number(), number().prop_map(Seq)), 0..3);
-    let parts = (replica(), key(), ended);
-    signed(parts.prop_map(|(replica, identity, ended)| TimerReport {
+    let time = |(time, corrections)| FutureTime { time: Timestamp(time), corrections };
+    let future_time = proptest::option::of((number(), number()).prop_map(time));
+    let parts = (replica(), key(), ended, future_time);
+    signed(parts.prop_map(|(replica, identity, ended, future_time)| TimerReport {
         replica,
         identity,
         ended: List(ended),
+        future_time,
     }))
 }
 

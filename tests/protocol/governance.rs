@@ -7,8 +7,9 @@ use crate::commands::{
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_message::{
-    AdminRequest, Change, ClientChange, Command, CommandRefusal, CommandResult, Parameters,
-    PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef, Response, Verdict,
+    AdminRequest, Batch, Change, ClientChange, Command, CommandRefusal, CommandResult, FutureTime,
+    Item, Parameters, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef,
+    Response, TimerReport, Verdict,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Right, Rights};
@@ -574,4 +575,33 @@ fn description_shows_each_bound_and_lets_no_bytes_pose_as_words() {
         describe(KeyRange::prefix(b"\", no\n\x1b"))
             .starts_with(r#"may read keys under "\",\x20no\n\x1b","#)
     );
+}
+
+/// TM-6: the first proposal expires by wrong clocks, and the second one is dated by them.
+#[test]
+fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
+    let mut solo = consortium();
+    let proposals = [0, 365 * 86_400_000_000].map(|offset| {
+        solo.wall_offset = offset;
+        let proposal = write(&mut solo, "bolt", revoke_three());
+        assert_eq!(approve(&mut solo, &proposal, &["bolt"]), Ok(ProposalStatus::Open));
+        proposal
+    });
+    let future_time = Some(FutureTime { time: solo.wall(), corrections: 0 });
+    let report = |by| solo.sign(TimerReport { future_time, ..solo.timer_report(by, &[]).body });
+    let reports = Vec::from([0, 2, 3].map(report).map(Item::TimerReport));
+    let (future, mut seq) = (solo.wall(), solo.executed() + 1);
+    solo.wall_offset = 0;
+    let correction = Batch::new(solo.wall(), reports);
+    solo.decide(0, seq, &correction);
+    assert_eq!(solo.replica().agreed().time, solo.wall());
+    for proposal in &proposals {
+        assert_eq!(approve(&mut solo, proposal, &ALL), Ok(ProposalStatus::Expired));
+    }
+    assert_eq!(pass(&mut solo, &ALL[1..], revoke_three()), Ok(()));
+
+    seq = solo.executed() + 1;
+    solo.decide(0, seq, &Batch::new(future, Vec::new()));
+    solo.decide(0, seq + 1, &correction);
+    assert_eq!((solo.executed(), solo.replica().agreed().time), (seq + 1, future), "a replay");
 }

@@ -8,6 +8,7 @@
 // Shared items are public in this test binary, and nowhere else.
 #![allow(unreachable_pub)]
 
+mod agreed_time;
 mod agreed_timers;
 mod batch_work;
 mod checkpoints;

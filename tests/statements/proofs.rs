@@ -48,8 +48,14 @@ fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
     };
     state.execute(&Moment { seq: Seq(200), time: TIME }, request);
     let next_epoch = NextEpoch::new(&cluster.epoch);
-    let agreed =
-        Agreed { changes: 0, seq: CHECKPOINT, time: TIME, chain: Digest::default(), next_epoch };
+    let agreed = Agreed {
+        changes: 0,
+        seq: CHECKPOINT,
+        time: TIME,
+        chain: Digest::default(),
+        next_epoch,
+        time_correction: Default::default(),
+    };
     state.set_system(PROTOCOL, wire::encode(&agreed).into(), CHECKPOINT);
     let operation = Blob::from(query.to_bytes());
     let range = state.reader().proved_range(&operation).expect("a provable query");

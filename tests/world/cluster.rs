@@ -325,7 +325,12 @@ impl Cluster {
     pub fn timer_report(&self, replica: u16, ended: &[(u64, Seq)]) -> Signed<TimerReport> {
         let replica = ReplicaId(replica);
         let identity = self.epoch.member(replica).expect("a member").identity;
-        self.sign(TimerReport { replica, identity, ended: ended.to_vec().into() })
+        self.sign(TimerReport {
+            replica,
+            identity,
+            ended: ended.to_vec().into(),
+            future_time: None,
+        })
     }
 
     /// The key for the next epoch of a replica that has lost this number of disks in this epoch.

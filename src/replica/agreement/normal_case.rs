@@ -7,7 +7,7 @@ use super::vote_reservation::ReservableVote;
 use crate::observation::observe;
 use crate::sync::fetches::Missing;
 use crate::{Notice, Record, Replica, To};
-use quorate_core::types::{Digest, Instant, ReplicaId, Seq};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::{
     Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
     Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
@@ -423,6 +423,9 @@ impl Replica {
         }
         self.reads.wake_watches(&executed.changed_keys);
         self.send_replies(executed.answers);
+        if executed.time_set_back > Span::ZERO {
+            self.out.notice(Notice::TimeSetBack(executed.time_set_back));
+        }
         for record in executed.changes {
             self.out.notice(Notice::Changed(Box::new(record)));
         }

@@ -176,6 +176,14 @@ impl NextEpoch {
         Some(Timestamp(loss.at.0.saturating_add(loss.pause.0)))
     }
 
+    /// Follows a correction of the agreed time (TM-6).
+    pub(crate) fn set_time_back(&mut self, step: Span) {
+        let losses = self.members.0.iter_mut().filter_map(|planned| planned.last_loss.as_mut());
+        for time in losses.map(|loss| &mut loss.at).chain(&mut self.ends_since) {
+            *time = time.minus(step);
+        }
+    }
+
     // Announcements.
 
     /// Whether an announcement has an effect if it is executed now.

@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, Wire};
-use quorate_message::proposal::KEPT_PROPOSALS;
+use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
     Admins, ChangeRecord, CommandRefusal, ProposalId, ProposalStatus, SignedProposal,
 };
@@ -132,6 +132,29 @@ impl StoredProposal {
     pub(super) fn store(&self, registry: &mut Registry<'_>) {
         store(registry, &proposal_entry(&self.signed.proposal.id), self);
     }
+}
+
+/// Follows a correction of the agreed time (TM-6).
+///
+/// The expiry of a proposal is signed, and cannot move. So a proposal is closed if it had expired, or
+/// would now stay open for too long.
+pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
+    for prefix in ["governance/author/", "governance/manager/"] {
+        registry.update_system(prefix.as_bytes(), |value| {
+            let author: Author = decode(value);
+            wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
+        });
+    }
+    let time = registry.moment().time;
+    registry.update_system(b"governance/proposal/", |value| {
+        let mut stored: StoredProposal = decode(value);
+        let expires = stored.signed.proposal.expires;
+        let is_over = expires.minus(step) <= time || expires.minus(MAX_LIFETIME) > time;
+        if stored.status.is_open() && is_over {
+            stored.status = ProposalStatus::Expired;
+        }
+        wire::encode(&stored).into()
+    });
 }
 
 fn change_entry(index: u64) -> String {

@@ -144,7 +144,7 @@ impl AgreedTimers {
 }
 
 impl Replica {
-    /// Reports the timers that have ended.
+    /// Reports the timers that have ended, and an agreed time in the future.
     pub(crate) fn tick_agreed_timers(&mut self) {
         let now = self.now.instant;
         let max_pause = self.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
@@ -165,8 +165,9 @@ impl Replica {
             let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
             let ended = self.agreed_timers.take_ended(is_open);
             let identity = self.voting_keys.identity();
-            let body = TimerReport { replica: id, identity, ended: ended.into() };
-            let is_needed = !body.ended.is_empty();
+            let future_time = executor.future_time(id, self.now.wall);
+            let body = TimerReport { replica: id, identity, ended: ended.into(), future_time };
+            let is_needed = !body.ended.is_empty() || future_time.is_some();
             is_needed.then(|| self.voting_keys.sign(body, &self.epoch.id()))
         });
         let Some(report) = report else { return };

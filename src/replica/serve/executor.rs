@@ -4,20 +4,21 @@
 //! batches, the configuration of the epoch, and the plan for the next one. Each checkpoint writes them
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
+use super::time_correction::TimeCorrection;
 use crate::epoch::next_epoch::NextEpoch;
 use crate::governance::{Governance, entries};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Timestamp,
+    ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
 use quorate_core::wire;
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::origin::ClientConflict;
 use quorate_message::{
-    Batch, ChangeRecord, Command, Configuration, ExecutedOperation, Item, NextKey, Parameters,
-    Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis, version,
+    Batch, ChangeRecord, Command, Configuration, ExecutedOperation, FutureTime, Item, NextKey,
+    Parameters, Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis, version,
 };
 use quorate_state::work::{BATCH_CAP, Work};
 use quorate_state::{
@@ -33,7 +34,7 @@ use std::sync::Arc;
 pub struct Agreed {
     /// The last executed sequence number.
     pub seq: Seq,
-    /// The agreed time after it. It never decreases.
+    /// The agreed time after it. It decreases only after wrong clocks (TM-6).
     pub time: Timestamp,
     /// The hash chain of all executed batches.
     pub chain: Digest,
@@ -41,6 +42,7 @@ pub struct Agreed {
     pub next_epoch: NextEpoch,
     /// The number of executed changes (GV-7).
     pub changes: u64,
+    pub time_correction: TimeCorrection,
 }
 
 /// The outcome of an operation, for its client.
@@ -105,7 +107,9 @@ pub struct Executed {
     pub changed_clients: bool,
     /// The replicas whose timer reports had an effect.
     pub reporters: BTreeSet<ReplicaId>,
-    /// Whether the batch started, stopped or reported timers.
+    /// How far the batch set the agreed time back (TM-6).
+    pub time_set_back: Span,
+    /// Whether the batch started or stopped timers, or had a timer report that counts.
     pub changed_timers: bool,
     /// The keys of the tree that the service changed.
     pub changed_keys: Vec<Vec<u8>>,
@@ -174,6 +178,7 @@ impl Executor {
             chain: genesis.cluster().0,
             next_epoch: NextEpoch::new(&configuration),
             changes: 0,
+            time_correction: TimeCorrection::default(),
         };
         let mut executor = Executor { service, state, agreed, configuration, lacks_base: false };
         executor.store_configuration();
@@ -267,14 +272,16 @@ impl Executor {
             executed.items.push(ExecutedItem::new(item, outcome));
         }
         let cap = executed.work.plus(BATCH_CAP);
+        let proposed = batch.map_or(self.agreed.time, Batch::time);
         for item in batch.into_iter().flat_map(Batch::items) {
             let Item::TimerReport(report) = item else { continue };
-            self.execute_report(&report.body, cap, &mut executed);
+            self.execute_report(&report.body, proposed, cap, &mut executed);
             executed.items.push(ExecutedItem::new(item, ItemOutcome::Executed));
         }
         executed.expired = self.state.take_expired_clients();
         executed.changed_keys = self.state.take_changed_keys();
-        executed.changed_timers = self.state.last_timer_change() != last_timer_change;
+        executed.changed_timers =
+            self.state.last_timer_change() != last_timer_change || !executed.reporters.is_empty();
         executed.changed_clients = self.state.last_client_change() != last_client_change;
         let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
         executed.planned |= !executed.changes.is_empty();
@@ -292,11 +299,32 @@ impl Executor {
             |(id, started): &(u64, Seq)| self.state.lacks_report(*id, replica, epoch, *started);
         let member = self.configuration.member(replica);
         member.is_some_and(|member| member.identity == report.identity)
-            && report.ended.iter().any(is_open)
+            && (report.ended.iter().any(is_open)
+                || self.open_time(replica, report.future_time).is_some())
+    }
+
+    /// Returns what a replica with this clock must report, if anything (TM-6).
+    ///
+    /// A correct backup accepts times up to the tolerance ahead, and correct clocks differ by as much again.
+    pub(crate) fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
+        let Agreed { time, time_correction, .. } = &self.agreed;
+        let is_future = time.minus(self.configuration.parameters.time_tolerance.times(2)) > clock;
+        self.open_time(by, is_future.then(|| time_correction.report_of(*time)))
+    }
+
+    /// Returns a reported time if it would count now.
+    fn open_time(&self, by: ReplicaId, reported: Option<FutureTime>) -> Option<FutureTime> {
+        reported.filter(|it| self.agreed.time_correction.accepts(by, *it, self.agreed.time))
     }
 
     /// Executes a report of timers until the batch has reached this work. Its replica repeats the rest.
-    fn execute_report(&mut self, report: &TimerReport, cap: Work, executed: &mut Executed) {
+    fn execute_report(
+        &mut self,
+        report: &TimerReport,
+        proposed: Timestamp,
+        cap: Work,
+        executed: &mut Executed,
+    ) {
         let committee = self.configuration.committee();
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
@@ -310,6 +338,26 @@ impl Executor {
             executed.work = executed.work.plus(self.state.take_work());
         }
         self.take_operations(executed, None);
+        if let Some(time) = self.open_time(report.replica, report.future_time)
+            && self.agreed.time_correction.count(
+                report.replica,
+                time,
+                moment.time,
+                committee.quorum(),
+            )
+        {
+            executed.time_set_back = executed.time_set_back.plus(self.set_time_back(proposed));
+        }
+    }
+
+    /// Sets the agreed time back, and with it each time that the protocol has stored. So every wait keeps
+    /// the rest that it had, and nothing that has expired returns. Returns the step.
+    fn set_time_back(&mut self, time: Timestamp) -> Span {
+        let step = std::mem::replace(&mut self.agreed.time, time).distance(time);
+        self.agreed.next_epoch.set_time_back(step);
+        let moment = Moment { seq: self.agreed.seq, time };
+        self.state.set_time_back(moment, step, |registry| entries::set_time_back(registry, step));
+        step
     }
 
     /// Whether the client of a request has the key that signed it.
@@ -414,6 +462,7 @@ impl Executor {
         if let Some(next) = self.agreed.next_epoch.begin(seq, &self.configuration) {
             self.state.set_limits(limits(&next.parameters), seq);
             self.configuration = next;
+            self.agreed.time_correction.begin_epoch();
             self.store_configuration();
         }
         let bytes = wire::encode(&self.agreed);

@@ -16,6 +16,7 @@
 //! | `reads` | reads, and when they may be answered (RD) |
 //! | `watches` | the reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
+//! | `time_correction` | when the agreed time is set back (TM-6) |
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
 
@@ -25,4 +26,5 @@ pub(crate) mod deferred;
 pub(crate) mod executor;
 pub(crate) mod ledger;
 pub(crate) mod reads;
+mod time_correction;
 mod watches;

@@ -102,7 +102,7 @@ structs! {
     Receipt { ; client, number, seq, time, operation, result, by }
     Confirmation { ; client, nonce, by }
     NextKey { ; replica, identity, replaces, key, disk_was_lost }
-    TimerReport { ; replica, identity, ended }
+    TimerReport { ; replica, identity, ended, future_time }
     ViewChange { stable, prepared; view, by }
     NewView { view_changes, pre_prepares; view, by }
     StartAnswer { highest, stable, held; nonce, view }

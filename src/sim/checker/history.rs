@@ -81,7 +81,9 @@ impl Checker {
             self.fail(Invariant::Time, problem);
         }
         let before = seq.checked_sub(1).and_then(|before| self.replay.summary(before));
-        if before.is_some_and(|before| before.time > summary.time) {
+        if before.is_some_and(|before| before.time > summary.time)
+            && !self.replay.corrections.contains(&seq)
+        {
             self.fail(Invariant::Time, format!("the agreed time went back at s{seq}"));
         }
     }

@@ -642,6 +642,7 @@ impl Checker {
             Notice::MayVote => self.check_first_checkpoint(id),
             Notice::Rejected(..)
             | Notice::Worked(..)
+            | Notice::TimeSetBack(_)
             | Notice::Changed(_)
             | Notice::MissedChanges(_)
             | Notice::TransferBegan(_)

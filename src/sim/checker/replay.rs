@@ -4,14 +4,16 @@
 //! shares encodings with the service, but no other code.
 
 use super::clients::Clients;
-use super::members::{Members, max_faulty};
+use super::members::{Members, max_faulty, quorum};
 use super::sessions::{ClientSessions, Session};
 use crate::Coverage;
-use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, Seq, Timestamp};
+use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
-use quorate_message::{Batch, Command, Configuration, Genesis, Item, Parameters, Request};
+use quorate_message::{
+    Batch, Command, Configuration, Genesis, Item, Parameters, Request, TimerReport,
+};
 use quorate_state::SessionSummary;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +50,10 @@ pub struct Replay {
     /// The executed numbers of each process in order, each with the number that its request acknowledged.
     pub(super) executions: BTreeMap<ClientProcess, Vec<(u64, u64)>>,
     pub(super) events: Coverage,
+    /// The agreed time that each replica has last reported as being in the future, by epoch (TM-6).
+    future_times: BTreeMap<(Epoch, ReplicaId), u64>,
+    /// The numbers of the batches that have set the agreed time back.
+    pub(super) corrections: Vec<u64>,
 }
 
 impl Replay {
@@ -80,6 +86,8 @@ impl Replay {
             refused: BTreeSet::new(),
             executions: BTreeMap::new(),
             events: Coverage::default(),
+            future_times: BTreeMap::new(),
+            corrections: Vec::new(),
         }
     }
 
@@ -97,7 +105,8 @@ impl Replay {
     pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) {
         self.executed += 1;
         let time = self.summaries[self.summaries.len() - 1].time;
-        let time = batch.map_or(time, |batch| time.max(batch.time()));
+        let proposed = batch.map_or(time, Batch::time);
+        let mut time = time.max(proposed);
         for item in batch.into_iter().flat_map(Batch::items) {
             match item {
                 Item::Request(request) => self.request(&request.body, time),
@@ -121,6 +130,13 @@ impl Replay {
                     needed,
                     self.executed,
                 );
+                if self.completes_correction(&report.body, time.0) {
+                    self.events.count("agreed time set back");
+                    self.future_times.clear();
+                    self.corrections.push(self.executed);
+                    self.members.set_time_back(time.0, proposed.0);
+                    time = proposed;
+                }
             }
         }
         self.members.end_batch(self.executed, time.0);
@@ -139,6 +155,21 @@ impl Replay {
                 .collect(),
         };
         self.summaries.push(summary);
+    }
+
+    /// Counts a member's report of a future time. Returns whether a quorum has made one within a minute (TM-6).
+    fn completes_correction(&mut self, report: &TimerReport, time: u64) -> bool {
+        let current = self.members.present();
+        let last_minute = time.saturating_sub(60_000_000)..=time;
+        self.future_times
+            .retain(|(epoch, _), at| *epoch == current.epoch && last_minute.contains(at));
+        if let Some(reported) = report.future_time
+            && reported.corrections == self.corrections.len() as u64
+            && last_minute.contains(&reported.time.0)
+        {
+            self.future_times.entry((current.epoch, report.replica)).or_insert(reported.time.0);
+        }
+        self.future_times.len() >= quorum(current.members.len())
     }
 
     /// Returns the configuration of an epoch, if it has begun.

@@ -590,7 +590,7 @@ fn network_fault(
 
 fn clock_fault(random: &mut Random, plan: &Plan, replica: ReplicaId, span: Span) -> FaultSequence {
     let tolerated = plan.parameters.time_tolerance.0;
-    match random.below(4) {
+    match random.below(5) {
         0 => {
             // An hour, or about as much as the protocol tolerates.
             let most = one_of(random, &[3_600_000_000, tolerated, tolerated / 2]).max(1);
@@ -602,6 +602,13 @@ fn clock_fault(random: &mut Random, plan: &Plan, replica: ReplicaId, span: Span)
         2 => {
             let rate = one_of(random, &[500, 900, 1_100, 2_000, 10_000]);
             vec![(NOW, Fault::WallRate(replica, rate))]
+        }
+        3 => {
+            // One bad time source for all, which moves the agreed time (TM-6).
+            const HOUR: i64 = 3_600_000_000;
+            let jump =
+                |id| [(NOW, Fault::ClockJump(id, HOUR)), (span, Fault::ClockJump(id, -HOUR))];
+            (0..plan.replicas).map(ReplicaId).flat_map(jump).collect()
         }
         _ => vec![(NOW, Fault::ClockRate(replica, random.between(500, 2_000)))],
     }

@@ -5,7 +5,8 @@ use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, LeaseOperation};
 use quorate_message::{
-    Batch, Commit, Evidence, Item, NextKey, PeerMessage, PrePrepare, Prepare, Signed, TimerReport,
+    Batch, Commit, Evidence, FutureTime, Item, NextKey, PeerMessage, PrePrepare, Prepare, Signed,
+    TimerReport,
 };
 use std::collections::BTreeMap;
 
@@ -60,7 +61,8 @@ fn lost_disk(sender: &mut ByzantineReplica, replica: ReplicaId) -> Option<Signed
     Some(sender.sign(NextKey { replica, identity, replaces, key, disk_was_lost: true }))
 }
 
-/// Sends with each status a report that all recently started timers have ended.
+/// Sends with each status a report that all recently started timers have ended, and that the agreed time
+/// is in the future.
 pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let (PeerMessage::Status(_), Some(own)) = (&message, sender.epoch.member(sender.id)) else {
         return vec![message];
@@ -71,7 +73,13 @@ pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<Peer
         return vec![message];
     }
     let ended = started.into_iter().collect();
-    let report = TimerReport { replica: sender.id, identity: own.identity, ended };
+    let future_time = sender.received.iter().rev().find_map(|message| match message {
+        PeerMessage::Propose(_, Some(batch)) => {
+            Some(FutureTime { time: batch.time(), corrections: 0 })
+        }
+        _ => None,
+    });
+    let report = TimerReport { replica: sender.id, identity: own.identity, ended, future_time };
     vec![PeerMessage::TimerReport(sender.sign(report)), message]
 }
 

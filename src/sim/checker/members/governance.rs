@@ -125,6 +125,25 @@ impl Members {
         }
     }
 
+    /// TM-6
+    pub fn set_time_back(&mut self, from: u64, to: u64) {
+        self.clients.set_time_back(from - to);
+        let losses = self.draft.members.values_mut().filter_map(|next| next.last_loss.as_mut());
+        let times = losses.map(|(at, _)| at).chain(&mut self.changed_at);
+        for time in times.chain(self.governance.paid.values_mut()) {
+            *time = time.saturating_sub(from - to);
+        }
+        for opened in self.governance.opened.values_mut().flatten() {
+            let is_timely =
+                (from + 1..=to + 30 * 86_400 * SECOND).contains(&opened.proposal.expires.0);
+            if matches!(opened.status, ProposalStatus::Open | ProposalStatus::Blocked(_))
+                && !is_timely
+            {
+                opened.status = ProposalStatus::Expired;
+            }
+        }
+    }
+
     fn overview(&self, time: u64) -> Overview {
         let Governance { admins, version, .. } = &self.governance;
         Overview {

@@ -1,0 +1,59 @@
+//! Decides when the agreed time is set back, because wrong clocks have moved it ahead (TM-6).
+//!
+//! The times of batches cannot tell: a faulty primary can make them alternate. So the members report
+//! what their own clocks say, and with correct clocks the agreed time never goes back.
+
+use bincode::{Decode, Encode};
+use quorate_core::types::{ReplicaId, Span, Timestamp};
+use quorate_core::wire::List;
+use quorate_message::FutureTime;
+
+/// Agreed time for which a report counts. Clocks that were wrong on different days must not add up.
+const REPORT_LIFETIME: Span = Span::seconds(60);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
+pub struct TimeCorrection {
+    /// How often the agreed time was set back.
+    corrections: u64,
+    /// The latest report of each member since then, in this epoch.
+    reports: List<(ReplicaId, Timestamp)>,
+}
+
+fn is_recent(reported: Timestamp, agreed: Timestamp) -> bool {
+    reported <= agreed && agreed.distance(reported) <= REPORT_LIFETIME
+}
+
+impl TimeCorrection {
+    /// The report that this agreed time is in the future.
+    pub(super) fn report_of(&self, time: Timestamp) -> FutureTime {
+        FutureTime { time, corrections: self.corrections }
+    }
+
+    /// Whether a member's report would count.
+    pub(super) fn accepts(&self, by: ReplicaId, report: FutureTime, agreed: Timestamp) -> bool {
+        report.corrections == self.corrections
+            && is_recent(report.time, agreed)
+            && !self.reports.iter().any(|(other, time)| *other == by && is_recent(*time, agreed))
+    }
+
+    /// Counts a report that [`TimeCorrection::accepts`]. Returns whether it completes a quorum.
+    pub(super) fn count(
+        &mut self,
+        by: ReplicaId,
+        report: FutureTime,
+        agreed: Timestamp,
+        quorum: usize,
+    ) -> bool {
+        self.reports.0.retain(|(_, time)| is_recent(*time, agreed));
+        self.reports.0.push((by, report.time));
+        let is_complete = self.reports.len() >= quorum;
+        if is_complete {
+            *self = TimeCorrection { corrections: self.corrections + 1, reports: List::default() };
+        }
+        is_complete
+    }
+
+    pub(super) fn begin_epoch(&mut self) {
+        self.reports = List::default();
+    }
+}
