@@ -225,6 +225,22 @@ fn gaps_and_the_end_are_reported() {
 }
 
 #[test]
+fn empty_or_short_ledger_does_not_show_that_nothing_happened() {
+    let mut recorder = Recorder::default();
+    recorder.fill(3);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("empty", &[]);
+    auditor.store("short", &recorder.records);
+    for command in ["ledger verify", "ledger show --key k0"] {
+        assert!(auditor.text(4, &format!("{command} empty")).contains("is empty"));
+        auditor.text(0, &format!("{command} empty --allow-empty"));
+        auditor.text(0, &format!("{command} short --require-from 1 --require-through 3"));
+        let refusal = auditor.text(4, &format!("{command} short --require-through 4"));
+        assert!(refusal.contains("ends at batch 3"));
+    }
+}
+
+#[test]
 fn forged_ledger_fails_before_its_operations_are_shown() {
     let mut recorder = Recorder::default();
     recorder.fill(9);

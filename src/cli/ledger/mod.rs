@@ -4,6 +4,7 @@ mod compare;
 mod filter;
 mod follow;
 pub(super) mod offline;
+mod requirements;
 mod show;
 mod subjects;
 pub(super) mod summary;

@@ -56,7 +56,7 @@ impl From<FileError> for Failure {
 /// The failure for files without a state or batch. The subject includes its verb.
 pub fn empty_input(subject: impl Display) -> Failure {
     Failure::not_verified(format!(
-        "{subject} empty, and anyone can write an empty snapshot: use another copy, or pass \
+        "{subject} empty, and anyone can write an empty file: use another copy, or pass \
          --allow-empty if the cluster had executed nothing"
     ))
 }

@@ -5,6 +5,7 @@
 
 use super::filter::Filter;
 use super::offline::{OfflineArgs, decode_state, progress_bar};
+use super::requirements::Requirements;
 use super::subjects::ChangedClients;
 use super::summary::{self, Totals};
 use crate::cli::Failure;
@@ -46,7 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
   quorate ledger show audit --client billing --since 2h --cluster demo/config/cluster.toml
   quorate ledger show audit --follow -o json --cluster demo/config/cluster.toml
 
-With -o json, prints one object per line. Exits with 4 if verification fails.")]
+With -o json, prints one object per line. Exits with 4 if verification fails, or if the ledger is
+empty or lacks required batches.")]
 pub struct Show {
     /// The directory of the ledger
     directory: PathBuf,
@@ -55,6 +57,8 @@ pub struct Show {
     /// Keep printing while 'quorate ledger follow' appends to the directory
     #[arg(long)]
     follow: bool,
+    #[command(flatten)]
+    requirements: Requirements,
     #[command(flatten)]
     offline: OfflineArgs,
 }
@@ -102,6 +106,7 @@ impl Show {
             if !std::mem::replace(&mut has_caught_up, true) {
                 printer.bar.finish_and_clear();
                 let report = summary::report(&audit, &totals, &*service)?;
+                self.requirements.check(&audit, self.follow)?;
                 if !self.follow {
                     self.filter.require_known_client(audit.executor()?.state())?;
                     return self.offline.print(&report);
