@@ -58,7 +58,7 @@ impl From<LedgerError> for Failure {
             LedgerError::Directory(error) => error.into(),
             LedgerError::Invalid(quorate_ledger::ReplayError::Version(..)) => Failure::local(error),
             LedgerError::Invalid(_) => Failure::not_verified(error),
-            LedgerError::Write { .. } => Failure::local(error),
+            LedgerError::Base(_) | LedgerError::Write { .. } => Failure::local(error),
         }
     }
 }

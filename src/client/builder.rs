@@ -45,6 +45,7 @@ pub struct ClientBuilder {
     pub(super) keys: Keys,
     pub(super) directory: Arc<Directory>,
     settings: Settings,
+    cluster_path: Option<Arc<Path>>,
     service: Arc<dyn RawService>,
     observer: Option<MessageObserver>,
     cluster_file: Option<FileFollower>,
@@ -60,6 +61,7 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConfigError> {
         Ok(ClientBuilder {
+            cluster_path: Some(config.cluster_path.as_path().into()),
             settings: config.settings,
             cluster_file: Some(FileFollower::new(&config.cluster_path, config.cluster.clone())),
             ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))
@@ -74,6 +76,7 @@ impl ClientBuilder {
             keys,
             directory,
             settings: Settings::default(),
+            cluster_path: None,
             service: Arc::new(KeyValue),
             observer: None,
             cluster_file: None,
@@ -150,6 +153,7 @@ impl ClientBuilder {
             service: self.service,
             epoch,
             wrong_answers,
+            cluster_path: self.cluster_path,
         })
     }
 }

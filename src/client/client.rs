@@ -13,6 +13,7 @@ use quorate_session::{
 };
 use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -30,6 +31,8 @@ pub struct Client {
     pub(super) service: Arc<dyn RawService>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    /// The base of a restored cluster lies beside this file.
+    pub(super) cluster_path: Option<Arc<Path>>,
 }
 
 impl Client {

@@ -5,12 +5,12 @@ use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord,
+    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
     PreparedCertificate, Proposed, Reject, Verified, VerifiedGenesis, Verifier, version,
 };
 use quorate_replica::{Executed, Executor};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
-use quorate_state::{RawService, Tree};
+use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -176,6 +176,13 @@ impl<S: Scheme + Clone> Replay<S> {
         }
     }
 
+    /// The origin of a restored cluster, as long as its base may be the next state (RS-6).
+    pub fn wanted_base(&self) -> Option<&Origin> {
+        let is_at_start = self.reached == Seq::GENESIS && self.epoch_proofs.is_empty();
+        let origin = self.verifier.epoch().genesis().origin.as_ref();
+        origin.filter(|_| is_at_start && matches!(self.stage, Stage::Missing))
+    }
+
     /// The state whose parts are arriving.
     pub fn download(&self) -> Option<&TreeDownload> {
         match &self.stage {
@@ -240,7 +247,7 @@ impl<S: Scheme + Clone> Replay<S> {
         let certificate = match (certificate, self.epoch_proofs.last()) {
             (Some(certificate), _) => self.verify_checkpoint(certificate)?.into_inner(),
             (None, Some(proof)) => proof.certificate.clone(),
-            (None, None) => return Err(ReplayError::NoEpochProof(Epoch::FIRST.next())),
+            (None, None) => return self.begin_base(),
         };
         let seq = certificate.seq();
         if seq < self.reached {
@@ -252,6 +259,23 @@ impl<S: Scheme + Clone> Replay<S> {
         let download = TreeDownload::new(certificate.digest(), Tree::new());
         self.stage = Stage::Loading(seq, Box::new(download));
         Ok(Event::Part)
+    }
+
+    /// The base needs no certificate, because the genesis names its digest.
+    fn begin_base(&mut self) -> Result<Event, ReplayError> {
+        let origin = self.wanted_base().ok_or(ReplayError::NoEpochProof(Epoch::FIRST.next()))?;
+        let download = TreeDownload::new(origin.base, Tree::new());
+        self.stage = Stage::Loading(Seq::GENESIS, Box::new(download));
+        Ok(Event::Part)
+    }
+
+    fn read_state(&self, tree: Tree) -> Option<Executor> {
+        let service = Arc::clone(&self.service);
+        if self.wanted_base().is_some_and(|origin| origin.base == tree.digest()) {
+            Executor::on_base(self.verifier.epoch().genesis(), service, Base::from_tree(tree)?).ok()
+        } else {
+            Executor::restore(service, tree).ok()
+        }
     }
 
     fn add_part(&mut self, path: &Path, part: Part) -> Result<Event, ReplayError> {
@@ -272,8 +296,7 @@ impl<S: Scheme + Clone> Replay<S> {
             }
         };
         self.checkpoints = BTreeMap::from([(seq, tree.digest())]);
-        let executor = Executor::restore(Arc::clone(&self.service), tree).ok();
-        let executor = executor.filter(|executor| executor.executed() == seq);
+        let executor = self.read_state(tree).filter(|executor| executor.executed() == seq);
         self.stage = Stage::Ready(Box::new(executor.ok_or(ReplayError::Unreadable(seq))?));
         self.certified = seq;
         Ok(Event::State { after: std::mem::replace(&mut self.reached, seq), seq })

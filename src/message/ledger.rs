@@ -13,7 +13,8 @@ use quorate_state::tree::{Part, Path};
 pub enum LedgerRecord {
     /// The next epoch begins. Later certificates are signed for it.
     Epoch(EpochProof),
-    /// The state of this checkpoint follows in parts. None for the state with which the epoch began.
+    /// The state of this checkpoint follows in parts. None for the state with which the epoch began,
+    /// which in epoch 0 is the base of a restored cluster (RS-6).
     State(Option<CheckpointCertificate>),
     /// A part of that state. Its parent comes before it.
     Part(Path, Part),

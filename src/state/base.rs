@@ -90,8 +90,12 @@ impl Base {
         if tree.digest() != digest {
             return Err(BaseError::Digest);
         }
-        let clients = valid_clients(&tree).ok_or(BaseError::Malformed)?;
-        Ok(Base { tree, clients })
+        Base::from_tree(tree).ok_or(BaseError::Malformed)
+    }
+
+    /// None if the tree has entries that no base has.
+    pub fn from_tree(tree: Tree) -> Option<Base> {
+        Some(Base { clients: valid_clients(&tree)?, tree })
     }
 
     /// Writes the file.
@@ -128,7 +132,7 @@ impl Base {
         Snapshot::new(&self.tree)
     }
 
-    pub(super) fn into_tree(self) -> Tree {
+    pub fn into_tree(self) -> Tree {
         self.tree
     }
 }

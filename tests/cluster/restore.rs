@@ -314,11 +314,25 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     assert!(report.contains("it was revoked later"), "{report}");
     let layout = trial_layout(&layout.directory.join("new"));
     let new = start(layout.clone());
-    // These wait for the first checkpoint, because the batches before it need the base.
+    // This waits for the first checkpoint, because the batches before it need the base.
     new.expect(0, "snapshot save first.snap");
+    for id in new.ids() {
+        until("the replica has loaded its base", async || status_of(&new, id).await.stable > 0)
+            .await;
+    }
     new.expect(0, "ledger follow ledger --once");
     expect_exit(&layout, 0, "snapshot verify first.snap --cluster config/cluster.toml");
-    expect_exit(&layout, 0, "ledger verify ledger --cluster config/cluster.toml");
+    // RS-6: the ledger has the base, so only its first start needs the file.
+    fs::remove_file(layout.directory.join("config/base.state")).expect("a base");
+    new.expect(0, "ledger follow ledger --once");
+    expect_exit(&layout, 0, "ledger verify ledger --require-from 1 --cluster config/cluster.toml");
+    expect_exit(
+        &layout,
+        0,
+        "init --dir again --restore ledger --cluster config/cluster.toml --until-seq 1",
+    );
+    new.expect(0, "ledger follow late --once");
+    expect_exit(&layout, 4, "ledger verify late --require-from 1 --cluster config/cluster.toml");
     let reader = client(&layout.clients[0]).await;
     require_keys(&reader, 0..12).await;
     assert!(reader.get(&[b'k', 12]).await.expect("a quorum").found.is_none());

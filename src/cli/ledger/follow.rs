@@ -19,7 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 ///
 /// Each batch is verified before it is saved. The client needs the right to read all keys. A new
 /// ledger begins with the first batch if the replicas still have it, and else with their current
-/// state. An existing ledger is verified, and then continued. A ledger keeps deleted data.
+/// state. For a restored cluster, the first batch also needs base.state beside the cluster file.
+/// An existing ledger is verified, and then continued. A ledger keeps deleted data.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger follow ledger --config demo/config/client-0.toml
@@ -86,7 +87,7 @@ impl Follow {
                 }
                 Ok(Some(LedgerEvent::Gap { after, seq })) => {
                     gaps.push((after, seq));
-                    bar.suspend(|| report_gap(after, seq));
+                    bar.suspend(|| report_gap(after, seq, ledger.lacks_base()));
                 }
                 Err(error) if error.is_outage() && !self.once => {
                     if !std::mem::replace(&mut is_down, true) {
@@ -100,8 +101,13 @@ impl Follow {
     }
 }
 
-fn report_gap(after: Seq, seq: Seq) {
-    if after == Seq::GENESIS {
+fn report_gap(after: Seq, seq: Seq, lacks_base: bool) {
+    if after == Seq::GENESIS && lacks_base {
+        note!(
+            "quorate: warning: the ledger lacks batches 1 to {seq}, because this cluster was restored and \
+             base.state was missing: put it beside the client's cluster.toml, and follow into a new directory"
+        );
+    } else if after == Seq::GENESIS {
         note!(
             "quorate: the ledger begins with the state at checkpoint {seq}: the replicas no longer had the batches before it"
         );

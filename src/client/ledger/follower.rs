@@ -5,9 +5,10 @@ use super::sources::Sources;
 use super::{LedgerError, Pace, Replay, new_replay, state};
 use crate::health::current_epoch;
 use crate::{Client, Error};
+use quorate_config::base_file;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::directory::{Appender, Resume};
-use quorate_ledger::{Event, FileError, LedgerRecord, ReplayError};
+use quorate_ledger::{Event, FileError, LedgerRecord, ReplayError, state_records};
 use quorate_message::ExecutedOperation;
 use std::path::Path;
 
@@ -19,6 +20,8 @@ use std::path::Path;
 /// The stream saves the batches in a directory, which `quorate ledger verify` and `show` can read. After a restart
 /// it reads that directory first. Store the number of the last batch that you have processed, and pass it
 /// to [`Ledger::after`].
+///
+/// The ledger of a restored cluster begins with a gap, unless `base.state` lies beside the client's cluster file.
 ///
 /// ```no_run
 /// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
@@ -47,6 +50,7 @@ pub struct Ledger {
     saved_epochs: usize,
     after: Seq,
     allows_gaps: bool,
+    lacks_base: bool,
     end: Option<Seq>,
     pace: Pace,
 }
@@ -85,6 +89,7 @@ impl Ledger {
             saved_epochs: 0,
             after: Seq::GENESIS,
             allows_gaps: false,
+            lacks_base: current_epoch(client).genesis().origin.is_some(),
             end: None,
             pace: Pace::default(),
         })
@@ -125,6 +130,11 @@ impl Ledger {
         self.resume.is_none()
     }
 
+    /// Whether the cluster was restored, and the ledger has not begun with its `base.state`.
+    pub fn lacks_base(&self) -> bool {
+        self.lacks_base
+    }
+
     /// Waits for the next event. None after [`Ledger::stop_at_present`].
     ///
     /// It is cancel-safe, and may be called again after an [outage](LedgerError::is_outage). After any other
@@ -146,6 +156,7 @@ impl Ledger {
                         (batch.seq, batch.time, batch.executed.operations);
                     return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
                 }
+                Event::State { seq: Seq::GENESIS, .. } => self.lacks_base = false,
                 Event::State { after, seq } if seq > self.after.max(after) => {
                     let after = self.after.max(after);
                     if self.after > Seq::GENESIS && !self.allows_gaps {
@@ -181,6 +192,9 @@ impl Ledger {
     async fn fetch(&mut self) -> Result<Event, LedgerError> {
         let Ledger { sources, replay, batches, pace, .. } = self;
         let appender = self.appender.as_mut().ok_or(Error::Closed)?;
+        if self.lacks_base && save_base(&sources.client, replay, appender)? {
+            return Ok(Event::State { after: Seq::GENESIS, seq: Seq::GENESIS });
+        }
         if replay.executor().is_ok() {
             if batches.is_drained() {
                 appender.flush()?;
@@ -211,4 +225,25 @@ impl Ledger {
         appender.sync()?;
         Ok(Event::State { after, seq: replay.reached() })
     }
+}
+
+/// Begins a new ledger of a restored cluster with its base (RS-6). Returns false if the ledger has
+/// begun already, or the client lacks the file.
+fn save_base(
+    client: &Client,
+    replay: &mut Replay,
+    appender: &mut Appender,
+) -> Result<bool, LedgerError> {
+    let Some((origin, path)) = replay.wanted_base().zip(client.cluster_path.as_ref()) else {
+        return Ok(false);
+    };
+    let Some(base) = base_file::load(path, origin, |_, _| ())? else { return Ok(false) };
+    let tree = base.into_tree();
+    appender.begin_state()?;
+    for record in std::iter::once(LedgerRecord::State(None)).chain(state_records(&tree)) {
+        appender.append(&record)?;
+        replay.apply(record)?;
+    }
+    appender.sync()?;
+    Ok(true)
 }

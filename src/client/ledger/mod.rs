@@ -80,6 +80,9 @@ pub enum LedgerError {
     /// The directory of the ledger is invalid, locked or unusable.
     #[error(transparent)]
     Directory(#[from] FileError),
+    /// The `base.state` beside the cluster file is unreadable, or belongs to another cluster.
+    #[error(transparent)]
+    Base(#[from] quorate_config::ConfigError),
     /// A snapshot cannot be written.
     #[error("cannot write {} ({error}): check the path, the permissions and the free space", path.display())]
     Write {
