@@ -60,7 +60,7 @@ impl Audit {
         genesis: Arc<VerifiedGenesis>,
         service: Arc<dyn RawService>,
     ) -> Result<Audit, FileError> {
-        let replay = Replay::new(genesis, service, Cached::default());
+        let replay = Replay::new(genesis, service, Cached::default()).for_disk(kind == Kind::Disk);
         let path = input.path().to_owned();
         let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()));
         let groups = groups.map_err(|error| FileError::new(&path, error))?;
@@ -104,7 +104,7 @@ impl Audit {
         match &event {
             Event::Batch(batch) => self.coverage.extend(batch.seq, Status::Decided),
             Event::State { seq, .. } => self.coverage.extend(*seq, Status::Missing),
-            Event::Epoch(_) | Event::Part | Event::Checkpoint(_) | Event::Prepared(..) => {}
+            Event::Epoch(_) | Event::Part | Event::Checkpoint(_) | Event::Pending(_) => {}
         }
         self.coverage.certify(self.replay.certified());
         Ok(event)

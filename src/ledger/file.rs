@@ -47,8 +47,8 @@ pub enum Problem {
     #[error("only the snapshot of a disk may have undecided batches: the file is forged")]
     Undecided,
     #[error(
-        "a snapshot has at most one state, then its decided batches, then each later prepared \
-         batch once and in order: the file is forged"
+        "a file has each batch once and in order, and a snapshot has at most one state, before its \
+         batches: the file is forged"
     )]
     Misplaced,
     #[error("another process appends to this ledger: stop it, or choose another directory")]

@@ -30,7 +30,7 @@ const CHECKSUM_BYTES: usize = 32;
 pub enum Kind {
     /// A state and the decided batches after it.
     Snapshot = 0,
-    /// The state and the prepared batches on one replica's disk.
+    /// The state and the decided and prepared batches on one replica's disk.
     Disk = 1,
     /// One segment of a ledger.
     Ledger = 2,

@@ -23,7 +23,7 @@ pub use coverage::{Coverage, Status, Stretch};
 pub use file::{FileError, Problem};
 pub use prefetch::Cached;
 pub use quorate_message::{ExecutedOperation, LedgerRecord};
-pub use replay::{Event, ExecutedBatch, Replay, ReplayError};
+pub use replay::{Event, ExecutedBatch, PendingBatch, Replay, ReplayError};
 
 use quorate_state::Tree;
 use quorate_state::tree::TreeDownload;

@@ -8,14 +8,13 @@ use quorate_core::types::Seq;
 pub(crate) struct RecordOrder {
     kind: Kind,
     epoch_start: Seq,
-    /// The number of the last state or decided batch.
+    /// The number of the last state or batch.
     reached: Seq,
-    last_prepared: Option<Seq>,
 }
 
 impl RecordOrder {
     pub(crate) fn new(kind: Kind) -> RecordOrder {
-        RecordOrder { kind, epoch_start: Seq::GENESIS, reached: Seq::GENESIS, last_prepared: None }
+        RecordOrder { kind, epoch_start: Seq::GENESIS, reached: Seq::GENESIS }
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -24,7 +23,7 @@ impl RecordOrder {
 
     /// Whether there was no state or batch so far.
     pub(crate) fn is_empty(&self) -> bool {
-        self.reached == Seq::GENESIS && self.last_prepared.is_none()
+        self.reached == Seq::GENESIS
     }
 
     /// Refuses a record that this kind of file cannot have here.
@@ -33,23 +32,22 @@ impl RecordOrder {
             LedgerRecord::Prepared(..) if self.kind != Kind::Disk => {
                 return Err(Problem::Undecided);
             }
-            LedgerRecord::Prepared(certificate, _) => {
-                if certificate.seq() <= self.last_prepared.unwrap_or(self.reached) {
-                    return Err(Problem::Misplaced);
-                }
-                self.last_prepared = Some(certificate.seq());
-            }
-            _ if self.last_prepared.is_some() => return Err(Problem::Misplaced),
+            LedgerRecord::Prepared(certificate, _) => self.add_batch(certificate.seq())?,
             LedgerRecord::State(_) if self.kind != Kind::Ledger && !self.is_empty() => {
                 return Err(Problem::Misplaced);
             }
             LedgerRecord::State(certificate) => {
                 self.reached = certificate.as_ref().map_or(self.epoch_start, |it| it.seq());
             }
-            LedgerRecord::Decided(certificate, _) => self.reached = certificate.seq(),
+            LedgerRecord::Decided(certificate, _) => self.add_batch(certificate.seq())?,
             LedgerRecord::Epoch(proof) => self.epoch_start = proof.certificate.seq(),
             LedgerRecord::Part(..) | LedgerRecord::Checkpoint(_) => {}
         }
         Ok(())
+    }
+
+    fn add_batch(&mut self, seq: Seq) -> Result<(), Problem> {
+        let previous = std::mem::replace(&mut self.reached, seq);
+        if seq > previous { Ok(()) } else { Err(Problem::Misplaced) }
     }
 }

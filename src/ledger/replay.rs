@@ -2,11 +2,11 @@
 
 use quorate_core::crypto::Scheme;
 use quorate_core::panic_guard::{Panicked, catch_panic};
-use quorate_core::types::{Digest, Epoch, Seq, Timestamp};
+use quorate_core::types::{Digest, Epoch, Seq, Timestamp, View};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
-    PreparedCertificate, Proposed, Reject, Verified, VerifiedGenesis, Verifier, version,
+    Proposed, Reject, Verified, VerifiedGenesis, Verifier, version,
 };
 use quorate_replica::{Executed, Executor};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
@@ -29,8 +29,19 @@ pub enum Event {
     Batch(Box<ExecutedBatch>),
     /// A quorum signed the same state as the execution had at this checkpoint. Later batches may precede it.
     Checkpoint(Verified<CheckpointCertificate>),
-    /// A batch was prepared. It may not be decided, and has not been executed.
-    Prepared(Verified<PreparedCertificate>, Option<Batch>),
+    /// A batch of a disk has a valid certificate, but has not been executed.
+    Pending(PendingBatch),
+}
+
+/// A batch that is only prepared, or that is decided but does not continue the state.
+pub struct PendingBatch {
+    pub seq: Seq,
+    /// The view of its certificate.
+    pub view: View,
+    pub digest: Digest,
+    /// None for the null batch.
+    pub batch: Option<Batch>,
+    pub is_decided: bool,
 }
 
 /// A decided batch, and what its execution did.
@@ -114,6 +125,7 @@ pub struct Replay<S> {
     /// The last checkpoint at which a quorum signed this state.
     certified: Seq,
     epoch_proofs: Vec<EpochProof>,
+    is_disk: bool,
 }
 
 impl<S: Scheme + Clone> Replay<S> {
@@ -132,7 +144,13 @@ impl<S: Scheme + Clone> Replay<S> {
             checkpoints: BTreeMap::new(),
             certified: Seq::GENESIS,
             epoch_proofs: Vec::new(),
+            is_disk: false,
         }
+    }
+
+    /// Sets whether the input is a disk, which may lack its state and any of its batches (RS-1).
+    pub(crate) fn for_disk(self, is_disk: bool) -> Replay<S> {
+        Replay { is_disk, ..self }
     }
 
     /// Verifies the next record.
@@ -152,20 +170,29 @@ impl<S: Scheme + Clone> Replay<S> {
             _ if matches!(self.stage, Stage::Loading(..)) => Err(ReplayError::NoState),
             LedgerRecord::Epoch(proof) => self.begin_epoch(proof),
             LedgerRecord::State(certificate) => self.begin_state(certificate),
+            LedgerRecord::Decided(it, batch) if self.is_disk && !self.is_next(it.seq()) => {
+                let (seq, view, digest) = (it.seq(), it.view(), it.digest());
+                self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
+                self.verify_batch(seq, digest, batch.as_ref())?;
+                Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: true }))
+            }
             LedgerRecord::Decided(certificate, batch) => self.execute(certificate, batch),
             LedgerRecord::Checkpoint(certificate) => {
                 let certificate = self.verify_checkpoint(certificate)?;
                 self.compare(&certificate)?;
                 Ok(Event::Checkpoint(certificate))
             }
-            LedgerRecord::Prepared(certificate, batch) => {
-                let seq = certificate.seq();
-                let certificate = self.verifier.certificate(certificate);
-                let certificate = certificate.map_err(|why| ReplayError::Certificate(seq, why))?;
-                self.verify_batch(seq, certificate.digest(), batch.as_ref())?;
-                Ok(Event::Prepared(certificate, batch))
+            LedgerRecord::Prepared(it, batch) => {
+                let (seq, view, digest) = (it.seq(), it.view(), it.digest());
+                self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
+                self.verify_batch(seq, digest, batch.as_ref())?;
+                Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: false }))
             }
         }
+    }
+
+    fn is_next(&self, seq: Seq) -> bool {
+        self.executor().is_ok() && seq == self.reached.next()
     }
 
     /// The state after the records so far. An input is complete only if this succeeds at its end.
@@ -196,10 +223,11 @@ impl<S: Scheme + Clone> Replay<S> {
         self.stage = Stage::Missing;
     }
 
-    /// Like [`Replay::executor`], to execute further batches.
-    pub(crate) fn into_executor(self) -> Result<Executor, ReplayError> {
-        match self.stage {
-            Stage::Ready(executor) => Ok(*executor),
+    /// Takes the state, to execute further batches. Only a disk may have none.
+    pub(crate) fn take_executor(&mut self) -> Result<Option<Executor>, ReplayError> {
+        match std::mem::replace(&mut self.stage, Stage::Missing) {
+            Stage::Ready(executor) => Ok(Some(*executor)),
+            Stage::Missing if self.is_disk => Ok(None),
             Stage::Loading(..) | Stage::Missing => Err(ReplayError::NoState),
         }
     }
@@ -332,7 +360,7 @@ impl<S: Scheme + Clone> Replay<S> {
     }
 
     /// Checks the clients' signatures, too. So even a quorum of replicas cannot invent a request.
-    pub(crate) fn verify_batch(
+    fn verify_batch(
         &self,
         seq: Seq,
         digest: Digest,

@@ -3,10 +3,10 @@
 use crate::support::{Cluster, quorate};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::SecretKey;
-use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
+use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_kv::{Action, Delete, KvOperation, LeaseOperation, Put};
 use quorate_ledger::directory::{Appender, Resume};
-use quorate_ledger::format::{Header, Kind, Writer};
+use quorate_ledger::format::{Condition, DiskLabel, Header, Kind, Writer};
 use quorate_ledger::{LedgerRecord, state_records};
 use quorate_message::{
     Batch, Change, ClientChange, ClientRequest, Command, Item, Proposal, ProposalId, Signed,
@@ -54,6 +54,15 @@ impl Auditor {
         records.iter().try_for_each(|record| appender.append(record)).expect("a writable disk");
         appender.flush().expect("a writable disk");
         appender
+    }
+
+    /// Writes a file that claims to be the disk of a voting replica.
+    fn store_disk(&self, name: &str, replica: ReplicaId, records: &[LedgerRecord]) {
+        let label = DiskLabel { replica, condition: Condition::Voting };
+        let mut writer = Writer::for_disk(Vec::new(), self.file.id(), label).expect("memory");
+        records.iter().try_for_each(|record| writer.write(record)).expect("memory");
+        let path = self.directory.path().join(name);
+        fs::write(path, writer.finish().expect("memory")).expect("a writable disk");
     }
 
     fn command(&self, line: &str) -> std::process::Command {
@@ -369,6 +378,74 @@ fn snapshot_is_valid_only_as_it_was_written() {
     assert!(verify(4, b"").contains("not a snapshot"));
     verify(4, &encode(&[]));
     restore(0, "--allow-empty");
+}
+
+fn prepared(recorder: &Recorder, view: u64, seq: u64) -> LedgerRecord {
+    let batch = recorder.solo.batch(seq);
+    LedgerRecord::Prepared(recorder.solo.any_prepared(view, seq, batch.digest()), Some(batch))
+}
+
+/// RS-2
+#[test]
+fn restore_stops_before_a_missing_batch_and_warns() {
+    let mut recorder = Recorder::default();
+    recorder.fill(4);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store_disk("hole", R0, &[1, 3].map(|seq| prepared(&recorder, 0, seq)));
+    let report = auditor.text(0, "init --dir short --restore hole");
+    assert!(report.contains("up to sequence number 1,"));
+    assert!(report.contains("WARNING: no input has batch 2, so batches 3 to 3 are left out"));
+    assert!(auditor.text(0, "snapshot verify hole").contains("first missing batch: 2"));
+    auditor.store_disk("rest", R2, &[prepared(&recorder, 0, 2), recorder.records[3].clone()]);
+    let report = auditor.text(0, "init --dir whole --restore hole rest");
+    assert!(report.contains("Batches 1 to 4 rest on prepared") && !report.contains("left out"));
+}
+
+/// RS-2
+#[test]
+fn restore_continues_a_possibly_replaced_batch_only_on_request() {
+    let recorder = Recorder::default();
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store_disk("stale", R0, &[prepared(&recorder, 0, 1), prepared(&recorder, 1, 2)]);
+    assert!(auditor.text(4, "init --dir no --restore stale").contains("follows batch 1"));
+    let warns = |options: &str| {
+        auditor.text(0, &format!("init --restore stale {options}")).contains("may have replaced")
+    };
+    assert!(!warns("--dir before --until-seq 1") && warns("--dir beyond --until-seq 2"));
+    // Either certificate shows that one view had both batches.
+    for (view, seq) in [(1, 1), (0, 2)] {
+        auditor.store_disk("other", R2, &[prepared(&recorder, view, seq)]);
+        assert!(!warns(&format!("other --dir view-{view}")));
+    }
+}
+
+#[test]
+fn restore_warns_whatever_the_labels_of_disks_claim() {
+    let recorder = Recorder::default();
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store_disk("disk", R0, &[prepared(&recorder, 0, 1)]);
+    auditor.store_disk("copy", R2, &[prepared(&recorder, 0, 1)]);
+    auditor.store_disk("empty", R3, &[]);
+    let report = auditor.text(0, "init --dir new --restore disk copy empty");
+    assert!(report.contains("WARNING: acknowledged writes may be missing"));
+}
+
+/// RS-2
+#[test]
+fn restore_names_the_input_that_is_invalid_alone() {
+    let mut recorder = Recorder::default();
+    recorder.fill(8);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store_disk("partless", R0, &recorder.state()[..1]);
+    recorder.fill(17);
+    auditor.store_disk("honest", R2, &recorder.state());
+    auditor.store("stateless", &recorder.records[18..]);
+    for forged in ["partless", "stateless"] {
+        for inputs in [format!("honest {forged}"), format!("{forged} honest")] {
+            let refusal = auditor.text(4, &format!("init --dir new --restore {inputs}"));
+            assert!(refusal.contains(forged) && !refusal.contains("honest"));
+        }
+    }
 }
 
 /// Replicas 0 and 1 run twice in the second epoch: once with replica 2, and once with replica 3.

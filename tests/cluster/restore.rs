@@ -153,7 +153,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let raised = report["revision"].as_u64().expect("a revision");
     assert!(raised >= revision + 1_000_000_000, "{report}");
     let assumptions = report["assumptions"].to_string();
-    assert!(!assumptions.contains("WARNING"), "{assumptions}");
+    assert!(assumptions.contains("b.snap claims to be the disk of replica 3."), "{assumptions}");
     // A second restore of the same inputs must start above the revisions of the first.
     let margin = "--revision-margin 2000000000";
     assert!(assumptions.contains(margin), "{assumptions}");
@@ -208,7 +208,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
     write(&files.client(0).await, 0..3).await;
     lose_quorum(&mut old);
-    // Neither a copy nor the new disk of a recovering replica counts.
+    // The new disk of a recovering replica does not count.
     old.start_with(0, &["--recover"]).expect("the replica starts");
     status_of(&old, 0).await;
     old.kill(0);
@@ -216,9 +216,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     fs::copy(layout.directory.join("a.snap"), layout.directory.join("copy.snap")).expect("a copy");
     let one = "init --dir one --restore a.snap copy.snap empty.snap --cluster config/cluster.toml";
     let report = expect_exit(layout, 0, &format!("{one} --until-time 2999-01-01T00:00:00Z"));
-    for line in
-        ["acknowledged writes may be missing", "but the inputs have 1", "nothing is left out"]
-    {
+    for line in ["acknowledged writes may be missing", "had no voting key", "nothing is left out"] {
         assert!(report.contains(line), "{report}");
     }
 

@@ -128,7 +128,7 @@ fn check_hash_chain(cluster: &Cluster) {
                 chain = Digest::of_parts(&[tag, &chain.0, &batch.digest.0]);
             }
             Event::Checkpoint(_) => _ = seen.insert(protocol),
-            Event::Part | Event::State { .. } | Event::Prepared(..) => {}
+            Event::Part | Event::State { .. } | Event::Pending(_) => {}
         }
     }
     assert_eq!(seen, BTreeSet::from([OLD, NEW]));

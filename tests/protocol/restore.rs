@@ -6,8 +6,9 @@ use quorate_core::types::{Seq, Timestamp};
 use quorate_core::wire::List;
 use quorate_kv::{KeyValue, Summary};
 use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
-use quorate_ledger::restore::{Input, Options, RestoreError, Restored, Until, restore};
+use quorate_ledger::restore::{Input, LeftOut, Options, RestoreError, Restored, Until, restore};
 use quorate_ledger::{LedgerRecord, ReplayError};
+use quorate_message::batch::NULL;
 use quorate_message::origin::{ClientConflict, number_clients};
 use quorate_message::{ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, Reject};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
@@ -59,6 +60,7 @@ fn combine_in(
     let service: Arc<dyn RawService> = Arc::new(KeyValue);
     let inputs = inputs.iter().enumerate().map(|(index, records)| Input {
         name: index.to_string(),
+        is_disk: true,
         records: Box::new(records.iter().cloned().map(Ok)),
     });
     let options = Options { until, revision_margin: MARGIN };
@@ -77,7 +79,7 @@ fn keys(restored: &Restored) -> String {
 
 /// RS-2, VC-9
 #[test]
-fn higher_view_wins_and_gaps_stay_empty() {
+fn higher_view_wins_and_a_missing_batch_ends_the_restore() {
     let (mut early, mut late) = (Solo::new(2), Solo::new(3));
     early.prepare_batch(0, 1, &write(&early, 1, "a"));
     early.prepare_batch(0, 4, &write(&early, 4, "d"));
@@ -88,11 +90,46 @@ fn higher_view_wins_and_gaps_stay_empty() {
     late.propose(1, 3, &write(&late, 3, "e"));
     let (early, late) = (disk(&early), disk(&late));
     let restored = combine(&[&early, &late], Until::End).expect("valid disks");
-    assert_eq!(keys(&restored), "bcd");
-    assert_eq!((restored.decided, restored.seq, restored.missing), (Seq(0), Seq(4), 1));
+    assert_eq!(keys(&restored), "bc");
+    assert_eq!((restored.decided, restored.seq), (Seq(0), Seq(2)));
+    assert_eq!(
+        restored.left_out,
+        Some(LeftOut { first: Seq(4), last: Seq(4), decided: 0, prepared: 1 })
+    );
     let reversed = combine(&[&late, &early], Until::End).expect("valid disks");
     assert_eq!(reversed.base.digest(), restored.base.digest());
-    assert_eq!(keys(&combine(&[&early], Until::End).expect("a valid disk")), "ad");
+    assert_eq!(keys(&combine(&[&early], Until::End).expect("a valid disk")), "a");
+}
+
+/// RS-2, VC-12
+#[test]
+fn null_batch_of_a_new_view_is_not_missing() {
+    let (mut one, mut other) = (Solo::new(2), Solo::new(3));
+    let batch = write(&one, 2, "b");
+    one.prepare_batch(0, 2, &batch);
+    other.enter(1, vec![other.any_prepared(0, 2, batch.digest())]);
+    for by in other.backups(1) {
+        other.prepare_from(by, 1, 1, NULL);
+    }
+    let restored = combine(&[&disk(&one), &disk(&other)], Until::End).expect("valid disks");
+    assert_eq!((keys(&restored), restored.left_out), ("b".into(), None));
+}
+
+/// RS-2
+#[test]
+fn certified_state_bridges_missing_batches_in_any_order() {
+    let mut solo = Solo::new(1);
+    solo.advance_to(8);
+    let (state, batches) = (disk(&solo), [decided(&solo, 9, "a")]);
+    for inputs in [[&state[..], &batches], [&batches, &state]] {
+        let restored = combine(&inputs, Until::End).expect("valid disks");
+        assert_eq!((keys(&restored), restored.decided), ("a".into(), Seq(9)));
+    }
+    let fork: Vec<_> = (1..=8).map(|seq| decided(&solo, seq, "b")).collect();
+    for inputs in [[&state[..], &fork], [&fork, &state]] {
+        let refusal = combine(&inputs, Until::End);
+        assert!(matches!(refusal, Err(RestoreError::Conflict { seq: Seq(8), .. })));
+    }
 }
 
 /// RS-2
@@ -108,9 +145,9 @@ fn states_and_decided_batches_override_prepared_ones() {
     let restored = restored.expect("valid inputs");
     assert_eq!((keys(&restored), restored.decided, restored.seq), ("cd".into(), Seq(9), Seq(10)));
     let gap = combine(&[&snapshot], Until::Seq(Seq(3))).err();
-    assert_eq!(gap, Some(RestoreError::Gap { after: Seq(0), next: Seq(8) }));
+    assert_eq!(gap, Some(RestoreError::Gap(Seq(8))));
     let gap = combine(&[&snapshot], Until::Time(Timestamp(1))).err();
-    assert_eq!(gap, Some(RestoreError::Gap { after: Seq(0), next: Seq(8) }));
+    assert_eq!(gap, Some(RestoreError::Gap(Seq(8))));
 }
 
 /// RS-2, RS-3
@@ -137,7 +174,10 @@ fn restore_stops_anywhere_but_revision_exceeds_that_of_all_inputs() {
 fn forks_and_forged_certificates_are_refused() {
     let solo = Solo::new(1);
     let fork = combine(&[&[decided(&solo, 1, "a")], &[decided(&solo, 1, "b")]], Until::End);
-    assert_eq!(fork.err(), Some(RestoreError::Conflict { input: "1".into(), seq: Seq(1) }));
+    assert_eq!(
+        fork.err(),
+        Some(RestoreError::Conflict { one: "0".into(), other: "1".into(), seq: Seq(1) })
+    );
     let batch = write(&solo, 1, "a");
     let too_few = world::prepared_of(solo.pre_prepare(0, 1, batch.digest()), Vec::new());
     let forged = combine(&[&[LedgerRecord::Prepared(too_few, Some(batch))]], Until::End).err();
@@ -178,7 +218,21 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     let fetching = world::Disk { states: Default::default(), ..solo.disk.clone() };
     let (proof, old) = (save(&fetching, Vec::new()), save(&uncertified, Vec::new()));
     let refusal = combine(&[&old, &proof], Until::End).err();
-    assert_eq!(refusal, Some(RestoreError::NoEpochState { input: "1".into(), seq: Seq(40) }));
+    assert_eq!(
+        refusal,
+        Some(RestoreError::NoEpochState { input: "1".into(), seq: Seq(40), decided: Seq(32) })
+    );
+    assert!(combine(&[&old, &proof], Until::Seq(Seq(32))).is_ok());
+    // The proof confirms the prepared batches that lead to its state, and no others.
+    for (key, expected) in [("a", Some(Seq(40))), ("b", None)] {
+        let batches = (33..40).map(|seq| solo.batch(seq)).chain([write(&solo, 1, key)]);
+        let first_epoch = Solo::new(1);
+        let prepared = (33..).zip(batches).map(|(seq, batch)| {
+            LedgerRecord::Prepared(first_epoch.any_prepared(0, seq, batch.digest()), Some(batch))
+        });
+        let restored = combine(&[&old, &proof, &prepared.collect::<Vec<_>>()], Until::End);
+        assert_eq!(restored.ok().map(|it| it.decided), expected);
+    }
     let state = save(&uncertified, epoch_proofs(&fetching));
     let restored = combine(&[&old, &proof, &state, &state], Until::End).expect("valid disks");
     assert_eq!((keys(&restored), restored.seq), ("a".into(), Seq(40)));

@@ -143,7 +143,7 @@ impl Printer<'_> {
             Event::State { after, seq } if after < seq => return self.add_gap(*after, *seq, audit),
             Event::State { .. } | Event::Checkpoint(_) => self.confirm(audit)?,
             Event::Epoch(epoch) => self.add_epoch(epoch, audit)?,
-            Event::Part | Event::Prepared(..) => {}
+            Event::Part | Event::Pending(_) => {}
         }
         if self.held_bytes > MAX_HELD_BYTES {
             self.release(Seq(u64::MAX), None)?;

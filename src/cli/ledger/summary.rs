@@ -14,7 +14,9 @@ use quorate_state::{RawService, Snapshot};
 pub struct Totals {
     operations: u64,
     changes: u64,
-    pub prepared: u64,
+    prepared: u64,
+    /// The numbers of the batches that were not executed.
+    pending: Vec<Seq>,
 }
 
 impl Totals {
@@ -23,7 +25,16 @@ impl Totals {
             self.operations += batch.executed.operations.len() as u64;
             self.changes += batch.executed.changes.len() as u64;
         }
-        self.prepared += u64::from(matches!(event, Event::Prepared(..)));
+        if let Event::Pending(batch) = event {
+            self.prepared += u64::from(!batch.is_decided);
+            self.pending.push(batch.seq);
+        }
+    }
+
+    /// The first number without a batch, if later batches follow it.
+    fn first_missing(&self, executed: Seq) -> Option<Seq> {
+        let mut expected = (1..).map(|offset| executed.plus(offset)).zip(&self.pending);
+        expected.find(|(expected, found)| expected != *found).map(|(expected, _)| expected)
     }
 }
 
@@ -88,6 +99,7 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
                 .and(not_proven);
             let disk = fields! {
                 prepared_batches: totals.prepared,
+                first_missing_batch: or_else(&totals.first_missing(agreed.seq), "none"),
                 disk: "The file is the disk of one replica. Its prepared batches may not\n\
                     be decided, and other disks may have later ones.",
             };

@@ -24,17 +24,21 @@ pub(super) fn open(
         let (mut file, bar) = (InputFile::open(path, cluster)?, bar.clone());
         bar.inc_length(file.total_bytes);
         disks.extend(file.label.map(|label| Disk { path: path.clone(), label }));
-        let subject = format!("{} is", path.display());
+        let (subject, is_disk) = (format!("{} is", path.display()), file.label.is_some());
         let records = std::iter::from_fn(move || {
             let before = file.bytes_read();
             let record = file.read();
             bar.inc(file.bytes_read().saturating_sub(before));
-            if matches!(record, Ok(None)) && file.is_empty_snapshot() && !allow_empty {
+            if matches!(record, Ok(None)) && file.is_empty_backup() && !allow_empty {
                 return Some(Err(empty_input(&subject)));
             }
             record.map_err(Failure::from).transpose()
         });
-        inputs.push(Input { name: path.display().to_string(), records: Box::new(records) });
+        inputs.push(Input {
+            name: path.display().to_string(),
+            is_disk,
+            records: Box::new(records),
+        });
     }
     Ok((inputs, disks))
 }

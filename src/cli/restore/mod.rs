@@ -40,7 +40,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "N", requires = "restore", default_value_t = REVISION_MARGIN,
           value_parser = clap::value_parser!(u64).range(1..))]
     revision_margin: u64,
-    /// Accept an empty snapshot, or inputs that are all empty, although anyone can write them
+    /// Accept an empty snapshot or ledger, or inputs that are all empty, although anyone can write them
     #[arg(long, requires = "restore")]
     allow_empty: bool,
 }
@@ -67,14 +67,13 @@ impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Failure {
         use RestoreError as E;
         match error {
-            E::Gap { .. } | E::BeyondEnd(_) | E::BeforeStart | E::Revision => Failure::usage(error),
+            E::Gap(_) | E::BeyondEnd(_) | E::BeforeStart | E::Revision => Failure::usage(error),
             E::NoBase => Failure::local(error),
             E::Invalid { .. }
             | E::Conflict { .. }
-            | E::NoState
             | E::NoEpochState { .. }
             | E::Base(_)
-            | E::BeyondWindow { .. } => Failure::not_verified(error),
+            | E::ViewChange { .. } => Failure::not_verified(error),
         }
     }
 }
@@ -95,7 +94,7 @@ impl RestoreArgs {
         let restored = decode_state(|| {
             restore::restore(genesis, service, Ed25519, inputs, options, load_base)
         })?;
-        if restored.end == Seq::GENESIS && !self.allow_empty {
+        if restored.end == Seq::GENESIS && restored.left_out.is_none() && !self.allow_empty {
             return Err(empty_input("all inputs are"));
         }
         Ok(Some(Restore { restored, old, disks, until: options.until }))

@@ -5,11 +5,10 @@ use crate::cli::Failure;
 use quorate_config::ClusterFile;
 use quorate_core::types::{ClientId, Timestamp};
 use quorate_ledger::format::Condition;
-use quorate_ledger::restore::{LaterChange, Restored, Until};
+use quorate_ledger::restore::{LaterChange, LeftOut, Restored, Until};
 use quorate_message::describe;
 use quorate_state::{Base, ClientKeys, ClientRecord, RawService};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The last time that has a year of four digits.
@@ -41,7 +40,7 @@ impl Restore {
         text += "Leases start their time again. Sessions and open proposals are dropped.\n\n";
         text += &list_clients(file, base, &clients, later_changes);
         let assumptions = self.assumptions();
-        text += "\nAll inputs are authentic, but nothing can prove that they are complete:\n";
+        text += "\nThe signatures in all inputs are valid, but nothing can prove that the inputs are complete:\n";
         text.extend(assumptions.iter().map(|line| format!("  - {line}\n")));
         let key = |it: &ClientKeys| json!({ "key": it.signing.to_string(), "tls_key": it.tls.to_string() });
         let client = |(id, record): (u32, &ClientRecord)| {
@@ -55,6 +54,7 @@ impl Restore {
                 "notes": notes(ClientId(id), file, base, record, later_changes),
             })
         };
+        let left_out = |LeftOut { first, last, decided, prepared }| json!({ "first_seq": first.0, "last_seq": last.0, "decided": decided, "prepared": prepared });
         let json = json!({
             "cluster": file.id().0.to_string(),
             "from_cluster": self.old.0.to_string(),
@@ -63,6 +63,7 @@ impl Restore {
             "time_us": time.0,
             "last_decided_seq": decided.0,
             "last_seq": end.0,
+            "left_out": self.restored.left_out.map(left_out),
             "revision": revisions.map(|(_, raised)| raised),
             "clients": (0..).zip(&clients).map(client).collect::<Vec<_>>(),
             "assumptions": assumptions,
@@ -71,10 +72,9 @@ impl Restore {
     }
 
     fn assumptions(&self) -> Vec<String> {
-        let Restored { seq, decided, end, missing, committee, revisions, .. } = &self.restored;
-        let mut lines = vec![format!(
-            "Writes, revocations and key rotations after number {end} are in no input, and are lost."
-        )];
+        let Restored { seq, end, revisions, .. } = &self.restored;
+        let mut lines =
+            vec![format!("Writes, revocations and key rotations after number {end} are lost.")];
         if let Some((highest, raised)) = revisions {
             lines.push(format!(
                 "Fencing tokens go back if revision {raised} was reached already: by an earlier restore of\n    \
@@ -83,47 +83,59 @@ impl Restore {
                 (raised - highest).saturating_mul(2)
             ));
         }
-        if matches!(self.until, Until::Time(_)) && seq == end {
+        if matches!(self.until, Until::Time(_)) && seq == end && self.restored.left_out.is_none() {
             lines.push(
                 "WARNING: no input has a batch after --until-time, so nothing is left out.".into(),
             );
         }
-        if self.disks.is_empty() {
-            return lines;
-        }
-        // So many disks share one with every quorum.
-        let (size, disks) = (committee.size(), self.count_disks(&mut lines));
-        let needed = size - committee.quorum() + 1;
-        lines.push(if disks < needed {
+        lines.extend(self.describe_batches());
+        lines.extend(self.describe_disks());
+        lines
+    }
+
+    fn describe_batches(&self) -> Vec<String> {
+        let Restored { seq, decided, end, view_change_after, left_out, .. } = self.restored;
+        let mut lines = vec![if seq > decided {
             format!(
-                "WARNING: acknowledged writes may be missing. That is excluded only with the disks of \
-                 {needed} of the {size} replicas, but the inputs have {disks}."
+                "Batches {} to {seq} rest on prepared certificates: no input proves that all were decided.\n    \
+                 They may have acknowledged writes, but also writes that the old cluster never executed there.\n    \
+                 --until-seq {decided} restores the last state that provably existed.",
+                decided.next()
             )
         } else {
+            "All restored batches were decided.".into()
+        }];
+        lines.extend(view_change_after.map(|after| {
             format!(
-                "The inputs have every acknowledged write if {needed} of the disks are intact and current,\n    \
-                 are from different correct members, and were saved after the old cluster stopped."
+                "WARNING: a view change may have replaced a batch up to number {after}. If so, the later\n    \
+                 requests have other results than in the old cluster."
             )
-        });
-        if seq > decided {
+        }));
+        if let Some(LeftOut { first, last, decided, prepared }) = left_out {
+            let cause = if first > end.next() {
+                format!("no input has batch {}", end.next())
+            } else {
+                format!("batch {first} may not continue the prepared ones before it")
+            };
             lines.push(format!(
-                "Batches {} to {seq} were chosen from prepared certificates, as in a view change.\n    \
-                 They may contain writes that were never acknowledged.",
-                decided.next()
-            ));
-        }
-        if *missing > 0 {
-            lines.push(format!(
-                "No disk has a batch for {missing} of the numbers up to {end}: they stay empty."
+                "WARNING: {cause}, so batches {first} to {last} are left out\n    \
+                 ({decided} decided, {prepared} prepared). They may have acknowledged writes: add another disk\n    \
+                 or a ledger, and keep the old data."
             ));
         }
         lines
     }
 
-    /// Counts the members whose disks may have all their votes. Adds a line for each disk.
-    fn count_disks(&self, lines: &mut Vec<String>) -> usize {
-        let mut counted = BTreeSet::new();
-        for disk in &self.disks {
+    /// Anyone can write a label, so the disks are not counted: only the operator knows who supplied them.
+    fn describe_disks(&self) -> Vec<String> {
+        // So many disks share one with every quorum.
+        let size = self.restored.committee.size();
+        let needed = size - self.restored.committee.quorum() + 1;
+        let warning = format!(
+            "WARNING: acknowledged writes may be missing, unless {needed} of the {size} replicas are correct and\n    \
+             gave you an intact, current disk, saved after the old cluster stopped. Check who supplied each file."
+        );
+        let labels = self.disks.iter().map(|disk| {
             let (path, replica) = (disk.path.display(), disk.label.replica);
             let verdict = match disk.label.condition {
                 Condition::NoVotingKey => ", and does not count: the replica had no voting key",
@@ -131,12 +143,11 @@ impl Restore {
                 Condition::Voting if !self.restored.committee.has(replica) => {
                     ", and does not count: the replica is not a member"
                 }
-                Condition::Voting if !counted.insert(replica) => ", which counts only once",
                 Condition::Voting => "",
             };
-            lines.push(format!("{path} is the disk of replica {replica}{verdict}."));
-        }
-        counted.len()
+            format!("{path} claims to be the disk of replica {replica}{verdict}.")
+        });
+        (!self.disks.is_empty()).then_some(warning).into_iter().chain(labels).collect()
     }
 }
 

@@ -42,10 +42,10 @@ impl InputFile {
         Ok(Some(record))
     }
 
-    /// Whether it is a snapshot without a state or batch so far. An empty disk is none: its replica may have
+    /// Whether it has had no state or batch so far, and is no disk. A replica may have
     /// prepared nothing, or lack the state of its epoch (RS-1).
-    pub fn is_empty_snapshot(&self) -> bool {
-        self.order.kind() == Kind::Snapshot && self.order.is_empty()
+    pub fn is_empty_backup(&self) -> bool {
+        self.order.kind() != Kind::Disk && self.order.is_empty()
     }
 
     /// The bytes of the records so far.

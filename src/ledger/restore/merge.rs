@@ -1,171 +1,154 @@
-//! Executes the records of all inputs in the order of their numbers, and then the prepared batches (RS-2).
+//! Replays each input alone, and keeps what it adds to the others (RS-2).
 
-use super::cursor::Cursor;
+use super::forks::{ForkCheck, history_digest};
+use super::pending::{Pending, Tail};
+use super::stop::Stop;
 use super::{Input, Point, RestoreError, Until};
 use crate::{Event, LedgerRecord, Replay, ReplayError};
 use quorate_core::crypto::{PublicKey, Scheme};
-use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, View};
-use quorate_message::{Batch, Origin, PreparedCertificate, ViewChange, new_view};
+use quorate_core::types::{Committee, Epoch, Seq};
+use quorate_message::ActiveEpoch;
 use quorate_replica::Executor;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// All that the inputs contain.
 pub(super) struct History {
-    /// The state after all batches.
+    /// The state after all batches that can be executed.
     pub(super) last: Point,
-    /// The state at which the restore stops, if that is earlier.
+    /// The state at which the restore was told to stop.
     pub(super) stop: Option<Point>,
-    pub(super) decided: Seq,
-    pub(super) missing: usize,
+    pub(super) tail: Tail,
     pub(super) committee: Committee,
     pub(super) old_replicas: BTreeSet<PublicKey>,
 }
 
-/// Keeps the state at which the restore stops.
-struct Stop {
-    until: Until,
-    point: Option<Point>,
-}
-
-impl Stop {
-    /// Call this before a batch is executed.
-    fn before_batch(&mut self, executor: &Executor, batch: Option<&Batch>) {
-        let is_beyond = match self.until {
-            Until::End => false,
-            Until::Seq(last) => executor.executed() >= last,
-            Until::Time(last) => batch.is_some_and(|batch| batch.time() > last),
-        };
-        if is_beyond && self.point.is_none() {
-            self.point = Some(Point::of(executor));
-        }
-    }
-
-    /// Call this after a gap. Fails if the restore must stop within it.
-    fn after_gap(&self, executor: &Executor, after: Seq) -> Result<(), RestoreError> {
-        let next = executor.executed();
-        let is_beyond = match self.until {
-            Until::End => false,
-            Until::Seq(last) => next > last,
-            Until::Time(last) => executor.agreed().time > last,
-        };
-        if is_beyond && self.point.is_none() {
-            Err(RestoreError::Gap { after, next })
-        } else {
-            Ok(())
-        }
-    }
-}
-
-pub(super) struct Merge<S> {
-    replay: Replay<S>,
+pub(super) struct Merge {
+    /// The latest state that an input has reached alone.
+    latest: Option<Executor>,
     stop: Stop,
-    /// The last executed batch.
-    executed: Option<(Seq, Digest)>,
-    prepared: Vec<(Epoch, PreparedCertificate)>,
-    /// The batches of these certificates.
-    batches: BTreeMap<Digest, Batch>,
-    old_replicas: BTreeSet<PublicKey>,
-    /// The input that supplied the last epoch proof.
-    last_proof: Option<String>,
+    forks: ForkCheck,
+    pending: Pending,
+    first_epoch: Arc<ActiveEpoch>,
+    /// The later epochs, each with an input that proves it.
+    epochs: BTreeMap<Epoch, (Arc<ActiveEpoch>, String)>,
 }
 
-impl<S: Scheme + Clone> Merge<S> {
-    pub(super) fn new(replay: Replay<S>, until: Until) -> Merge<S> {
-        let old_replicas = replay.verifier().epoch().members.iter().map(|it| it.identity).collect();
-        let (stop, prepared, batches) = (Stop { until, point: None }, Vec::new(), BTreeMap::new());
-        Merge { replay, stop, executed: None, prepared, batches, old_replicas, last_proof: None }
+impl Merge {
+    pub(super) fn new(first_epoch: Arc<ActiveEpoch>, until: Until) -> Merge {
+        let (forks, pending, epochs) = Default::default();
+        Merge { latest: None, stop: Stop::new(until), forks, pending, first_epoch, epochs }
     }
 
-    /// Reads all inputs to their ends.
-    pub(super) fn read<E: From<RestoreError>>(
+    /// Reads an input to its end. The replay is new, so no other input can cause its errors.
+    pub(super) fn read<S: Scheme + Clone, E: From<RestoreError>>(
         &mut self,
-        inputs: Vec<Input<'_, E>>,
+        Input { name, is_disk, records }: Input<'_, E>,
+        replay: Replay<S>,
     ) -> Result<(), E> {
-        let cursors = inputs.into_iter().map(|input| Cursor::new(input, &self.replay));
-        let mut cursors = cursors.collect::<Result<Vec<_>, E>>()?;
-        loop {
-            let open = cursors.iter_mut().filter(|cursor| cursor.position().is_some());
-            let Some(cursor) = open.min_by_key(|cursor| cursor.position()) else { return Ok(()) };
-            if let Some(record) = cursor.advance(&self.replay, self.executed)? {
-                self.apply(cursor.name(), record)?;
-            }
+        let mut replay = replay.for_disk(is_disk);
+        for record in records {
+            self.apply(&name, &mut replay, record?, is_disk)?;
         }
-    }
-
-    /// The origin of a restored cluster, if the inputs end before its first checkpoint (RS-6).
-    pub(super) fn wanted_base(&self) -> Option<&Origin> {
-        let origin = self.replay.verifier().epoch().genesis().origin.as_ref();
-        origin.filter(|_| self.has_no_state() && self.replay.epoch_proofs().is_empty())
-    }
-
-    fn has_no_state(&self) -> bool {
-        self.replay.executor().is_err() && self.replay.download().is_none()
-    }
-
-    fn apply(&mut self, input: &str, record: LedgerRecord) -> Result<(), RestoreError> {
-        if let Ok(executor) = self.replay.executor() {
-            let batch = match &record {
-                LedgerRecord::Decided(_, batch) => batch.as_ref(),
-                _ => None,
-            };
-            self.stop.before_batch(executor, batch);
-        }
-        let invalid = |error: ReplayError| RestoreError::Invalid { input: input.into(), error };
-        match self.replay.apply(record).map_err(invalid)? {
-            Event::Batch(batch) => self.executed = Some((batch.seq, batch.digest)),
-            Event::State { after, .. } => {
-                self.stop.after_gap(self.replay.executor().map_err(invalid)?, after)?;
-            }
-            Event::Epoch(epoch) => {
-                self.last_proof = Some(input.into());
-                self.old_replicas.extend(epoch.members.iter().map(|member| member.identity));
-            }
-            Event::Prepared(certificate, batch) => {
-                let epoch = self.replay.verifier().epoch().number();
-                self.prepared.push((epoch, certificate.into_inner()));
-                self.batches.extend(batch.map(|batch| (batch.digest(), batch)));
-            }
-            Event::Part | Event::Checkpoint(_) => {}
-        }
+        self.add_state(replay.take_executor().map_err(invalid(&name))?);
         Ok(())
     }
 
-    /// Executes the batches that a new view would choose from the prepared certificates of all disks (VC-9).
-    /// `on_base` is the first state, if [`Merge::wanted_base`] asks for it.
-    pub(super) fn finish(self, on_base: Option<Executor>) -> Result<History, RestoreError> {
-        if let Some(input) = self.last_proof.clone().filter(|_| self.has_no_state()) {
-            let seq = self.replay.verifier().epoch().start();
-            return Err(RestoreError::NoEpochState { input, seq });
-        }
-        let Merge { replay, mut stop, prepared, batches, old_replicas, .. } = self;
-        let committee = replay.verifier().epoch().committee();
-        let mut executor = replay.into_executor().ok().or(on_base).ok_or(RestoreError::NoState)?;
-        let (decided, epoch) = (executor.executed(), executor.configuration().epoch);
-        let prepared = prepared.into_iter().filter(|(of, _)| *of == epoch).map(|(_, it)| it);
-        let prepared = prepared.collect();
-        let all = ViewChange { view: View::FIRST, by: ReplicaId(0), stable: None, prepared };
-        let window_end = decided.plus(executor.configuration().parameters.window);
-        if let Some(beyond) = all.prepared.iter().find(|it| it.seq() > window_end) {
-            return Err(RestoreError::BeyondWindow { reached: decided, prepared: beyond.seq() });
-        }
-        let numbers: BTreeSet<Seq> = all.prepared.iter().map(PreparedCertificate::seq).collect();
-        let mut missing = 0;
-        for (seq, digest) in new_view::decide(decided, [&all]).chosen {
-            if executor.configuration().epoch != epoch {
-                break;
+    fn apply<S: Scheme + Clone>(
+        &mut self,
+        input: &str,
+        replay: &mut Replay<S>,
+        record: LedgerRecord,
+        is_disk: bool,
+    ) -> Result<(), RestoreError> {
+        match (&record, replay.executor()) {
+            (LedgerRecord::Decided(it, batch), Ok(executor))
+                if it.seq() == replay.reached().next() =>
+            {
+                self.stop.before_batch(executor, batch.as_ref());
             }
-            missing += usize::from(!numbers.contains(&seq));
-            stop.before_batch(&executor, batches.get(&digest));
-            executor.execute(digest, batches.get(&digest));
+            // The replay would drop its state, but a disk may have no later one.
+            (LedgerRecord::Epoch(it), Ok(_))
+                if is_disk && it.certificate.seq() > replay.reached() =>
+            {
+                self.add_state(replay.take_executor().map_err(invalid(input))?);
+            }
+            (_, Ok(executor)) => self.stop.before_batch(executor, None),
+            (_, Err(_)) => {}
         }
-        let last = Point::of(&executor);
-        if matches!(stop.until, Until::Seq(seq) if seq > last.seq) {
-            return Err(RestoreError::BeyondEnd(last.seq));
+        match replay.apply(record).map_err(invalid(input))? {
+            Event::Batch(batch) => {
+                let executor = replay.executor().map_err(invalid(input))?;
+                self.forks.add(input, batch.seq, history_digest(executor))
+            }
+            Event::State { seq, .. } => {
+                let executor = replay.executor().map_err(invalid(input))?;
+                self.stop.after_gap(executor);
+                self.forks.add(input, seq, history_digest(executor))
+            }
+            Event::Epoch(epoch) => {
+                let proof = replay.epoch_proofs().last().expect("it began this epoch");
+                self.forks.add(input, proof.certificate.seq(), proof.certificate.digest())?;
+                self.add_epoch(input, epoch)
+            }
+            Event::Pending(batch) => {
+                self.pending.add(input, replay.verifier().epoch().number(), batch)
+            }
+            Event::Part | Event::Checkpoint(_) => Ok(()),
         }
-        let stops_at_genesis = stop.point.as_ref().is_some_and(|point| point.seq == Seq::GENESIS);
-        if stops_at_genesis && matches!(stop.until, Until::Time(_)) {
-            return Err(RestoreError::BeforeStart);
-        }
-        Ok(History { last, stop: stop.point, decided, missing, committee, old_replicas })
     }
+
+    fn add_epoch(&mut self, input: &str, epoch: Arc<ActiveEpoch>) -> Result<(), RestoreError> {
+        let start = epoch.start();
+        let (known, other) = self.epochs.entry(epoch.number()).or_insert((epoch, input.into()));
+        let conflict = || RestoreError::conflict(other, input, start.min(known.start()));
+        (known.start() == start).then_some(()).ok_or_else(conflict)
+    }
+
+    pub(super) fn add_state(&mut self, executor: Option<Executor>) {
+        let Some(executor) = executor else { return };
+        self.stop.before_batch(&executor, None);
+        if self.latest.as_ref().is_none_or(|latest| latest.executed() < executor.executed()) {
+            self.latest = Some(executor);
+        }
+    }
+
+    pub(super) fn has_state(&self) -> bool {
+        self.latest.is_some()
+    }
+
+    /// Executes the pending batches. Fails where only the operator can choose how far to go.
+    pub(super) fn finish(self) -> Result<History, RestoreError> {
+        let Merge { latest, mut stop, forks, pending, first_epoch, epochs } = self;
+        let require_last_epoch = |decided| match epochs.values().next_back() {
+            Some((epoch, input)) if decided < epoch.start() => Err(RestoreError::NoEpochState {
+                input: input.clone(),
+                seq: epoch.start(),
+                decided,
+            }),
+            _ => Ok(()),
+        };
+        let Some(mut executor) = latest else {
+            return require_last_epoch(Seq::GENESIS).and(Err(RestoreError::NoBase));
+        };
+        let tail = pending.execute(&mut executor, &mut stop, &forks)?;
+        let (last, until) = (Point::of(&executor), stop.until);
+        let stop = stop.finish(last.seq)?;
+        if stop.is_none() {
+            require_last_epoch(tail.decided)?;
+        }
+        if let Some(after) = tail.view_change_after.filter(|_| !matches!(until, Until::Seq(_))) {
+            let end = stop.as_ref().unwrap_or(&last).seq;
+            return Err(RestoreError::ViewChange { after, end });
+        }
+        let later = epochs.values().map(|(epoch, _)| epoch);
+        let committee = later.clone().next_back().unwrap_or(&first_epoch).committee();
+        let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
+        let old_replicas = members.map(|member| member.identity).collect();
+        Ok(History { last, stop, tail, committee, old_replicas })
+    }
+}
+
+fn invalid(input: &str) -> impl FnOnce(ReplayError) -> RestoreError {
+    move |error| RestoreError::Invalid { input: input.into(), error }
 }

@@ -1,12 +1,14 @@
 //! Combines snapshots, disks and ledgers of one cluster into the base of a new one (RS-2 to RS-4).
 //!
-//! All inputs are merged by sequence number into one [`Replay`]. So each batch is executed once, only one
-//! state is in memory, and inputs that contradict each other meet at the number where they do.
+//! Each input gets its own [`Replay`], so an error names the input that has it. The latest state that any of
+//! them reaches is continued with the pending batches of all disks.
 
 mod clients;
-mod cursor;
 mod files;
+mod forks;
 mod merge;
+mod pending;
+mod stop;
 
 pub use clients::LaterChange;
 pub use files::InputFile;
@@ -16,7 +18,7 @@ use merge::{History, Merge};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
 use quorate_message::origin::ClientConflict;
-use quorate_message::{Origin, Parameters, VerifiedGenesis};
+use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
 use quorate_replica::Executor;
 use quorate_state::{Base, ClientRecord, MAX_RESTORED_REVISION, RawService, Snapshot, Tree};
 use std::collections::BTreeSet;
@@ -29,13 +31,15 @@ pub const REVISION_MARGIN: u64 = 1_000_000_000;
 pub struct Input<'a, E> {
     /// Its name in errors.
     pub name: String,
+    /// A disk may lack its state and any of its batches (RS-1).
+    pub is_disk: bool,
     pub records: Box<dyn Iterator<Item = Result<LedgerRecord, E>> + 'a>,
 }
 
 /// The last batch to restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// The last one in any input.
+    /// The last one before a missing batch.
     End,
     Seq(Seq),
     /// The last one with at most this agreed time.
@@ -55,20 +59,18 @@ pub enum RestoreError {
     #[error("{input}: {error}")]
     Invalid { input: String, error: ReplayError },
     #[error(
-        "{input} contradicts another input at number {seq}: one of them is forged, or the history has a \
-         fork; verify each input, and restore from those that you trust"
+        "{one} and {other} contradict each other at number {seq}, and quorums have signed both: the \
+         history has a fork; restore from the inputs of the side that you trust"
     )]
-    Conflict { input: String, seq: Seq },
-    #[error("the last state in the inputs is incomplete: verify each input, and use another copy")]
-    NoState,
+    Conflict { one: String, other: String, seq: Seq },
     #[error(
         "{input} proves that an epoch began at number {seq}, but no input has that state: save the other \
          disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', and add these \
-         files. If you leave {input} out instead, acknowledged writes may be lost"
+         files. If no disk has it, pass --until-seq {decided}, which may lose acknowledged writes"
     )]
-    NoEpochState { input: String, seq: Seq },
+    NoEpochState { input: String, seq: Seq, decided: Seq },
     #[error(
-        "the old cluster was itself restored, and the inputs end before its first checkpoint: put its \
+        "the old cluster was itself restored, and no input has a certified state: put its \
          base.state beside the file given as --cluster"
     )]
     NoBase,
@@ -79,21 +81,41 @@ pub enum RestoreError {
     )]
     BeforeStart,
     #[error(
-        "batch {prepared} is prepared, but the latest state is at number {reached}, more than a window \
-         earlier: a state is missing, so save the disk again"
+        "a view change follows batch {after}, and no input proves that it kept the prepared batches before \
+         it, so going on may create a state that never existed: add more disks or a ledger; or pass \
+         --until-seq {after}, which may lose acknowledged writes; or pass --until-seq {end} if you have \
+         current disks of so many correct replicas that the others are no quorum"
     )]
-    BeyondWindow { reached: Seq, prepared: Seq },
+    ViewChange { after: Seq, end: Seq },
     #[error(
-        "the restore cannot stop there, because no input has the batches between number {after} and the state \
-         at {next}: add an older snapshot or a ledger that covers them"
+        "the restore cannot stop there, because the inputs lack batches before the state at number {0}: \
+         add an older snapshot or a ledger that covers them"
     )]
-    Gap { after: Seq, next: Seq },
+    Gap(Seq),
     #[error(
-        "the inputs end at number {0}: choose an earlier one, or add a ledger that reaches further"
+        "no input has the batch after number {0}: choose an earlier one, or add a disk or ledger that \
+         reaches further"
     )]
     BeyondEnd(Seq),
     #[error("the revision would exceed {MAX_RESTORED_REVISION}: choose a lower margin")]
     Revision,
+}
+
+impl RestoreError {
+    fn conflict(one: &str, other: &str, seq: Seq) -> RestoreError {
+        RestoreError::Conflict { one: one.into(), other: other.into(), seq }
+    }
+}
+
+/// The batches of disks that could not be executed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeftOut {
+    pub first: Seq,
+    pub last: Seq,
+    /// How many of them have a commit certificate.
+    pub decided: usize,
+    /// How many of them are only prepared.
+    pub prepared: usize,
 }
 
 /// The result of a restore.
@@ -105,12 +127,14 @@ pub struct Restored {
     pub time: Timestamp,
     /// The parameters after it.
     pub parameters: Parameters,
-    /// The last batch that the inputs prove to be decided.
+    /// The inputs prove that all batches up to here are decided.
     pub decided: Seq,
-    /// The last batch in any input. Those above `decided` were chosen like those of a new view.
+    /// The last batch that could be executed. Those above `decided` were chosen like those of a new view.
     pub end: Seq,
-    /// How many of these numbers no disk had a batch for.
-    pub missing: usize,
+    /// The number of a [`RestoreError::ViewChange`] that [`Until::Seq`] has overridden.
+    pub view_change_after: Option<Seq>,
+    /// The batches above `end`.
+    pub left_out: Option<LeftOut>,
     /// The members of the last epoch.
     pub committee: Committee,
     /// The highest revision in any input, and that of the base. None for a service without revisions.
@@ -153,17 +177,17 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     Options { until, revision_margin }: Options,
     load_base: impl FnOnce(&Origin) -> Result<Option<Base>, E>,
 ) -> Result<Restored, E> {
-    let mut merge =
-        Merge::new(Replay::new(Arc::clone(&genesis), Arc::clone(service), scheme), until);
-    merge.read(inputs)?;
-    let mut on_base = None;
-    if let Some(origin) = merge.wanted_base() {
-        let base = load_base(origin)?.ok_or(RestoreError::NoBase)?;
-        let first = Executor::on_base(&genesis, Arc::clone(service), base);
-        on_base = Some(first.map_err(RestoreError::Base)?);
+    let mut merge = Merge::new(ActiveEpoch::first(Arc::clone(&genesis)), until);
+    for input in inputs {
+        merge
+            .read(input, Replay::new(Arc::clone(&genesis), Arc::clone(service), scheme.clone()))?;
     }
-    let History { last, stop, decided, missing, committee, old_replicas } =
-        merge.finish(on_base)?;
+    if let Some(origin) = genesis.origin.as_ref().filter(|_| !merge.has_state()) {
+        let first =
+            load_base(origin)?.map(|it| Executor::on_base(&genesis, Arc::clone(service), it));
+        merge.add_state(first.transpose().map_err(RestoreError::Base)?);
+    }
+    let History { last, stop, tail, committee, old_replicas } = merge.finish()?;
     let end = last.seq;
     let raise = |highest: u64| {
         let raised =
@@ -180,9 +204,10 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         seq,
         time,
         parameters,
-        decided,
+        decided: tail.decided,
         end,
-        missing,
+        view_change_after: tail.view_change_after,
+        left_out: tail.left_out,
         committee,
         revisions,
         later_changes,

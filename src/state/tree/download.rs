@@ -468,7 +468,7 @@ enum Added {
 }
 
 /// Refuses parts with an invalid shape or without content.
-pub(super) fn require_content(path: &Path, part: &Part) -> Result<(), PartError> {
+fn require_content(path: &Path, part: &Part) -> Result<(), PartError> {
     if let Some(Item::Hidden(_)) = part.items.first() {
         return Err(PartError::WithoutContent);
     }

@@ -51,7 +51,6 @@
 //! Only freeing a tree recurses by its depth.
 
 mod build;
-mod check;
 mod diff;
 mod download;
 mod node;
@@ -62,7 +61,6 @@ mod proof;
 mod range;
 
 pub use build::{InvalidEntries, Stamps};
-pub use check::PartCheck;
 pub use diff::{Changes, Difference};
 pub use download::{Accepted, PartError, Progress, TreeDownload};
 pub use node::Entry;

@@ -1,0 +1,59 @@
+//! Finds inputs that are valid alone, but contradict each other (RS-2).
+
+use super::RestoreError;
+use quorate_core::types::{Digest, Seq};
+use quorate_replica::Executor;
+
+/// A digest that covers the whole history so far, and at a checkpoint also the state.
+pub(super) fn history_digest(executor: &Executor) -> Digest {
+    let (seq, configuration) = (executor.executed(), executor.configuration());
+    if seq == configuration.start || configuration.is_checkpoint(seq) {
+        executor.state().tree().digest()
+    } else {
+        executor.agreed().chain
+    }
+}
+
+/// The history digests of one input, for consecutive numbers.
+struct Run {
+    input: String,
+    first: Seq,
+    digests: Vec<Digest>,
+}
+
+impl Run {
+    fn digest_at(&self, seq: Seq) -> Option<Digest> {
+        self.digests.get(usize::try_from(seq.0.checked_sub(self.first.0)?).ok()?).copied()
+    }
+}
+
+/// What each input has proven about each number.
+#[derive(Default)]
+pub(super) struct ForkCheck(Vec<Run>);
+
+impl ForkCheck {
+    /// The digest that is proven for a number, with its input.
+    pub(super) fn proven_at(&self, seq: Seq) -> Option<(&str, Digest)> {
+        self.0.iter().find_map(|run| Some((&*run.input, run.digest_at(seq)?)))
+    }
+
+    pub(super) fn add(
+        &mut self,
+        input: &str,
+        seq: Seq,
+        digest: Digest,
+    ) -> Result<(), RestoreError> {
+        if let Some((other, proven)) = self.proven_at(seq) {
+            return (proven == digest)
+                .then_some(())
+                .ok_or_else(|| RestoreError::conflict(other, input, seq));
+        }
+        match self.0.last_mut() {
+            Some(run) if run.input == input && run.first.plus(run.digests.len() as u64) == seq => {
+                run.digests.push(digest);
+            }
+            _ => self.0.push(Run { input: input.into(), first: seq, digests: vec![digest] }),
+        }
+        Ok(())
+    }
+}
