@@ -15,10 +15,11 @@ pub struct DiskSnapshot {
     epoch_proofs: Vec<EpochProof>,
     /// The stable checkpoint, unless it is the start of the epoch.
     certificate: Option<CheckpointCertificate>,
-    /// None before the first checkpoint, and while the first state of the epoch is being fetched.
+    /// None before the first checkpoint, while the first state of the epoch is being fetched, or if it is lost.
     state: Option<Tree>,
     stable: Seq,
-    prepared: Vec<(PreparedCertificate, Option<Batch>)>,
+    /// The decided batch for each number, or else the prepared one.
+    batches: BTreeMap<Seq, LedgerRecord>,
 }
 
 /// Why a disk gives no snapshot.
@@ -26,14 +27,13 @@ pub struct DiskSnapshot {
 pub enum DiskError {
     #[error("the proof of its epoch is missing")]
     NoEpochProof,
-    #[error("the state of its stable checkpoint {0} is damaged")]
-    NoState(Seq),
     #[error("its log lacks the prepared batch {0}")]
     NoBatch(Seq),
 }
 
 impl DiskSnapshot {
-    /// Takes the stable state, and for each later number the prepared certificate of the highest view (VC-5).
+    /// Takes the stable state, and for each later number the decided batch, or else the prepared one of the
+    /// highest view (VC-5). `read_archive` returns the decided batches above a number.
     ///
     /// `foreign_proofs` are the epoch proofs of another disk. If they lead to a later epoch, and this
     /// disk has the first state of that epoch, the snapshot is that state.
@@ -42,6 +42,7 @@ impl DiskSnapshot {
         mut epoch_proofs: Vec<EpochProof>,
         mut states: BTreeMap<Seq, Tree>,
         foreign_proofs: Vec<EpochProof>,
+        read_archive: impl FnOnce(Seq) -> Vec<LedgerRecord>,
     ) -> Result<DiskSnapshot, DiskError> {
         let epoch = usize::try_from(Record::epoch_of(&log).0).unwrap_or(usize::MAX);
         if let Some(last) = foreign_proofs.last().filter(|_| foreign_proofs.len() > epoch)
@@ -52,10 +53,11 @@ impl DiskSnapshot {
                 epoch_proofs: foreign_proofs,
                 certificate: None,
                 state: Some(tree),
-                prepared: Vec::new(),
+                batches: BTreeMap::new(),
             });
         }
         // A crash may have come between the last proof and the log of its epoch.
+        let end = epoch_proofs.get(epoch).map_or(Seq(u64::MAX), |proof| proof.certificate.seq());
         epoch_proofs.truncate(epoch);
         if epoch_proofs.len() < epoch {
             return Err(DiskError::NoEpochProof);
@@ -81,22 +83,27 @@ impl DiskSnapshot {
         let latest = certificate.as_ref().or(epoch_proofs.last().map(|proof| &proof.certificate));
         let stable = latest.map_or(Seq::GENESIS, CheckpointCertificate::seq);
         let state = latest.and_then(|latest| take_state(&mut states, latest));
-        // An epoch proof erases the log even if the state is missing. So a restore must learn of it.
-        let start = epoch_proofs.last().map_or(Seq::GENESIS, |proof| proof.certificate.seq());
-        if state.is_none() && stable > start {
-            return Err(DiskError::NoState(stable));
-        }
+        // Without a state, the older batches may still continue a backup.
+        let archived = read_archive(if state.is_some() { stable } else { Seq::GENESIS });
+        let decided = archived.into_iter().filter_map(|record| match &record {
+            LedgerRecord::Decided(it, _) if it.seq() <= end => Some((it.seq(), record)),
+            _ => None,
+        });
+        let mut records: BTreeMap<Seq, LedgerRecord> = decided.collect();
         // Of the certificates for one number, the last one stays.
         all_prepared.sort_by_key(PreparedCertificate::view);
-        let open = all_prepared.into_iter().filter(|certificate| certificate.seq() > stable);
+        let open = all_prepared
+            .into_iter()
+            .filter(|it| it.seq() > stable && !records.contains_key(&it.seq()));
         let highest: BTreeMap<Seq, _> = open.map(|it| (it.seq(), it)).collect();
-        let prepared = highest.into_iter().map(|(seq, certificate)| {
+        for (seq, certificate) in highest {
             let batch = batches.get(&certificate.digest()).cloned();
-            let is_complete = batch.is_some() || certificate.digest() == NULL;
-            is_complete.then_some((certificate, batch)).ok_or(DiskError::NoBatch(seq))
-        });
-        let prepared = prepared.collect::<Result<_, _>>()?;
-        Ok(DiskSnapshot { epoch_proofs, certificate, state, stable, prepared })
+            if batch.is_none() && certificate.digest() != NULL {
+                return Err(DiskError::NoBatch(seq));
+            }
+            records.insert(seq, LedgerRecord::Prepared(certificate, batch));
+        }
+        Ok(DiskSnapshot { epoch_proofs, certificate, state, stable, batches: records })
     }
 
     /// The stable checkpoint.
@@ -109,25 +116,38 @@ impl DiskSnapshot {
         self.epoch_proofs.len()
     }
 
-    /// Whether the replica was still fetching the first state of its epoch (EP-8).
+    /// Whether the stable state is lost, or the replica was still fetching it (EP-8).
     pub fn lacks_state(&self) -> bool {
         self.state.is_none() && self.stable > Seq::GENESIS
     }
 
-    /// The number of prepared batches above the stable checkpoint.
+    /// The number of batches with a commit certificate.
+    pub fn decided(&self) -> usize {
+        self.batches.values().filter(|it| matches!(it, LedgerRecord::Decided(..))).count()
+    }
+
+    /// The number of batches that are only prepared.
     pub fn prepared(&self) -> usize {
-        self.prepared.len()
+        self.batches.len() - self.decided()
     }
 
     /// The records of a file of the kind [`Disk`](crate::format::Kind::Disk).
     pub fn records(&self) -> impl Iterator<Item = LedgerRecord> {
-        let proofs = self.epoch_proofs.iter().cloned().map(LedgerRecord::Epoch);
+        let mut batches = self.batches.iter().peekable();
+        let mut earlier_epochs = Vec::new();
+        for proof in &self.epoch_proofs {
+            while let Some((_, batch)) =
+                batches.next_if(|(seq, _)| **seq <= proof.certificate.seq())
+            {
+                earlier_epochs.push(batch.clone());
+            }
+            earlier_epochs.push(LedgerRecord::Epoch(proof.clone()));
+        }
         let state = self.state.iter().flat_map(|tree| {
             std::iter::once(LedgerRecord::State(self.certificate.clone()))
                 .chain(state_records(tree))
         });
-        let prepared = self.prepared.iter().cloned();
-        proofs.chain(state).chain(prepared.map(|(it, batch)| LedgerRecord::Prepared(it, batch)))
+        earlier_epochs.into_iter().chain(state).chain(batches.map(|(_, batch)| batch.clone()))
     }
 }
 

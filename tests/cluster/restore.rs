@@ -336,3 +336,29 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     assert!(reader.get(&[b'k', 12]).await.expect("a quorum").found.is_none());
     assert_eq!(reader.revision().await.expect("a quorum"), revision + 1_000_000_000);
 }
+
+/// RS-1
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_disk_restores_its_archive_even_without_its_state() {
+    let files = Cluster::create_files(frequent_checkpoints());
+    // Every quorum needs replica 1, so it skips no batch.
+    let (mut old, layout) = (start_processes(&files, &[0, 1, 2]), &files.layout);
+    let writer = files.client(0).await;
+    write(&writer, 0..10).await;
+    let last = writer.delete(&[b'k', 3]).await.expect("a quorum").0.seq.0;
+    until("replica 1 has executed all writes", async || status_of(&old, 1).await.executed >= last)
+        .await;
+    old.terminate_all();
+    let require_all_decided = |name: &str| {
+        expect_exit(layout, 0, &format!("snapshot save {name}.snap --from-data data/replica-1"));
+        let line = format!(
+            "init --dir {name} --restore {name}.snap --cluster config/cluster.toml -o json"
+        );
+        let report: Value =
+            serde_json::from_str(&expect_exit(layout, 0, &line)).expect("an object");
+        assert!(report["last_decided_seq"].as_u64() >= Some(last), "{report}");
+    };
+    require_all_decided("intact");
+    fs::remove_file(layout.directory.join("data/replica-1/states.redb")).expect("a database");
+    require_all_decided("stateless");
+}

@@ -38,6 +38,7 @@ fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord
         epoch_proofs(disk),
         disk.states.clone(),
         foreign_proofs,
+        |_| Vec::new(),
     );
     saved.expect("an intact disk").records().collect()
 }
@@ -236,6 +237,36 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     let state = save(&uncertified, epoch_proofs(&fetching));
     let restored = combine(&[&old, &proof, &state, &state], Until::End).expect("valid disks");
     assert_eq!((keys(&restored), restored.seq), ("a".into(), Seq(40)));
+}
+
+/// RS-1, RS-2
+#[test]
+fn archive_without_a_state_continues_a_backup_across_an_epoch() {
+    let mut world = world::World::of(Cluster::with_distinct_keys(), Default::default());
+    let first_epoch = world.in_epoch(&world.epoch);
+    world.order(1..=10);
+    world.lose_disk(world::R3);
+    world.wait("the next epoch", |world| {
+        world.epoch.number().0 == 1 && world.ids().all(|id| world.is_voting(id))
+    });
+    world.order(11..=12);
+    let (ledger, disk) = (world.ledger(world::R0), &world.node(world::R0).disk);
+    let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
+    for deleted in [0, 3] {
+        let archive = |_| ledger[deleted..].to_vec();
+        let saved = DiskSnapshot::new(
+            disk.log.clone(),
+            epoch_proofs(disk),
+            Default::default(),
+            Vec::new(),
+            archive,
+        );
+        let saved: Vec<_> = saved.expect("an intact log").records().collect();
+        let restored =
+            combine_in(&first_epoch, None, &[&saved, &ledger[..3]], Until::Seq(whole.seq));
+        let restored = restored.expect("valid inputs");
+        assert_eq!((restored.decided, restored.base.digest()), (whole.seq, whole.base.digest()));
+    }
 }
 
 /// RS-1, EP-5

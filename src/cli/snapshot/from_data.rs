@@ -9,7 +9,7 @@ use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
 use quorate_ledger::format::{Condition, DiskLabel, Writer};
 use quorate_ledger::restore::InputFile;
 use quorate_message::EpochProof;
-use quorate_storage::{Found, Inspected, StorageError};
+use quorate_storage::{Archive, Found, Inspected, StorageError};
 use serde_json::json;
 use std::path::Path;
 
@@ -28,7 +28,9 @@ pub(super) fn save(
         (false, true) => Condition::Voting,
     };
     let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
-    let disk = DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default());
+    let archive = |after| Archive::inspect(data, after);
+    let disk =
+        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive);
     let disk = disk.map_err(|error| unusable(data, &error))?;
     warn(&disk, condition);
     let label = DiskLabel { replica: identity.replica, condition };
@@ -46,11 +48,12 @@ pub(super) fn save(
     })?;
     let state = if stable.0 > 0 { format!("checkpoint {stable}") } else { "no checkpoint".into() };
     let text = format!(
-        "Saved replica {replica} of cluster {} to {file}: epoch {}, {state}, and {} prepared batches.\n\
+        "Saved replica {replica} of cluster {} to {file}: epoch {}, {state}, {} decided and {} prepared batches.\n\
          One disk may lack acknowledged writes. Save all surviving disks, and pass all files to \
          'quorate init --restore'.\n",
         identity.cluster.0.short(),
         disk.epoch(),
+        disk.decided(),
         disk.prepared()
     );
     let json = json!({
@@ -58,6 +61,7 @@ pub(super) fn save(
         "replica": replica.0,
         "epoch": disk.epoch(),
         "checkpoint": stable.0,
+        "decided": disk.decided(),
         "prepared": disk.prepared(),
         "rolled_back": is_rolled_back,
         "has_state": !disk.lacks_state(),
@@ -81,11 +85,13 @@ fn require_new_file(data: &Path, path: &Path) -> Result<(), Failure> {
     Err(Failure::usage(format!("{} {problem}", path.display())))
 }
 
-/// The proofs with which a snapshot begins. The restore verifies them.
+/// The epoch proofs in a snapshot. The restore verifies them.
 fn read_epoch_proofs(path: &Path, cluster: ClusterId) -> Result<Vec<EpochProof>, Failure> {
     let (mut file, mut proofs) = (InputFile::open(path, cluster)?, Vec::new());
-    while let Some(LedgerRecord::Epoch(proof)) = file.read()? {
-        proofs.push(proof);
+    while let Some(record) = file.read()? {
+        if let LedgerRecord::Epoch(proof) = record {
+            proofs.push(proof);
+        }
     }
     Ok(proofs)
 }
@@ -106,8 +112,8 @@ fn warn(disk: &DiskSnapshot, condition: Condition) {
     }
     if disk.lacks_state() {
         note!(
-            "WARNING: this replica was still fetching the first state of its epoch. 'quorate snapshot verify' \
-             refuses a file without a state, but the restore needs it"
+            "WARNING: this replica had lost its stable state, or was still fetching it. 'quorate snapshot verify' \
+             may refuse the file, but the restore needs it, together with another disk or a backup"
         );
     }
 }
@@ -147,7 +153,8 @@ fn inspect(data: &Path) -> Result<Inspected, Failure> {
 
 fn unusable(data: &Path, problem: &dyn std::fmt::Display) -> Failure {
     Failure::local(format!(
-        "cannot save {} ({problem}): keep the directory as it is, and use the other disks and your backups",
+        "cannot save {} ({problem}): keep the directory as it is, and use the other disks and your backups; \
+         if only states.redb is damaged, save a copy of the directory without that file",
         data.display()
     ))
 }

@@ -20,6 +20,8 @@ use std::sync::{Arc, Condvar};
 use std::thread::JoinHandle;
 use writer::Writer;
 
+const DIRECTORY: &str = "ledger";
+
 /// Maximum bytes that wait for the disk. Further records are dropped.
 const MAX_QUEUED_BYTES: usize = 128 << 20;
 
@@ -63,11 +65,18 @@ impl Archive {
     /// Opens the archive in a data directory that this process has locked. It keeps about `max_bytes`.
     pub fn open(data: &Path, max_bytes: u64) -> io::Result<Archive> {
         let (state, due) = (Mutex::new(State::default()), Condvar::new());
-        let shared = Arc::new(Shared { directory: data.join("ledger"), state, due });
+        let shared = Arc::new(Shared { directory: data.join(DIRECTORY), state, due });
         let writer = Writer::open(Arc::clone(&shared), max_bytes);
         let thread = std::thread::Builder::new().name("archive".to_owned());
         let thread = (max_bytes > 0).then(|| thread.spawn(move || writer.run())).transpose()?;
         Ok(Archive { shared, thread })
+    }
+
+    /// Reads the batches above a number from the data directory of a stopped replica, without changing it.
+    pub fn inspect(data: &Path, after: Seq) -> Vec<LedgerRecord> {
+        let directory = data.join(DIRECTORY);
+        let segments = segment::list(&directory).into_keys();
+        segments.flat_map(|first| segment::batches(&directory, first, after)).collect()
     }
 
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon

@@ -10,7 +10,8 @@ use quorate_core::types::Seq;
 use quorate_core::wire;
 use quorate_message::LedgerRecord;
 use quorate_replica::ArchiveRange;
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
@@ -25,8 +26,17 @@ pub(super) fn path(directory: &Path, first: Seq) -> PathBuf {
 }
 
 /// The first batch of the segment with this file name.
-pub(super) fn first_of(name: &str) -> Option<Seq> {
+fn first_of(name: &str) -> Option<Seq> {
     name.strip_suffix(SUFFIX)?.parse().ok().map(Seq)
+}
+
+/// The size of each segment, by its first batch.
+pub(super) fn list(directory: &Path) -> BTreeMap<Seq, u64> {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
+    let segments = files.filter_map(|file| {
+        Some((first_of(file.file_name().to_str()?)?, file.metadata().ok()?.len()))
+    });
+    segments.collect()
 }
 
 /// Replaces the content of `frame` by the frame of a record.
@@ -73,9 +83,14 @@ fn read_into(path: &Path, range: ArchiveRange, records: &mut Vec<LedgerRecord>) 
     }
 }
 
+/// The batches above `after` in the segment that begins with `first`, up to the first damage.
+pub(super) fn batches(directory: &Path, first: Seq, after: Seq) -> Vec<LedgerRecord> {
+    let (after, last) = (after.max(Seq(first.0.saturating_sub(1))), Seq(u64::MAX));
+    read(&path(directory, first), ArchiveRange { after, last, certified: last, bytes: usize::MAX })
+}
+
 /// The last intact batch of the segment that begins with `first`.
 pub(super) fn last_batch(directory: &Path, first: Seq) -> Seq {
-    let (after, last) = (Seq(first.0.saturating_sub(1)), Seq(u64::MAX));
-    let range = ArchiveRange { after, last, certified: last, bytes: usize::MAX };
-    after.plus(read(&path(directory, first), range).len() as u64)
+    let before = Seq(first.0.saturating_sub(1));
+    before.plus(batches(directory, first, before).len() as u64)
 }

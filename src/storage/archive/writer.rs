@@ -34,12 +34,8 @@ struct OpenSegment {
 impl Writer {
     /// Lists the segments, and deletes those above the limit. They are never continued: their end may be torn.
     pub(super) fn open(shared: Arc<Shared>, max_bytes: u64) -> Writer {
-        let files = fs::read_dir(&shared.directory).into_iter().flatten().flatten();
-        let segments = files.filter_map(|file| {
-            Some((segment::first_of(file.file_name().to_str()?)?, file.metadata().ok()?.len()))
-        });
         let mut state = shared.state.lock();
-        state.segments = segments.collect();
+        state.segments = segment::list(&shared.directory);
         if let Some(first) = state.segments.keys().next_back().copied() {
             state.written = segment::last_batch(&shared.directory, first);
             state.queued = state.written;
