@@ -218,12 +218,8 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     solo.stabilise(40);
     let fetching = world::Disk { states: Default::default(), ..solo.disk.clone() };
     let (proof, old) = (save(&fetching, Vec::new()), save(&uncertified, Vec::new()));
-    let refusal = combine(&[&old, &proof], Until::End).err();
-    assert_eq!(
-        refusal,
-        Some(RestoreError::NoEpochState { input: "1".into(), seq: Seq(40), decided: Seq(32) })
-    );
-    assert!(combine(&[&old, &proof], Until::Seq(Seq(32))).is_ok());
+    let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
+    assert_eq!((early.seq, early.unreached_epoch.map(|it| it.start)), (Seq(32), Some(Seq(40))));
     // The proof confirms the prepared batches that lead to its state, and no others.
     for (key, expected) in [("a", Some(Seq(40))), ("b", None)] {
         let batches = (33..40).map(|seq| solo.batch(seq)).chain([write(&solo, 1, key)]);

@@ -71,7 +71,8 @@ impl From<RestoreError> for Failure {
             E::NoBase => Failure::local(error),
             E::Invalid { .. }
             | E::Conflict { .. }
-            | E::NoEpochState { .. }
+            | E::NoEpochState(_)
+            | E::Replaced { .. }
             | E::Base(_)
             | E::ViewChange { .. } => Failure::not_verified(error),
         }

@@ -111,6 +111,9 @@ impl Restore {
                  requests have other results than in the old cluster."
             )
         }));
+        lines.extend(self.restored.unreached_epoch.iter().map(|epoch| {
+            format!("WARNING: decided batches after number {end} are left out.\n    {epoch}.")
+        }));
         if let Some(LeftOut { first, last, decided, prepared }) = left_out {
             let cause = if first > end.next() {
                 format!("no input has batch {}", end.next())

@@ -3,10 +3,10 @@
 use super::forks::{ForkCheck, history_digest};
 use super::pending::{Pending, Tail};
 use super::stop::Stop;
-use super::{Input, Point, RestoreError, Until};
+use super::{Input, Point, RestoreError, UnreachedEpoch, Until};
 use crate::{Event, LedgerRecord, Replay, ReplayError};
 use quorate_core::crypto::{PublicKey, Scheme};
-use quorate_core::types::{Committee, Epoch, Seq};
+use quorate_core::types::{Committee, Epoch};
 use quorate_message::ActiveEpoch;
 use quorate_replica::Executor;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,7 @@ pub(super) struct History {
     /// The state at which the restore was told to stop.
     pub(super) stop: Option<Point>,
     pub(super) tail: Tail,
+    pub(super) unreached_epoch: Option<UnreachedEpoch>,
     pub(super) committee: Committee,
     pub(super) old_replicas: BTreeSet<PublicKey>,
 }
@@ -120,23 +121,20 @@ impl Merge {
     /// Executes the pending batches. Fails where only the operator can choose how far to go.
     pub(super) fn finish(self) -> Result<History, RestoreError> {
         let Merge { latest, mut stop, forks, pending, first_epoch, epochs } = self;
-        let require_last_epoch = |decided| match epochs.values().next_back() {
-            Some((epoch, input)) if decided < epoch.start() => Err(RestoreError::NoEpochState {
-                input: input.clone(),
-                seq: epoch.start(),
-                decided,
-            }),
-            _ => Ok(()),
-        };
+        let last_epoch = epochs
+            .values()
+            .next_back()
+            .map(|(epoch, input)| UnreachedEpoch { input: input.clone(), start: epoch.start() });
         let Some(mut executor) = latest else {
-            return require_last_epoch(Seq::GENESIS).and(Err(RestoreError::NoBase));
+            return Err(last_epoch.map_or(RestoreError::NoBase, RestoreError::NoEpochState));
         };
         let tail = pending.execute(&mut executor, &mut stop, &forks)?;
         let (last, until) = (Point::of(&executor), stop.until);
         let stop = stop.finish(last.seq)?;
-        if stop.is_none() {
-            require_last_epoch(tail.decided)?;
+        if tail.is_refuted && stop.as_ref().unwrap_or(&last).seq > tail.decided {
+            return Err(RestoreError::Replaced { decided: tail.decided });
         }
+        let unreached_epoch = last_epoch.filter(|epoch| tail.decided < epoch.start);
         if let Some(after) = tail.view_change_after.filter(|_| !matches!(until, Until::Seq(_))) {
             let end = stop.as_ref().unwrap_or(&last).seq;
             return Err(RestoreError::ViewChange { after, end });
@@ -145,7 +143,7 @@ impl Merge {
         let committee = later.clone().next_back().unwrap_or(&first_epoch).committee();
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
         let old_replicas = members.map(|member| member.identity).collect();
-        Ok(History { last, stop, tail, committee, old_replicas })
+        Ok(History { last, stop, tail, unreached_epoch, committee, old_replicas })
     }
 }
 

@@ -63,12 +63,13 @@ pub enum RestoreError {
          history has a fork; restore from the inputs of the side that you trust"
     )]
     Conflict { one: String, other: String, seq: Seq },
+    #[error("{0}")]
+    NoEpochState(UnreachedEpoch),
     #[error(
-        "{input} proves that an epoch began at number {seq}, but no input has that state: save the other \
-         disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', and add these \
-         files. If no disk has it, pass --until-seq {decided}, which may lose acknowledged writes"
+        "an epoch proof shows that a view change replaced one of the prepared batches after number \
+         {decided}: add more disks or a ledger; or pass --until-seq {decided}, which may lose acknowledged writes"
     )]
-    NoEpochState { input: String, seq: Seq, decided: Seq },
+    Replaced { decided: Seq },
     #[error(
         "the old cluster was itself restored, and no input has a certified state: put its \
          base.state beside the file given as --cluster"
@@ -107,6 +108,17 @@ impl RestoreError {
     }
 }
 
+/// An epoch that an input proves, but whose first state the inputs do not reach.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "{input} proves that an epoch began at number {start}, but no input has that state: save the other \
+     disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', and add these files"
+)]
+pub struct UnreachedEpoch {
+    pub input: String,
+    pub start: Seq,
+}
+
 /// The batches of disks that could not be executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeftOut {
@@ -135,6 +147,7 @@ pub struct Restored {
     pub view_change_after: Option<Seq>,
     /// The batches above `end`.
     pub left_out: Option<LeftOut>,
+    pub unreached_epoch: Option<UnreachedEpoch>,
     /// The members of the last epoch.
     pub committee: Committee,
     /// The highest revision in any input, and that of the base. None for a service without revisions.
@@ -187,7 +200,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
             load_base(origin)?.map(|it| Executor::on_base(&genesis, Arc::clone(service), it));
         merge.add_state(first.transpose().map_err(RestoreError::Base)?);
     }
-    let History { last, stop, tail, committee, old_replicas } = merge.finish()?;
+    let History { last, stop, tail, unreached_epoch, committee, old_replicas } = merge.finish()?;
     let end = last.seq;
     let raise = |highest: u64| {
         let raised =
@@ -208,6 +221,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         end,
         view_change_after: tail.view_change_after,
         left_out: tail.left_out,
+        unreached_epoch,
         committee,
         revisions,
         later_changes,

@@ -23,6 +23,8 @@ pub(super) struct Tail {
     pub(super) decided: Seq,
     /// The last batch before one of a later view follows one that is only prepared.
     pub(super) view_change_after: Option<Seq>,
+    /// Whether an epoch proof shows that a batch above `decided` was replaced.
+    pub(super) is_refuted: bool,
     pub(super) left_out: Option<LeftOut>,
 }
 
@@ -55,7 +57,8 @@ impl Pending {
         stop: &mut Stop,
         forks: &ForkCheck,
     ) -> Result<Tail, RestoreError> {
-        let (mut decided, mut view_change_after) = (executor.executed(), None);
+        let (mut decided, mut view_change_after, mut is_refuted) =
+            (executor.executed(), None, false);
         // The lowest view of the executed batches that are only prepared.
         let mut undecided: Option<View> = None;
         while let Some((next, input)) = self.next_for(executor) {
@@ -74,7 +77,10 @@ impl Pending {
                 Some((_, proven)) if proven == history_digest(executor) => {
                     (undecided, view_change_after) = (None, None);
                 }
-                Some(_) if undecided.is_some() => break,
+                Some(_) if undecided.is_some() => {
+                    is_refuted = true;
+                    break;
+                }
                 Some((other, _)) => return Err(RestoreError::conflict(other, input, next.seq)),
                 None => {}
             }
@@ -83,7 +89,12 @@ impl Pending {
             }
         }
         stop.before_batch(executor, None);
-        Ok(Tail { decided, view_change_after, left_out: self.above(executor.executed()) })
+        Ok(Tail {
+            decided,
+            view_change_after,
+            is_refuted,
+            left_out: self.above(executor.executed()),
+        })
     }
 
     fn next_for(&self, executor: &Executor) -> Option<&(PendingBatch, String)> {
