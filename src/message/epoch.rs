@@ -196,6 +196,11 @@ impl ActiveEpoch {
         self.configuration.start
     }
 
+    /// The last number of the epoch, if the cluster file proves that the epoch has ended.
+    pub fn proven_end(&self) -> Option<Seq> {
+        Some(self.genesis.proof_after(self.number())?.certificate.seq())
+    }
+
     /// The id of the cluster, for which clients sign.
     pub fn cluster(&self) -> ClusterId {
         self.genesis.cluster()
@@ -244,8 +249,13 @@ pub struct EpochProof {
 }
 
 impl EpochProof {
+    /// Whether a certificate is for the same checkpoint and state. Its signers may differ.
+    pub fn has_checkpoint(&self, other: &CheckpointCertificate) -> bool {
+        (self.certificate.seq(), self.certificate.digest()) == (other.seq(), other.digest())
+    }
+
     /// The configuration in the state that the certificate names. The caller verifies the certificate.
-    pub(super) fn proved_configuration(&self) -> Option<Configuration> {
+    pub fn proved_configuration(&self) -> Option<Configuration> {
         let range = KeyRange::single(&system_key(CONFIGURATION));
         let entries = self.configuration.verify(self.certificate.digest(), &range).ok()?;
         let (_, configuration, _) = entries.first()?;

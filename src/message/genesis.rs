@@ -3,12 +3,15 @@
 //! All nodes have the same genesis. Its digest is the id of the cluster.
 
 use super::admins::Admins;
+use super::epoch::{ActiveEpoch, Configuration, EpochProof, VerifiedEpochProof};
 use super::origin::Origin;
+use super::reject::Reject;
+use super::verify::Verifier;
 use super::version;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
+use quorate_core::crypto::{BadKey, ClusterId, PublicKey, Scheme};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Committee, Digest, MAX_CLIENTS, ReplicaId, Span};
+use quorate_core::types::{ClientId, Committee, Digest, Epoch, MAX_CLIENTS, ReplicaId, Span};
 use quorate_core::wire::{self, List};
 use quorate_state::{REPLY_OVERHEAD, Rights};
 use std::collections::BTreeSet;
@@ -270,12 +273,17 @@ impl Genesis {
     }
 }
 
-/// A valid genesis with its computed values. Created by [`Genesis::checked`].
+/// The root of a process's trust: a valid genesis, and the later epochs that its cluster file proves (EP-9).
+///
+/// Replicas and sessions start in the latest of these epochs, and every verifier refuses what contradicts them.
+/// Created by [`Genesis::checked`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedGenesis {
     genesis: Genesis,
     committee: Committee,
     cluster: ClusterId,
+    /// From epoch 1 on.
+    proven: Vec<(Arc<EpochProof>, Configuration)>,
 }
 
 impl Genesis {
@@ -283,7 +291,7 @@ impl Genesis {
     pub fn checked(self) -> Result<Arc<VerifiedGenesis>, BadGenesis> {
         let committee = self.check()?;
         let cluster = self.cluster();
-        Ok(Arc::new(VerifiedGenesis { genesis: self, committee, cluster }))
+        Ok(Arc::new(VerifiedGenesis { genesis: self, committee, cluster, proven: Vec::new() }))
     }
 }
 
@@ -296,6 +304,38 @@ impl VerifiedGenesis {
     /// The id of the cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Verifies the epoch proofs of a cluster file, from epoch 1 on.
+    pub fn with_epoch_proofs(
+        self: &Arc<Self>,
+        epoch_proofs: Vec<EpochProof>,
+        scheme: impl Scheme,
+    ) -> Result<Arc<VerifiedGenesis>, Reject> {
+        let chain = Verifier::new(Arc::clone(self), scheme).chain(epoch_proofs)?;
+        let proven = chain.into_iter().map(|it| (it.epoch_proof, Configuration::clone(&it.epoch)));
+        Ok(Arc::new(VerifiedGenesis { proven: proven.collect(), ..VerifiedGenesis::clone(self) }))
+    }
+
+    /// The epochs that the cluster file proves, from epoch 1 on.
+    pub fn proven_epochs(self: &Arc<Self>) -> Vec<VerifiedEpochProof> {
+        let mut epoch = ActiveEpoch::first(Arc::clone(self));
+        let follow = |(epoch_proof, next): &(Arc<EpochProof>, Configuration)| {
+            epoch = epoch.followed_by(next.clone()).expect("the chain was verified");
+            VerifiedEpochProof { epoch_proof: Arc::clone(epoch_proof), epoch: Arc::clone(&epoch) }
+        };
+        self.proven.iter().map(follow).collect()
+    }
+
+    /// The latest epoch that the cluster file proves.
+    pub fn latest_epoch(self: &Arc<Self>) -> Arc<ActiveEpoch> {
+        let last = self.proven_epochs().pop();
+        last.map_or_else(|| ActiveEpoch::first(Arc::clone(self)), |last| last.epoch)
+    }
+
+    /// The cluster file's proof of the epoch after this one.
+    pub(super) fn proof_after(&self, epoch: Epoch) -> Option<&EpochProof> {
+        Some(&self.proven.get(usize::try_from(epoch.0).ok()?)?.0)
     }
 }
 

@@ -30,6 +30,8 @@ pub enum Reject {
     NoConflict,
     /// The epoch proof does not prove the configuration of the next epoch.
     BadEpochProof,
+    /// The cluster file proves that the epoch ended before this number, or with another state.
+    ContradictsClusterFile,
 
     // Found by the replica, with its state.
     /// The sender is not the author, and the message must come directly.

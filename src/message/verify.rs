@@ -221,6 +221,9 @@ impl<S: Scheme> Verifier<S> {
         let configuration = epoch_proof.proved_configuration().ok_or(Reject::BadEpochProof)?;
         // Every later state of the epoch has this entry, too. Only the first one begins it.
         ensure(configuration.start == certificate.seq(), Reject::BadEpochProof)?;
+        let known = self.epoch.genesis().proof_after(self.epoch.number());
+        let is_same = known.is_none_or(|known| known.has_checkpoint(&certificate));
+        ensure(is_same, Reject::ContradictsClusterFile)?;
         self.epoch.followed_by(configuration).ok_or(Reject::BadEpochProof)
     }
 
@@ -439,6 +442,12 @@ impl<'a> SignatureChecks<'a> {
         ensure(self.context.committee.primary(view) == by, Reject::WrongRole)
     }
 
+    /// Removed replicas may have kept the keys of an epoch that has ended (EP-9).
+    fn require_in_epoch(&self, seq: Seq) -> Verdict {
+        let end = self.context.epoch.proven_end();
+        ensure(end.is_none_or(|end| seq <= end), Reject::ContradictsClusterFile)
+    }
+
     fn window(&self) -> u64 {
         self.context.epoch.parameters.window
     }
@@ -528,6 +537,7 @@ impl Rules for PrePrepare {
 
 impl Rules for Prepare {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
+        checks.require_in_epoch(self.seq)?;
         require_place(self.view, self.seq)?;
         // The pre-prepare is the primary's vote. A prepare would count twice.
         match checks.require_primary(self.by, self.view) {
@@ -538,13 +548,15 @@ impl Rules for Prepare {
 }
 
 impl Rules for super::bodies::Commit {
-    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
+        checks.require_in_epoch(self.seq)?;
         require_place(self.view, self.seq)
     }
 }
 
 impl Rules for super::bodies::Checkpoint {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
+        checks.require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;
         ensure(checks.context.epoch.is_checkpoint(self.seq), Reject::OutOfRange)
     }
@@ -592,7 +604,8 @@ impl Rules for Confirmation {
 }
 
 impl Rules for Receipt {
-    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
+    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
+        checks.require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;
         if self.number == RequestNumber(0) {
             return Err(Reject::OutOfRange);

@@ -41,6 +41,7 @@ pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
         Reject::BadNewView => (Hostile, "bad_new_view"),
         Reject::NoConflict => (Hostile, "false_evidence"),
         Reject::BadEpochProof => (Hostile, "bad_link"),
+        Reject::ContradictsClusterFile => (Hostile, "contradicts_cluster_file"),
         Reject::NotFromAuthor => (Hostile, "not_from_author"),
         Reject::Conflict => (Hostile, "conflict"),
         Reject::NotChosen => (Hostile, "not_chosen"),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// Verifies the epoch proofs from epoch 0 on. Returns the verifier of the epoch to which they lead.
 ///
-/// `first` is the verifier of epoch 0, which knows only the genesis.
+/// `first` is the verifier of epoch 0.
 pub fn verifier_after<'a, S: Scheme>(
     first: &'a Verifier<S>,
     epoch_proofs: &[EpochProof],
@@ -14,4 +14,13 @@ pub fn verifier_after<'a, S: Scheme>(
     let last = first.chain(epoch_proofs.to_vec())?.pop();
     let epoch = last.map_or_else(|| Arc::clone(first.epoch()), |last| last.epoch);
     Ok(Verifier::for_epoch(epoch, first.scheme()))
+}
+
+/// The likely cause of a rejected receipt or proof, as the end of a sentence about it.
+pub(crate) fn explain(reject: Reject) -> &'static str {
+    if reject == Reject::ContradictsClusterFile {
+        "contradicts the end of an epoch that the cluster file proves, so it is forged"
+    } else {
+        "belongs to another cluster, or was changed"
+    }
 }

@@ -8,7 +8,7 @@
 //! The certificate was signed in one epoch. The epoch proofs from epoch 0 prove the keys of that
 //! epoch (EP-9).
 
-use super::epoch_proofs::verifier_after;
+use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{ClientId, Seq, Timestamp};
@@ -134,13 +134,10 @@ pub enum InvalidProof {
     #[error("the service cannot prove this operation")]
     NoSuchProof,
     /// The epoch proofs do not prove the keys of an epoch.
-    #[error(
-        "the epoch proofs are invalid ({0:?}): the proof belongs to another cluster, or \
-         was changed"
-    )]
+    #[error("the epoch proofs are invalid ({0:?}): the proof {cause}", cause = explain(*.0))]
     EpochProofs(Reject),
     /// The certificate of the checkpoint is invalid.
-    #[error("the certificate of the checkpoint is invalid ({0:?})")]
+    #[error("the certificate of the checkpoint is invalid ({0:?}): the proof {cause}", cause = explain(*.0))]
     Certificate(Reject),
     /// The proof does not show the content of the keys.
     #[error("the content of the keys is not proved: {0}")]

@@ -8,7 +8,7 @@
 //! order and this agreed time, with this result. It does not prove that nothing changed later. The result
 //! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
 
-use super::epoch_proofs::verifier_after;
+use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::name::Name;
@@ -123,6 +123,8 @@ pub struct ProvedOperation {
     pub cluster: ClusterId,
     /// The epoch in which the replicas signed.
     pub epoch: Epoch,
+    /// The last number of that epoch, if the cluster file proves that the epoch has ended.
+    pub epoch_end: Option<Seq>,
     /// The client as which the operation was executed.
     pub client: ClientId,
     /// The key that signed the request.
@@ -157,16 +159,10 @@ pub enum InvalidReceipt {
     )]
     Request(Reject),
     /// The epoch proofs do not prove the keys of an epoch.
-    #[error(
-        "the epoch proofs are invalid ({0:?}): the receipt belongs to another cluster, \
-         or was changed"
-    )]
+    #[error("the epoch proofs are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
     EpochProofs(Reject),
     /// The certificate of the replicas is invalid.
-    #[error(
-        "the replicas' signatures are invalid ({0:?}): the receipt belongs to another cluster, or \
-         was changed"
-    )]
+    #[error("the replicas' signatures are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
     Certificate(Reject),
     /// The replicas certified an operation of another client.
     #[error(
@@ -191,7 +187,7 @@ pub enum InvalidReceipt {
 
 /// Verifies a receipt, and returns the facts that it proves.
 ///
-/// The verifier knows only the genesis; no replica is asked.
+/// The verifier is that of epoch 0; no replica is asked.
 pub fn verify<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
@@ -229,6 +225,7 @@ pub fn verify<S: Scheme>(
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
         epoch: epoch.number(),
+        epoch_end: epoch.proven_end(),
         client: certified_for,
         key,
         client_name: profile.map(|profile| profile.name.clone()),

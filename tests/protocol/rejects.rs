@@ -41,6 +41,7 @@ provoked! {
     BadNewView => new_view_without_quorum(),
     NoConflict => evidence_without_conflict(),
     BadEpochProof => proof_of_epoch_after_next(),
+    ContradictsClusterFile => second_end_of_an_epoch(),
     // Found by the replica.
     NotFromAuthor => request_sent_by_other_client(),
     FromSelf => own_vote(),
@@ -288,6 +289,12 @@ fn proof_of_epoch_after_next() -> Option<Reject> {
     let (_, first) = solo.next_epoch(40);
     let skipping = EpochProof { configuration: epoch_proof.configuration, ..first };
     solo.verify(PeerMessage::EpochProofs(List(vec![skipping])))
+}
+
+fn second_end_of_an_epoch() -> Option<Reject> {
+    let solo = Solo::new(3);
+    let known = solo.with_file(vec![solo.next_epoch(80).1]);
+    known.verifier.chain(vec![solo.next_epoch(40).1]).err()
 }
 
 fn message_of_next_epoch() -> Option<Reject> {

@@ -192,6 +192,12 @@ impl Cluster {
         Cluster { genesis, epoch, committee, signatures, verifier }
     }
 
+    /// Epoch 0, for a process whose cluster file has these epoch proofs.
+    pub fn with_file(&self, epoch_proofs: Vec<EpochProof>) -> Cluster {
+        let genesis = self.genesis.with_epoch_proofs(epoch_proofs, self.signatures.clone());
+        self.in_epoch(&ActiveEpoch::first(genesis.expect("valid epoch proofs")))
+    }
+
     /// The same cluster in another epoch.
     pub fn in_epoch(&self, epoch: &Arc<ActiveEpoch>) -> Cluster {
         Cluster::of_epoch(Arc::clone(epoch), self.signatures.clone())

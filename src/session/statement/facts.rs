@@ -4,6 +4,7 @@ use super::report::{Describe, Fields, Report, Value, fields, or_else};
 use super::verification::{ProvedConflict, ProvedKeys, Statement};
 use super::{commands, evidence, operations};
 use crate::receipt::{ProvedOperation, SigningKey};
+use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
 
 impl Statement {
@@ -20,6 +21,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     let ProvedOperation {
         cluster,
         epoch,
+        epoch_end,
         client,
         key,
         client_name,
@@ -64,11 +66,21 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     let not_proven = doubt.and(fields! {
         current_state: "Later operations may have changed it.",
     });
-    Report::new("receipt", proven, not_proven)
+    report_signed("receipt", *epoch_end, proven, not_proven)
 }
 
 fn report_proof(proof: &ProvedKeys) -> Report {
-    let ProvedKeys { cluster, epoch, checkpoint, time, keys, items, voters, voter_names } = proof;
+    let ProvedKeys {
+        cluster,
+        epoch,
+        epoch_end,
+        checkpoint,
+        time,
+        keys,
+        items,
+        voters,
+        voter_names,
+    } = proof;
     let contents = fields! { range: keys }
         .and_if(keys.is_single(), fields! { key_exists: !items.is_empty() })
         .and(fields! { all_items_in_range: items });
@@ -80,7 +92,22 @@ fn report_proof(proof: &ProvedKeys) -> Report {
         store_revision: "A proof contains only the revisions of its keys.",
         current_state: "Later operations may have changed it.",
     };
-    Report::new("proof", proven, not_proven)
+    report_signed("proof", *epoch_end, proven, not_proven)
+}
+
+/// The report of a statement that a quorum has signed. It says if that quorum's epoch has ended (EP-9).
+fn report_signed(
+    kind: &'static str,
+    epoch_end: Option<Seq>,
+    proven: Fields,
+    not_proven: Fields,
+) -> Report {
+    let Some(end) = epoch_end else { return Report::new(kind, proven, not_proven) };
+    let time_of_signing = "This epoch has ENDED. If a quorum of its replicas kept their voting\n\
+        keys, they could have made this file later. If in doubt, compare it\n\
+        with a ledger that reaches into the current epoch.";
+    let proven = proven.and(fields! { epoch_ended_at_sequence_number: end });
+    Report::new(kind, proven, fields! { time_of_signing }.and(not_proven))
 }
 
 impl ProvedConflict {

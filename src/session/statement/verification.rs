@@ -1,4 +1,4 @@
-//! Verifies files with only the genesis, and returns the facts that they prove.
+//! Verifies files with only the cluster file, and returns the facts that they prove.
 
 use crate::epoch_proofs::verifier_after;
 use crate::proved::{InvalidProof, SavedProof};
@@ -31,6 +31,8 @@ pub struct ProvedKeys {
     pub cluster: ClusterId,
     /// The epoch in which the replicas signed.
     pub epoch: Epoch,
+    /// The last number of that epoch, if the cluster file proves that the epoch has ended.
+    pub epoch_end: Option<Seq>,
     /// The sequence number of the checkpoint.
     pub checkpoint: Seq,
     /// The agreed time of the checkpoint.
@@ -106,6 +108,7 @@ fn verify_proof<S: Scheme>(
     Ok(ProvedKeys {
         cluster: verifier.epoch().cluster(),
         epoch: verifier.epoch().number(),
+        epoch_end: verifier.epoch().proven_end(),
         checkpoint: answer.seq(),
         time: answer.time,
         keys,

@@ -9,7 +9,7 @@ use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
-use quorate_message::{ActiveEpoch, Configuration, EpochProof, Signed};
+use quorate_message::{ActiveEpoch, Configuration, EpochProof, ReceiptCertificate, Signed};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 
@@ -262,5 +262,41 @@ fn unanswered_question_for_epoch_proofs_is_repeated_once_per_interval() {
         client.wait(pause);
         assert_eq!(client.deliver(0, receipt(&epochs[1], 0)), Err(Reject::OtherEpoch));
         assert_eq!(asked_for_epoch_proofs(&mut client).len(), expected, "after {pause:?}");
+    }
+}
+
+/// The genesis of a process whose cluster file has these epoch proofs.
+fn genesis_with(epoch_proofs: &[EpochProof]) -> Arc<quorate_message::VerifiedGenesis> {
+    let genesis = genesis(4).checked().expect("a valid genesis");
+    genesis.with_epoch_proofs(epoch_proofs.to_vec(), Ed25519).expect("valid epoch proofs")
+}
+
+#[test]
+fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
+    let (epochs, epoch_proofs) = chain(1);
+    let mut client = TestClient::new();
+    client.request_receipt();
+    for by in [0, 1, 2] {
+        assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
+    }
+    let mut saved = client.only_receipts().2.expect("three replicas signed").remove(0);
+    let current = quorate_message::Verifier::new(genesis_with(&epoch_proofs), Ed25519);
+    let mut sign_for = |seq: Seq| {
+        let sign = |by| {
+            let body = body(by, 1, seq.0, "a", "fine");
+            quorate_message::Verified::sign(body, epochs[0].id(), &replica_key(by))
+        };
+        let signed = [0, 1, 2].map(sign);
+        let certificate = ReceiptCertificate::new(epochs[0].committee(), &signed[0].body, &signed);
+        saved.certificate = certificate.expect("a quorum").into_inner();
+        saved.clone()
+    };
+    let (last, forged) = (sign_for(CHECKPOINT), sign_for(CHECKPOINT.next()));
+    assert!(verify(&verifier(4), &forged).is_ok());
+    let refusal = InvalidReceipt::Certificate(Reject::ContradictsClusterFile);
+    assert_eq!(verify(&current, &forged), Err(refusal));
+    for (verifier, has_ended) in [(verifier(4), false), (current, true)] {
+        let statement = crate::statement::verify(&verifier, &last.to_bytes()).expect("valid");
+        assert_eq!(statement.report().to_text().contains("ENDED"), has_ended);
     }
 }

@@ -145,6 +145,7 @@ fn receipts_prove_executed_operations() {
         let proved = ProvedOperation {
             cluster: genesis(4).cluster(),
             epoch: quorate_core::types::Epoch::FIRST,
+            epoch_end: None,
             client: ME,
             key: SigningKey::Listed(client_key().public()),
             client_name: "client-0".parse().ok(),
