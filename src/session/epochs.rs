@@ -1,7 +1,7 @@
 //! The epochs that a session knows (EP-9).
 //!
-//! Replicas sign receipts and checkpoints with the keys of their epoch. A session knows epoch 0 from
-//! the genesis. If a message names an unknown epoch, the session asks the sender for the epoch
+//! Replicas sign receipts and checkpoints with the keys of their epoch. A session starts with the epochs
+//! that its cluster file proves. If a message names an unknown epoch, the session asks the sender for the epoch
 //! proofs to it.
 
 use super::outcome::Recipient;
@@ -11,7 +11,8 @@ use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    ActiveEpoch, ClientMessage, EpochProof, Reject, VerifiedEpochProof, Verifier,
+    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Reject, VerifiedEpochProof,
+    Verifier,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,12 +31,19 @@ pub(super) struct Epochs<S> {
 
 impl<S: Scheme> Epochs<S> {
     pub(super) fn new(first: Arc<ActiveEpoch>, scheme: S, retry_interval: Span) -> Epochs<S> {
-        Epochs { scheme, first, later: Vec::new(), asked: BTreeMap::new(), retry_interval }
+        let later = first.genesis().proven_epochs();
+        Epochs { scheme, first, later, asked: BTreeMap::new(), retry_interval }
     }
 
     /// The latest epoch that the session knows.
     pub(super) fn latest(&self) -> &Arc<ActiveEpoch> {
         self.later.last().map_or(&self.first, |last| &last.epoch)
+    }
+
+    /// Whether a checkpoint that was signed in this epoch belongs to the latest one, or begins it.
+    pub(super) fn is_current(&self, epoch: Epoch, certificate: &CheckpointCertificate) -> bool {
+        epoch == self.latest().number()
+            || self.later.last().is_some_and(|last| last.epoch_proof.has_checkpoint(certificate))
     }
 
     /// The epoch proofs from epoch 0 to a known epoch.

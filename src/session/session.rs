@@ -5,7 +5,7 @@ use super::confirmation::Confirmation;
 use super::epochs::Epochs;
 use super::outcome::{Freshness, Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
-use super::proved::SavedProof;
+use super::proved::{InvalidProof, SavedProof};
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
@@ -114,7 +114,7 @@ impl<S: Scheme> Session<S> {
         let parameters = genesis.parameters;
         let config = Config { committee, parameters, settings };
         let can_change = !genesis.admins.keys.is_empty();
-        Session {
+        let mut session = Session {
             client,
             committee,
             confirmation: Confirmation::new(can_change, nonce, settings.retry_interval),
@@ -128,7 +128,11 @@ impl<S: Scheme> Session<S> {
             reads: Reads::new(committee, settings, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
             out: Output::default(),
+        };
+        if session.epoch().number() > Epoch::FIRST {
+            session.begin_epoch(Instant(0));
         }
+        session
     }
 
     /// The acknowledged number: all operations up to it are answered or abandoned.
@@ -139,6 +143,11 @@ impl<S: Scheme> Session<S> {
     /// The latest epoch that the session knows. The caller connects to its members.
     pub fn epoch(&self) -> &Arc<ActiveEpoch> {
         self.epochs.latest()
+    }
+
+    /// The epoch proofs from epoch 0 to the latest epoch.
+    pub fn epoch_proofs(&self) -> Vec<EpochProof> {
+        self.epochs.epoch_proofs_to(self.epoch().number()).0
     }
 
     fn parameters(&self) -> &Parameters {
@@ -443,10 +452,15 @@ impl<S: Scheme> Session<S> {
         self.reads.accept_answer(from, number)?;
         let operation = self.reads.operation(number).expect("the read is open").clone();
         let (client, epoch_proofs) = (self.client, self.epochs.epoch_proofs_to(epoch));
+        let is_current = self.epochs.is_current(epoch, &certificate);
         let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
         let verifier = self.epochs.verifier(now, from, epoch, &mut self.out);
         let verifier = verifier.inspect_err(|_| self.reads.await_epoch_proofs(from, number))?;
-        let checked = proof.verify_in_epoch(&verifier, &*self.service);
+        let checked = if is_current {
+            proof.verify_in_epoch(&verifier, &*self.service)
+        } else {
+            Err(InvalidProof::Certificate(Reject::OtherEpoch))
+        };
         self.reads.on_checked(now, from, number, checked, &mut self.out)
     }
 
@@ -459,6 +473,11 @@ impl<S: Scheme> Session<S> {
         epoch_proofs: Vec<EpochProof>,
     ) -> Result<(), Reject> {
         self.epochs.on_epoch_proofs(now, from, epoch_proofs, &mut self.out)?;
+        self.begin_epoch(now);
+        Ok(())
+    }
+
+    fn begin_epoch(&mut self, now: Instant) {
         // Answers of different members never count together.
         // Replicas report views as if all belonged to epoch 0.
         let latest = Arc::clone(self.epochs.latest());
@@ -471,7 +490,6 @@ impl<S: Scheme> Session<S> {
         self.receipts.begin_epoch(now, self.committee, latest.number());
         self.birth.cancel();
         self.reads.retry_now(&mut self.out);
-        Ok(())
     }
 
     /// Handles the message that a replica cannot answer a read, or sign a receipt, now.

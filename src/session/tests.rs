@@ -94,10 +94,17 @@ impl TestClient {
     }
 
     fn with_genesis(genesis: Genesis, settings: Settings) -> TestClient {
+        TestClient::with_verified(genesis.checked().expect("a valid genesis"), settings)
+    }
+
+    fn with_verified(
+        genesis: Arc<quorate_message::VerifiedGenesis>,
+        settings: Settings,
+    ) -> TestClient {
         let setup = Setup {
             client: ME,
             signer: Box::new(client_key()),
-            genesis: genesis.checked().expect("a valid genesis"),
+            genesis,
             service: Arc::new(KeyValue),
             scheme: Ed25519,
         };

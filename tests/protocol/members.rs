@@ -459,8 +459,34 @@ fn one_replica_with_the_state_is_enough_to_start_an_epoch() {
     assert!(serves(&mut world));
 }
 
+/// The file takes effect at the next start.
+fn copy_cluster_file(world: &mut World, from: u16, to: u16) {
+    let epoch_proofs = world.replica(from).epoch_proofs().iter().map(|it| EpochProof::clone(it));
+    world.node_mut(ReplicaId(to)).cluster = world.cluster.with_file(epoch_proofs.collect());
+}
+
+/// EP-9, EP-13: removed founders neither feed it nor get its data.
+#[test]
+fn replica_with_empty_disk_starts_in_the_latest_epoch_of_its_file() {
+    let mut world = World::new(4);
+    for (number, old, new) in [(1, 3, 4), (2, 0, 5)] {
+        replace(&mut world, number, old, new);
+        pass(&mut world, 10);
+    }
+    world.isolate(ReplicaId(2));
+    copy_cluster_file(&mut world, 4, 2);
+    world.lose_disk(ReplicaId(2));
+    let contacts: Vec<u16> = world.replica(2).contacts().map(|contact| contact.id.0).collect();
+    assert_eq!(contacts, [0, 1, 2, 4, 5]);
+    assert!(world.replica(2).departed().eq([ReplicaId(0)]));
+    world.restart(ReplicaId(2));
+    world.heal();
+    pass(&mut world, 30);
+    assert!(world.is_voting(ReplicaId(2)));
+}
+
 /// Replica 2 misses two changes. Then the only member that it knows crashes. It finds the others by
-/// the entries of new replicas in its cluster file.
+/// the epoch proofs in a current cluster file.
 #[test]
 fn replica_that_missed_two_changes_returns() {
     let mut world = World::new(4);
@@ -472,7 +498,8 @@ fn replica_that_missed_two_changes_returns() {
     pass(&mut world, 160);
     assert_eq!(world.replica(1).epoch().number(), Epoch(2));
     world.crash(ReplicaId(1));
-    world.joined = [4, 5].map(ReplicaId).into();
+    copy_cluster_file(&mut world, 4, 2);
+    world.restart(ReplicaId(2));
     world.heal();
     pass(&mut world, 60);
     assert!(serves(&mut world), "2, 4 and 5 are correct, and a quorum");

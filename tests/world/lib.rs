@@ -71,8 +71,6 @@ pub struct World {
     /// All batches that were ever sent, by digest.
     pub batches: BTreeMap<Digest, Batch>,
     pub now: Instant,
-    /// New replicas that are in all cluster files.
-    pub joined: BTreeSet<ReplicaId>,
 }
 
 /// A world signs messages of all members of its cluster.
@@ -122,7 +120,6 @@ impl World {
             history: Vec::new(),
             batches: BTreeMap::new(),
             now: Instant(1_000_000),
-            joined: BTreeSet::new(),
         };
         world.ids().for_each(|id| world.start(id));
         world.deliver_all();
@@ -270,9 +267,7 @@ impl World {
         // Both must list each other. Otherwise, TLS refuses the connection.
         let lists = |by: ReplicaId, other: ReplicaId| {
             let replica = self.node(by).replica.as_ref();
-            self.joined.contains(&other)
-                || replica
-                    .is_none_or(|replica| replica.contacts().any(|contact| contact.id == other))
+            replica.is_none_or(|replica| replica.contacts().any(|contact| contact.id == other))
         };
         if !lists(flight.from, flight.to) || !lists(flight.to, flight.from) {
             return;

@@ -252,7 +252,7 @@ impl Replica {
     }
 
     /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
-    fn begin_epoch(
+    pub(super) fn begin_epoch(
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,
         start: Verified<CheckpointCertificate>,

@@ -70,7 +70,10 @@ impl DiskContents {
         // A crash may have come between the last proof and the log of its epoch.
         epoch_proofs.truncate(count);
         let first = ActiveEpoch::first(genesis);
-        let chain = verifier_for(&first).chain(epoch_proofs).map_err(StartError::EpochProofs)?;
+        let chain = verifier_for(&first).chain(epoch_proofs).map_err(|reject| match reject {
+            Reject::ContradictsClusterFile => StartError::OtherEpochs,
+            other => StartError::EpochProofs(other),
+        })?;
         if chain.len() < count {
             return Err(StartError::EpochProofs(Reject::NotHere));
         }
@@ -114,6 +117,12 @@ pub enum StartError {
          {RECOVER}"
     )]
     EpochProofs(Reject),
+    /// The disk and the cluster file prove different ends of one epoch.
+    #[error(
+        "the cluster file and the data directory prove different epochs: a quorum of earlier replicas \
+         has signed two histories. Keep both, and compare the cluster file with those of the other parties"
+    )]
+    OtherEpochs,
     /// A record of the log is invalid.
     #[error(
         "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
@@ -257,10 +266,22 @@ impl Replica {
         } else {
             replica.on_tick();
             replica.begin_due_epoch();
+            replica.begin_proven_epoch();
             replica.permit_compaction();
         }
         let effects = std::mem::take(&mut replica.out);
         Ok((replica, effects))
+    }
+
+    /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9). So the members of
+    /// the epochs before never count as peers.
+    fn begin_proven_epoch(&mut self) {
+        let mut later = self.epoch.genesis().proven_epochs();
+        later.retain(|proven| proven.epoch.number() > self.epoch.number());
+        if let Some(start) = later.last().map(|last| last.certificate()) {
+            self.begin_epoch(later, start);
+            self.check_restored_state();
+        }
     }
 
     /// Stops this replica for good, because its log has lost data (ST-5, ST-6).

@@ -300,3 +300,34 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
         assert_eq!(statement.report().to_text().contains("ENDED"), has_ended);
     }
 }
+
+#[test]
+fn session_starts_in_the_latest_epoch_of_its_file() {
+    let (epochs, epoch_proofs) = chain(2);
+    let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
+    assert_eq!(client.session.primary(), epochs[2].primary);
+    client.request_receipt();
+    assert_eq!(client.deliver(0, receipt(&epochs[0], 0)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Ok(()));
+}
+
+/// RD-6: one faulty member could pass on what the keys of an ended epoch have signed.
+#[test]
+fn proved_read_of_ended_epoch_counts_only_for_its_last_state() {
+    let (epochs, epoch_proofs) = chain(1);
+    for (value, verdict) in [("forged", Err(Reject::OtherEpoch)), ("value", Ok(()))] {
+        let mut tree = state(value);
+        tree.put(&system_key(CONFIGURATION), wire::encode(&next(&epochs[0])).into(), CHECKPOINT);
+        let keys = [0, 1, 2].map(replica_key);
+        let answer = ToClient::Proved {
+            number: READ,
+            epoch: Epoch::FIRST,
+            certificate: certificate_by(CHECKPOINT, tree.digest(), &epochs[0].id(), keys),
+            proof: tree.prove(&KeyRange::single(&entry_key(b"key"))),
+            time: tree.prove(&KeyRange::single(&system_key(PROTOCOL))),
+        };
+        let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
+        read_proved(&mut client, "key", Freshness::default());
+        assert_eq!(client.deliver(FIRST, answer), verdict, "{value}");
+    }
+}
