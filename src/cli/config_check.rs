@@ -8,7 +8,6 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Committee, Span};
-use quorate_message::ActiveEpoch;
 use quorate_node::internal::ReplicaConfig;
 use rustix::fs::Access;
 use serde_json::json;
@@ -152,11 +151,12 @@ fn describe_cluster(file: &ClusterFile) -> String {
     let committee = u16::try_from(file.replicas.len()).ok().and_then(Committee::new);
     let faults = committee.map_or(0, Committee::faults);
     format!(
-        "cluster {} ({}): {} replicas, tolerates {faults} faulty, {} clients",
+        "cluster {} ({}): {} replicas, tolerates {faults} faulty, {} clients at its founding; proves epoch {}",
         file.id().0,
         file.name,
         file.replicas.len(),
         file.clients.len(),
+        file.epoch_proofs.len(),
     )
 }
 
@@ -166,7 +166,7 @@ fn describe_replica(config: &ReplicaConfig) -> Result<(ClusterId, String), Strin
     let id = config.directory.cluster();
     let text = format!(
         "{} of cluster {}: listens at {listen}, admin at {}, data in {}",
-        ActiveEpoch::first(config.directory.genesis().clone()).label(config.id),
+        config.directory.genesis().latest_epoch().label(config.id),
         id.0.short(),
         config.admin,
         config.data.display(),

@@ -255,7 +255,7 @@ impl Verify {
 /// A signature verifier for the members listed in a cluster file.
 pub(super) fn verifier(cluster: &Path) -> Result<Verifier<Ed25519>, Failure> {
     let file = ClusterFile::load(cluster)?;
-    let genesis = file.genesis().checked().map_err(Failure::local)?;
+    let genesis = file.verified().map_err(Failure::local)?;
     Ok(Verifier::new(genesis, Ed25519))
 }
 

@@ -375,9 +375,14 @@ impl Join {
         let restored = base.as_ref().map(|base| describe_base(&file, base, service)).transpose()?;
         let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref(), admitted)?;
         if admitted.is_some() {
-            say!("Wrote the configuration of {} for cluster {}.", joined.name, file.id().0);
             say!(
-                "\nNext steps:\n  Compare this id with every other party. Only if all have the same:"
+                "Wrote the configuration of {} for cluster {}, epoch {}.",
+                joined.name,
+                file.id().0,
+                file.epoch_proofs.len()
+            );
+            say!(
+                "\nNext steps:\n  Compare this id and epoch with every other party. Only if all have the same:"
             );
             say!("    quorate node --config {}", joined.replica.display());
             say!("    quorate status --config {}", joined.client.display());

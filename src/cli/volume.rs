@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Command {
     /// Create the directories and the cluster file; if there is no data, wait for the first voting key
     Prepare {
-        /// Cluster file to copy, unless the volume has one
+        /// Cluster file to copy, unless the volume's own is as recent
         #[arg(long, value_name = "FILE")]
         cluster: PathBuf,
         /// Do not wait: the replica will start with --recover
@@ -105,19 +105,21 @@ impl Volume {
                 .map_err(|error| unusable(&directory, &error))?;
         }
         let (given, own) = (ClusterFile::load(source)?, self.cluster());
-        // The replica keeps the addresses in its own copy current.
+        // The replica keeps its own copy current.
         if own.exists() && (self.has_data()? || self.first_key().exists()) {
-            let (found, given) = (ClusterFile::load(&own)?.id(), given.id());
-            if found == given {
+            let found = ClusterFile::load(&own)?;
+            if found.id() != given.id() {
+                return Err(Failure::local(format!(
+                    "the volume belongs to cluster {}, but {} describes cluster {}: correct that file, \
+                     or use a new volume",
+                    found.id().0.short(),
+                    source.display(),
+                    given.id().0.short()
+                )));
+            }
+            if found.epoch_proofs.len() >= given.epoch_proofs.len() {
                 return Ok(());
             }
-            return Err(Failure::local(format!(
-                "the volume belongs to cluster {}, but {} describes cluster {}: correct that file, \
-                 or use a new volume",
-                found.0.short(),
-                source.display(),
-                given.0.short()
-            )));
         }
         let text = files::read(source)?;
         regular::replace_private(&own, |out| out.write_all(&text))

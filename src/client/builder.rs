@@ -63,7 +63,10 @@ impl ClientBuilder {
         Ok(ClientBuilder {
             cluster_path: Some(config.cluster_path.as_path().into()),
             settings: config.settings,
-            cluster_file: Some(FileFollower::new(&config.cluster_path, config.cluster.clone())),
+            cluster_file: Some(FileFollower::new(
+                &config.cluster_path,
+                config.directory.genesis().latest_epoch(),
+            )),
             ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))
         })
     }
@@ -127,7 +130,7 @@ impl ClientBuilder {
         let setup = Setup {
             client: self.client,
             signer: Box::new(self.keys.signer),
-            genesis: Arc::clone(&genesis),
+            genesis,
             service: Arc::clone(&self.service),
             scheme: Ed25519,
         };
@@ -140,7 +143,7 @@ impl ClientBuilder {
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
-        let mut driver = Driver::new(session, connections, &genesis, began, self.observer);
+        let mut driver = Driver::new(session, connections, began, self.observer);
         driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
         let epoch = Arc::clone(&driver.epoch);

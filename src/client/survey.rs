@@ -111,7 +111,6 @@ pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
 /// ```
 pub struct Survey {
     endpoint: Endpoint,
-    first: Verifier<Ed25519>,
     epoch: Mutex<Arc<ActiveEpoch>>,
     timeout: Duration,
 }
@@ -119,13 +118,12 @@ pub struct Survey {
 impl Survey {
     /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
     pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
-        let first = Verifier::new(Arc::clone(builder.directory.genesis()), Ed25519);
-        let epoch = Mutex::new(Arc::clone(first.epoch()));
+        let epoch = Mutex::new(builder.directory.genesis().latest_epoch());
         let endpoint = Endpoint::new(builder.directory, builder.keys.identity, Limits::default())?;
-        Ok(Survey { endpoint, first, epoch, timeout })
+        Ok(Survey { endpoint, epoch, timeout })
     }
 
-    /// The latest epoch that a replica has proved.
+    /// The latest epoch that the cluster file or a replica has proved.
     pub fn epoch(&self) -> Arc<ActiveEpoch> {
         Arc::clone(&self.epoch.lock())
     }
@@ -143,8 +141,11 @@ impl Survey {
             let mut answers: Responses<Timed<Status>> = self.ask(ClientQuery::Status).await;
             let epoch_proofs =
                 answers.values().flatten().filter_map(|timed| timed.response.epoch_proofs());
-            let proved = epoch_proofs
-                .filter_map(|epoch_proofs| verifier_after(&self.first, &epoch_proofs).ok());
+            // Only the members of the latest known epoch can prove a later one.
+            let known = Verifier::for_epoch(self.epoch(), Ed25519);
+            let count = usize::try_from(known.epoch().number().0).unwrap_or(usize::MAX);
+            let proved =
+                epoch_proofs.filter_map(|all| verifier_after(&known, all.get(count..)?).ok());
             let latest = proved.map(|verifier| Arc::clone(verifier.epoch()));
             let latest = latest.max_by_key(|epoch| epoch.number());
             match latest.filter(|latest| latest.number() > self.epoch().number()) {

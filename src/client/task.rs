@@ -13,9 +13,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
-use quorate_message::{
-    ActiveEpoch, ClientMessage, LedgerQuery, LedgerResponse, Member, ToClient, VerifiedGenesis,
-};
+use quorate_message::{ActiveEpoch, ClientMessage, LedgerQuery, LedgerResponse, Member, ToClient};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -73,12 +71,8 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Connects to the members of an epoch, and disconnects from all others. Until they have confirmed
-    /// it, the replicas that the cluster file lists as joined help to find them.
-    fn follow(&self, epoch: &ActiveEpoch, is_confirmed: bool) {
-        if is_confirmed {
-            self.endpoint.directory().forget_joined();
-        }
+    /// Connects to the members of an epoch, and disconnects from all others.
+    fn follow(&self, epoch: &ActiveEpoch) {
         self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
         self.peers.update_from_directory(&self.endpoint, Some(&self.frames));
     }
@@ -119,21 +113,20 @@ impl Driver {
     pub(super) fn new(
         session: Session<Ed25519>,
         connections: Connections,
-        genesis: &VerifiedGenesis,
         began: tokio::time::Instant,
         observer: Option<MessageObserver>,
     ) -> Driver {
         Driver {
             epoch: Arc::new(Mutex::new(Arc::clone(session.epoch()))),
             last_replies: BTreeMap::new(),
+            followed: (session.epoch().number(), false),
+            bundlers: Lane::ALL.map(|_| Bundler::new(&session.epoch().parameters)),
             session,
             connections,
-            followed: (Epoch::FIRST, false),
             began,
             clock_offset: clock_offset(began),
             observer,
             waiting: VecDeque::new(),
-            bundlers: Lane::ALL.map(|_| Bundler::new(&genesis.parameters)),
             ledger_queries: LedgerQueries::default(),
             in_progress: BTreeMap::new(),
             bundles: BTreeMap::new(),
@@ -251,19 +244,9 @@ impl Driver {
             tracing::debug!(%from, "the replica sent a malformed message");
             return;
         };
-        let epoch = self.session.epoch();
-        let is_other = epoch.member(from).is_some_and(|member| member.identity != tls_key);
-        // A later replica may have this number. It tells its epoch, and proves it by epoch proofs.
-        let is_later = match &message {
-            ToClient::EpochProofs(_) => true,
-            ToClient::Confirmed(other, _)
-            | ToClient::Refused(other, ..)
-            | ToClient::ReadAnswer { epoch: other, .. }
-            | ToClient::Session { epoch: other, .. } => *other > epoch.number(),
-            _ => false,
-        };
-        if is_other && !is_later {
-            tracing::debug!(%from, "dropped a message of another replica with this number");
+        // The frame may have waited while the members changed.
+        if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
+            tracing::debug!(%from, "dropped a message of a replica that has left");
             return;
         }
         if let ToClient::Reply(reply) = &message {
@@ -370,7 +353,7 @@ impl Driver {
         }
     }
 
-    /// Connects to the members of a new epoch, and saves them once they have confirmed it (EP-14).
+    /// Connects to the members of a new epoch, and saves its proof once they have confirmed it (EP-14).
     fn follow_members(&mut self) {
         let epoch = self.session.epoch();
         let is_confirmed =
@@ -378,10 +361,12 @@ impl Driver {
         if self.followed != (epoch.number(), is_confirmed) {
             self.followed = (epoch.number(), is_confirmed);
             self.bundlers.iter_mut().for_each(|bundler| bundler.begin_epoch(&epoch.parameters));
-            self.connections.follow(epoch, is_confirmed);
+            self.connections.follow(epoch);
             *self.epoch.lock() = Arc::clone(epoch);
             let file = self.cluster_file.as_mut().filter(|_| is_confirmed);
-            if let Some(Err(error)) = file.map(|file| file.follow(epoch)) {
+            if let Some(Err(error)) =
+                file.map(|file| file.follow(epoch, self.session.epoch_proofs()))
+            {
                 tracing::warn!("{error}");
             }
         }
@@ -681,10 +666,9 @@ mod tests {
     use quorate_core::crypto::{PublicKey, SecretKey};
     use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
     use quorate_core::wire::List;
-    use quorate_kv::KeyValue;
-    use quorate_kv::{KvOperation, LeaseOperation};
-    use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome};
-    use quorate_net::{Directory, Identity, Limits, Listed, Party, PeerConnection};
+    use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
+    use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, VerifiedGenesis};
+    use quorate_net::{Directory, Identity, Limits, Party, PeerConnection};
     use quorate_session::{Settings, Setup};
 
     const PROCESS: ProcessId = ProcessId(7);
@@ -723,12 +707,8 @@ mod tests {
 
     /// Four replicas, none of them connected.
     fn connections() -> Connections {
-        let listed = |replica: u8| Listed {
-            address: "127.0.0.1:1".to_owned(),
-            tls_key: key(20 + replica).public(),
-        };
         let tls_key = key(30);
-        let directory = Directory::new(Genesis::clone(&genesis()), (0..4).map(listed).collect());
+        let directory = Directory::new(genesis(), vec!["127.0.0.1:1".to_owned(); 4]);
         let identity = Identity::new(Party::Client(ClientId(0)), tls_key);
         let endpoint =
             Endpoint::new(directory.expect("valid members"), identity, Limits::default());
@@ -743,7 +723,7 @@ mod tests {
         let genesis = genesis();
         // The driver's time stands still until then, so no bundle becomes due on a slow machine.
         let began = tokio::time::Instant::now() + Duration::from_secs(3_600);
-        Driver::new(session(&genesis), connections, &genesis, began, None)
+        Driver::new(session(&genesis), connections, began, None)
     }
 
     fn connected_driver() -> Driver {

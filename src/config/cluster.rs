@@ -3,18 +3,21 @@
 use super::parse::{Kind, parse};
 use super::text::{Size, Time, table};
 use super::{ConfigError, Grant, read, template, wrong};
-use quorate_core::crypto::{ClusterId, PublicKey};
+use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
 use quorate_core::hex::unhex;
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
+use quorate_core::types::{ClientId, Digest, Seq};
+use quorate_core::wire;
 use quorate_message::address::is_address;
 use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
-use quorate_message::{Admins, Origin};
-use quorate_net::{Directory, Listed};
+use quorate_message::{Admins, EpochProof, Origin, VerifiedGenesis};
+use quorate_net::Directory;
+use quorate_net::directory::BadDirectory;
 use quorate_state::Rights;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The configuration of a cluster. The lists are ordered by number.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,10 +30,8 @@ pub struct ClusterFile {
     pub admins: Admins,
     pub replicas: Vec<ReplicaEntry>,
     pub clients: Vec<ClientEntry>,
-    /// Replicas that joined later. They only help to find the cluster.
-    pub joined: Vec<(ReplicaId, Listed)>,
-    /// The epoch in which the joined replicas were members.
-    pub epoch: Epoch,
+    /// The proofs of the later epochs, from epoch 1 on (EP-9).
+    pub epoch_proofs: Vec<EpochProof>,
     /// The restored state with which the cluster started.
     pub origin: Option<Origin>,
 }
@@ -91,9 +92,7 @@ struct RawCluster {
     #[serde(default)]
     client: Vec<RawClient>,
     #[serde(default)]
-    joined: Vec<RawJoined>,
-    #[serde(default)]
-    epoch: u64,
+    epoch: Vec<RawEpoch>,
     restored: Option<RawOrigin>,
 }
 
@@ -114,10 +113,8 @@ struct RawAdmin {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawJoined {
-    id: u16,
-    address: String,
-    tls_key: String,
+struct RawEpoch {
+    proof: String,
 }
 
 #[derive(Deserialize)]
@@ -245,15 +242,18 @@ impl ClusterFile {
         self.genesis().cluster()
     }
 
+    /// The genesis with the epochs that this file proves: all that a process may trust at its start.
+    pub fn verified(&self) -> Result<Arc<VerifiedGenesis>, BadDirectory> {
+        let genesis = self.genesis().checked()?;
+        genesis
+            .with_epoch_proofs(self.epoch_proofs.clone(), Ed25519)
+            .map_err(BadDirectory::EpochProofs)
+    }
+
     /// The directory of replicas and clients, for connections.
-    pub fn directory(&self) -> Result<Directory, quorate_net::directory::BadDirectory> {
-        let listed = |replica: &ReplicaEntry| Listed {
-            address: replica.address.clone(),
-            tls_key: replica.tls_key,
-        };
-        let replicas = self.replicas.iter().map(listed).collect();
-        let directory = Directory::new(self.genesis(), replicas)?;
-        Ok(directory.with_joined(self.joined.clone(), self.epoch))
+    pub fn directory(&self) -> Result<Directory, BadDirectory> {
+        let addresses = self.replicas.iter().map(|replica| replica.address.clone());
+        Directory::new(self.verified()?, addresses.collect())
     }
 
     /// The same as [`ClusterFile::directory`], with errors that name the path.
@@ -273,7 +273,7 @@ impl RawCluster {
             require_numbered("client", self.client.iter().map(|client| u64::from(client.id)))?;
         }
         // Later, another replica may have the address of one that has left.
-        if self.epoch == 0 {
+        if self.epoch.is_empty() {
             require_distinct_addresses(&self.replica)?;
         }
         let replicas = self.replica.into_iter().map(RawReplica::checked);
@@ -290,8 +290,7 @@ impl RawCluster {
             },
             replicas: replicas.collect::<Result<_, _>>()?,
             clients: clients.collect::<Result<_, _>>()?,
-            joined: self.joined.into_iter().map(RawJoined::checked).collect::<Result<_, _>>()?,
-            epoch: Epoch(self.epoch),
+            epoch_proofs: self.epoch.iter().map(RawEpoch::decode).collect::<Result<_, _>>()?,
             origin,
         })
     }
@@ -352,12 +351,10 @@ impl RawOrigin {
     }
 }
 
-impl RawJoined {
-    fn checked(self) -> Result<(ReplicaId, Listed), String> {
-        let owner = format!("joined replica {}", self.id);
-        require_address(&self.address).map_err(|what| format!("{owner}: {what}"))?;
-        let tls_key = key(&owner, "tls_key", &self.tls_key)?;
-        Ok((ReplicaId(self.id), Listed { address: self.address, tls_key }))
+impl RawEpoch {
+    fn decode(&self) -> Result<EpochProof, &'static str> {
+        let proof = unhex(&self.proof).and_then(|bytes| wire::decode(&bytes, wire::MAX_BYTES).ok());
+        proof.ok_or("an epoch proof is damaged: replace the file with that of a running replica")
     }
 }
 

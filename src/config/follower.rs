@@ -1,13 +1,11 @@
-//! Keeps `cluster.toml` current, so that a new process finds the cluster after its members have changed.
-//!
-//! The entries only say where to look. A new process still verifies all epoch proofs from the genesis on.
+//! Saves verified epoch proofs in `cluster.toml`, so that the next process starts in the latest epoch (EP-9).
 
 use super::{ClusterFile, regular};
-use quorate_message::{ActiveEpoch, Configuration};
-use quorate_net::Listed;
+use quorate_message::{ActiveEpoch, EpochProof, Member};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Attempts to take the lock that another writer holds, and the pause after each.
@@ -18,68 +16,68 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the members have changed, but {path} cannot be updated ({error}): replace it with the \
-     cluster.toml of a replica, or a restart may not find the cluster"
+     cluster.toml of a replica, or the next start relies on the previous members"
 )]
 pub struct FollowError {
     path: PathBuf,
     error: io::Error,
 }
 
-/// Writes the members of later epochs to a cluster file, which several processes may share.
+/// Writes the proofs of later epochs to a cluster file, which several processes may share.
 #[derive(Clone, Debug)]
 pub struct FileFollower {
     path: PathBuf,
-    /// The content, as far as this process knows.
-    known: ClusterFile,
+    /// The latest epoch in the file, as far as this process knows.
+    known: Arc<ActiveEpoch>,
 }
 
 impl FileFollower {
-    pub fn new(path: &Path, known: ClusterFile) -> FileFollower {
+    pub fn new(path: &Path, known: Arc<ActiveEpoch>) -> FileFollower {
         // The process may change its working directory.
         FileFollower { path: std::path::absolute(path).unwrap_or_else(|_| path.into()), known }
     }
 
-    /// Records the members of a verified epoch. Touches the disk only if their keys or addresses have changed.
-    pub fn follow(&mut self, epoch: &ActiveEpoch) -> Result<(), FollowError> {
-        let Some(updated) = with_members(&self.known, epoch) else { return Ok(()) };
-        self.write(epoch).map_err(|error| FollowError { path: self.path.clone(), error })?;
-        self.known = updated;
+    /// Saves the proofs from epoch 1 to a verified epoch, if it is a later one.
+    ///
+    /// A file may be read-only on purpose, so a failure counts only if the members or their addresses have changed.
+    pub fn follow(
+        &mut self,
+        epoch: &Arc<ActiveEpoch>,
+        epoch_proofs: Vec<EpochProof>,
+    ) -> Result<(), FollowError> {
+        if epoch.number() <= self.known.number() {
+            return Ok(());
+        }
+        let [before, now] = [&self.known, epoch].map(|it| it.members.iter().map(Member::contact));
+        let has_same_members = before.eq(now);
+        match self.write(epoch_proofs) {
+            Ok(()) => self.known = Arc::clone(epoch),
+            Err(_) if has_same_members => {}
+            Err(error) => return Err(FollowError { path: self.path.clone(), error }),
+        }
         Ok(())
     }
 
-    fn write(&self, epoch: &ActiveEpoch) -> io::Result<()> {
+    fn write(&self, epoch_proofs: Vec<EpochProof>) -> io::Result<()> {
         // A link must stay a link.
         let path = self.path.canonicalize()?;
         let _lock = lock(path.parent().unwrap_or(&path))?;
         // Another process may have written a later epoch, or an operator another file.
         let current = ClusterFile::load(&path).map_err(io::Error::other)?;
-        let updated = with_members(&current, epoch).filter(|_| current.id() == self.known.id());
-        let Some(updated) = updated else { return Ok(()) };
+        if current.id() != self.known.cluster() || current.epoch_proofs.len() >= epoch_proofs.len()
+        {
+            return Ok(());
+        }
+        // This process may have started from an older file, and followed replicas that had left.
+        let mut both = current.epoch_proofs.iter().zip(&epoch_proofs);
+        if !both.all(|(saved, own)| saved.has_checkpoint(&own.certificate)) {
+            return Err(io::Error::other("it proves other epochs than this process has followed"));
+        }
         // A rename would ignore that the file is read-only.
         OpenOptions::new().write(true).open(&path)?;
-        let text = updated.to_text();
-        // The cluster accepts some addresses that the file does not. These must not prevent a restart.
-        ClusterFile::parse(&path, &text).map_err(io::Error::other)?;
+        let text = ClusterFile { epoch_proofs, ..current }.to_text();
         regular::replace(&path, text.as_bytes(), regular::OtherOwner::Refused)
     }
-}
-
-/// The file with these members. None if it lists them already, or those of a later epoch.
-fn with_members(file: &ClusterFile, current: &Configuration) -> Option<ClusterFile> {
-    if current.epoch <= file.epoch {
-        return None;
-    }
-    let mut updated = ClusterFile { joined: Vec::new(), epoch: current.epoch, ..file.clone() };
-    for member in &*current.members {
-        let address = String::from_utf8_lossy(&member.address).into_owned();
-        let first = updated.replicas.get_mut(usize::from(member.id.0));
-        match first.filter(|first| first.tls_key == member.identity) {
-            Some(_) if address.is_empty() => {}
-            Some(first) => first.address = address,
-            None => updated.joined.push((member.id, Listed { address, tls_key: member.identity })),
-        }
-    }
-    (updated.replicas != file.replicas || updated.joined != file.joined).then_some(updated)
 }
 
 /// Excludes other writers. It locks the directory, because the file itself is replaced.

@@ -6,13 +6,13 @@
 //! No step overwrites a file, and each can be repeated.
 
 use super::cluster::{ClientEntry, ReplicaEntry, canonical_address, require_address};
-use super::init::write_new;
+use super::init::{require_free_number, write_new};
 use super::party::{Founder, PartyFile};
 use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, Grant, InitError, KeyError, keys, template};
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::name::{Name, NameError};
-use quorate_core::types::{Committee, Epoch, MIN_REPLICAS};
+use quorate_core::types::{Committee, MIN_REPLICAS};
 use quorate_message::command::MAX_ADMINS;
 use quorate_message::{Admins, Parameters};
 use std::collections::{BTreeMap, BTreeSet};
@@ -208,8 +208,7 @@ pub fn assemble(
         },
         replicas: founders.iter().map(|founder| founder.replica.clone()).collect(),
         clients: founders.iter().map(|founder| founder.client.clone()).collect(),
-        joined: Vec::new(),
-        epoch: Epoch::FIRST,
+        epoch_proofs: Vec::new(),
         origin: None,
     };
     let changed = file.changed_parameters(&file.parameters, changes);
@@ -256,10 +255,7 @@ fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, Foun
 /// The parties of a cluster file. None if it has an entry that belongs to no party.
 fn founders_of(file: &ClusterFile) -> Option<Vec<Founder>> {
     let names = || file.replicas.iter().map(|replica| &replica.name);
-    // The cluster id does not cover later members, and a node would accept their TLS keys.
-    let is_founding = file.joined.is_empty()
-        && file.epoch == Epoch::FIRST
-        && names().eq(&file.admins.names)
+    let is_founding = names().eq(&file.admins.names)
         && names().eq(file.clients.iter().map(|client| &client.name));
     let entries = file.replicas.iter().cloned().zip(&file.admins.keys).zip(file.clients.clone());
     let founders =
@@ -297,18 +293,13 @@ pub fn join(
     }
     let own = PartyFile::load(&config.join(OWN_FILE))?;
     let (own, name) = (own.founder(), own.founder().name().clone());
-    let mut file = file.clone();
     let (id, client_id, address) = match admitted {
         None => {
-            let id = require_listed(own, &file)?;
+            let id = require_listed(own, file)?;
             (id, file.genesis().client_ids()[usize::from(id)].0, None)
         }
-        Some((id, _)) if usize::from(id) < file.replicas.len() => {
-            return Err(InitError::FirstReplica(id).into());
-        }
         Some((id, client)) => {
-            // An earlier replica with this number has left.
-            file.joined.retain(|(joined, _)| joined.0 != id);
+            require_free_number(file, id, own.replica.tls_key)?;
             (id, client, Some(own.replica.address.as_str()))
         }
     };

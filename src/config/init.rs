@@ -5,11 +5,11 @@ use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
-use quorate_core::types::{Epoch, MAX_REPLICAS, MIN_REPLICAS};
+use quorate_core::types::{MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
 use quorate_message::address::is_host;
 use quorate_message::genesis::Parameters;
 use quorate_message::origin::ClientConflict;
-use quorate_message::{Admins, Origin};
+use quorate_message::{Admins, EpochProof, Origin};
 use quorate_state::ClientRecord;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -113,6 +113,12 @@ pub enum InitError {
          another --id"
     )]
     FirstReplica(u16),
+    /// A new replica has the number of a member.
+    #[error(
+        "the cluster file has another member with the number {0}: choose another number or, if that \
+         member has left, use the cluster.toml of a running replica"
+    )]
+    NumberInUse(u16),
     /// A file cannot be written.
     #[error(
         "cannot write {path} ({error}): choose a --dir with free space where you may create files"
@@ -237,14 +243,9 @@ pub fn init_replica(
 ) -> Result<(PathBuf, PublicKey), InitError> {
     let text = fs::read_to_string(cluster)
         .map_err(|error| ConfigError::Read { path: cluster.to_path_buf(), error })?;
-    let mut file = ClusterFile::parse(cluster, &text)?;
-    if usize::from(id) < file.replicas.len() {
-        return Err(InitError::FirstReplica(id));
-    }
-    // An earlier replica with this number has left.
-    let known = file.joined.len();
-    file.joined.retain(|(joined, _)| joined.0 != id);
-    let text = if file.joined.len() < known { file.to_text() } else { text };
+    let file = ClusterFile::parse(cluster, &text)?;
+    let secret = keys::generate().map_err(InitError::Randomness)?;
+    require_free_number(&file, id, secret.public())?;
     let [config, first_key, key] = paths(directory, &format!("replica-{id}"));
     let copy = directory.join(CONFIG).join("cluster.toml");
     let is_same = fs::read_to_string(&copy).is_ok_and(|existing| existing == text);
@@ -258,7 +259,6 @@ pub fn init_replica(
         .map_err(|error| InitError::Write { path: directory.to_path_buf(), error })?;
     keys::make_folder(&folder).map_err(|error| InitError::Write { path: folder.clone(), error })?;
     keys::require_private_folder(&folder)?;
-    let secret = keys::generate().map_err(InitError::Randomness)?;
     keys::store(&key, &secret)?;
     // The first start deletes this file. So a later one with an empty data folder is noticed.
     keys::store(&first_key, &keys::generate().map_err(InitError::Randomness)?)?;
@@ -267,6 +267,22 @@ pub fn init_replica(
     }
     write_new(&config, &template::joining_replica(id, admin_port, address))?;
     Ok((config, secret.public()))
+}
+
+/// Requires that a new replica with this number and permanent key can start from a file.
+pub(super) fn require_free_number(
+    file: &ClusterFile,
+    id: u16,
+    identity: PublicKey,
+) -> Result<(), InitError> {
+    if usize::from(id) < file.replicas.len() {
+        return Err(InitError::FirstReplica(id));
+    }
+    let latest = file.epoch_proofs.last().and_then(EpochProof::proved_configuration);
+    match latest.as_ref().and_then(|latest| latest.member(ReplicaId(id))) {
+        Some(member) if member.identity != identity => Err(InitError::NumberInUse(id)),
+        _ => Ok(()),
+    }
 }
 
 impl InitOptions {
@@ -311,8 +327,7 @@ impl InitOptions {
             ),
             replicas: (0..).zip(replicas.iter().zip(ports)).map(replica).collect(),
             clients: (0..).zip(clients).map(client).collect(),
-            joined: Vec::new(),
-            epoch: Epoch::default(),
+            epoch_proofs: Vec::new(),
             origin: self.origin.clone(),
         }
     }

@@ -7,9 +7,9 @@
 
 use super::text::written;
 use super::{ClusterFile, Grant};
-use quorate_core::types::Epoch;
-use quorate_message::{Admins, Origin};
-use quorate_net::Listed;
+use quorate_core::hex::hex;
+use quorate_core::wire;
+use quorate_message::{Admins, EpochProof, Member, Origin};
 
 /// Quotes a text for TOML.
 pub(super) fn quoted(text: &str) -> String {
@@ -37,11 +37,11 @@ pub fn cluster(file: &ClusterFile) -> String {
 # same copy of this file; it contains no secrets. Its digest, without the addresses, is the id of
 # the cluster, which 'quorate config check' shows. So only change addresses in this file. The
 # commands 'quorate member' change the replicas and parameters of a running cluster; replicas and
-# clients then rewrite this file with the new addresses.
+# clients then append the proofs of these changes to this file.
 
 # Name of the cluster, for people.
 name = {name}
-{epoch}
+
 # The administrators, who change members and parameters while the cluster runs, and
 # how many of them must sign a change. This is the list of the first day.
 admins = {admins}
@@ -78,11 +78,6 @@ time_tolerance = \"{time_tolerance}\"
 recovery_spacing = \"{recovery_spacing}\"
 ",
         name = quoted(&file.name),
-        epoch = match file.epoch {
-            Epoch(0) => String::new(),
-            Epoch(epoch) =>
-                format!("\n# The epoch of the entries for replicas that joined.\nepoch = {epoch}\n"),
-        },
         admins = list(&file.admins),
         admin_signatures = file.admins.needed,
         protocol_version = parameters.protocol_version,
@@ -135,12 +130,22 @@ base = \"{base}\"
         text.extend(client.limits().map(|(field, value)| format!("{field} = {value}\n")));
         text += &format!("key = \"{}\"\ntls_key = \"{}\"\n", client.key, client.tls_key);
     }
-    if !file.joined.is_empty() {
-        text += "\n# Replicas that joined later. These entries only help to find the cluster.\n";
+    text + &epochs(&file.epoch_proofs)
+}
+
+/// Writes the epoch proofs, after a comment that shows the latest members.
+fn epochs(epoch_proofs: &[EpochProof]) -> String {
+    let mut text = String::new();
+    if let Some(latest) = epoch_proofs.last().and_then(EpochProof::proved_configuration) {
+        text += "\n# The proofs of the later epochs. Never remove one: processes would trust replicas that have left.\n";
+        text += &format!("# The members of epoch {}:\n", latest.epoch);
+        for Member { id, name, address, .. } in &*latest.members {
+            let address: &[u8] = if address.is_empty() { b"its address above" } else { address };
+            text += &format!("#   {} at {}\n", name.label(*id), address.escape_ascii());
+        }
     }
-    for (id, Listed { address, tls_key }) in &file.joined {
-        let address = quoted(address);
-        text += &format!("\n[[joined]]\nid = {id}\naddress = {address}\ntls_key = \"{tls_key}\"\n");
+    for proof in epoch_proofs {
+        text += &format!("\n[[epoch]]\nproof = \"{}\"\n", hex(&wire::encode(proof)));
     }
     text
 }

@@ -1,4 +1,4 @@
-//! The addresses of replicas. The state and `cluster.toml` must accept the same ones, because the file follows the state.
+//! The addresses of replicas. The state and `cluster.toml` accept the same ones.
 
 use std::net::Ipv6Addr;
 

@@ -1,13 +1,15 @@
 //! The members of a cluster: their TLS keys, and the addresses of replicas.
+//!
+//! Every key comes from the genesis, a verified epoch proof or the agreed state (EP-9). A cluster file adds only addresses.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::name::Name;
 use quorate_core::sync::RwLock;
-use quorate_core::types::{ClientId, Committee, Epoch, ReplicaId, Timestamp};
+use quorate_core::types::{ClientId, Committee, ReplicaId, Timestamp};
 use quorate_core::wire;
-use quorate_message::genesis::{BadGenesis, Genesis, Parameters, VerifiedGenesis};
-use quorate_message::{ActiveEpoch, Contact, Member};
+use quorate_message::genesis::{BadGenesis, Parameters, VerifiedGenesis};
+use quorate_message::{ActiveEpoch, Contact, Member, Reject};
 use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -55,9 +57,12 @@ pub enum BadDirectory {
          from its signing key"
     )]
     DuplicateKey(PublicKey),
-    /// The replicas are not those of the genesis.
-    #[error("the TLS keys of the replicas differ from those in the genesis")]
-    Members,
+    /// An epoch proof is invalid.
+    #[error(
+        "its epoch proofs are invalid ({0:?}): the file was changed; replace it with the cluster.toml \
+         of a running replica"
+    )]
+    EpochProofs(Reject),
 }
 
 /// The replicas and clients of a cluster, by TLS key and by ID. Both may change while the cluster runs.
@@ -66,14 +71,8 @@ pub struct Directory {
     genesis: Arc<VerifiedGenesis>,
     cluster: ClusterId,
     name: String,
-    /// The replicas in the cluster file.
-    listed: Vec<Listed>,
-    /// Replicas that joined later, as far as the cluster file knows. A replica that was down while
-    /// all others were replaced finds the cluster through them.
-    joined: Vec<(ReplicaId, Listed)>,
-    /// The epoch in which these were members.
-    joined_epoch: Epoch,
-    knows_members: AtomicBool,
+    /// The addresses of the first replicas in the cluster file, in the order of IDs.
+    first_addresses: Vec<String>,
     /// Whether the local replica may not have executed the latest changes again since its start.
     is_outdated: AtomicBool,
     replicas: RwLock<Replicas>,
@@ -99,7 +98,7 @@ struct ClientKey {
 }
 
 /// The replicas that may connect now, and the rules for connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Replicas {
     listed: BTreeMap<ReplicaId, Listed>,
     by_key: BTreeMap<PublicKey, ReplicaId>,
@@ -109,15 +108,14 @@ struct Replicas {
 }
 
 impl Directory {
-    /// Creates the directory of a cluster. The replicas are in the order of IDs.
-    pub fn new(genesis: Genesis, replicas: Vec<Listed>) -> Result<Directory, BadDirectory> {
-        let genesis = genesis.checked()?;
-        if !replicas.iter().map(|replica| &replica.tls_key).eq(&genesis.identities) {
-            return Err(BadDirectory::Members);
-        }
+    /// Creates the directory of the latest proven epoch. The addresses are those of the first replicas.
+    pub fn new(
+        genesis: Arc<VerifiedGenesis>,
+        first_addresses: Vec<String>,
+    ) -> Result<Directory, BadDirectory> {
         let mut parties = BTreeMap::new();
         let replica_keys = (0..).map(|id| Party::Replica(ReplicaId(id)));
-        let replica_keys = replica_keys.zip(replicas.iter().map(|replica| replica.tls_key));
+        let replica_keys = replica_keys.zip(genesis.identities.iter().copied());
         let clients =
             genesis.client_ids().into_iter().zip(genesis.client_identities.iter().copied());
         let client_keys = clients.clone().map(|(id, key)| (Party::Client(id), key));
@@ -129,11 +127,6 @@ impl Directory {
                 return Err(BadDirectory::DuplicateKey(key));
             }
         }
-        let present = Replicas::new(
-            (0..).map(ReplicaId).zip(replicas.iter().cloned()).collect(),
-            &genesis.parameters,
-            genesis.committee(),
-        );
         let clients = RwLock::new(ClientKeys {
             by_key: clients
                 .clone()
@@ -144,35 +137,19 @@ impl Directory {
         });
         let cluster = genesis.cluster();
         let name = String::from_utf8_lossy(&genesis.name).into_owned();
-        let replica_names = (0..).map(ReplicaId).zip(genesis.replica_names.iter().cloned());
-        Ok(Directory {
-            replica_names: RwLock::new(replica_names.collect()),
+        let latest = genesis.latest_epoch();
+        let directory = Directory {
+            replica_names: RwLock::new(BTreeMap::new()),
             genesis,
             cluster,
             name,
-            listed: replicas,
-            joined: Vec::new(),
-            joined_epoch: Epoch::default(),
-            knows_members: AtomicBool::new(false),
+            first_addresses,
             is_outdated: AtomicBool::new(false),
-            replicas: RwLock::new(present),
+            replicas: RwLock::new(Replicas::default()),
             clients,
-        })
-    }
-
-    /// Adds replicas that joined later, and were members in this epoch. They help to find the cluster until
-    /// its epoch proofs are known.
-    pub fn with_joined(mut self, joined: Vec<(ReplicaId, Listed)>, epoch: Epoch) -> Directory {
-        (self.joined, self.joined_epoch) = (joined, epoch);
-        let first = ActiveEpoch::first(Arc::clone(&self.genesis));
-        self.set_replicas(first.members.iter().map(Member::contact), &first);
-        self
-    }
-
-    /// Stops using the replicas that joined later, from the next change of the replicas on. Some of them
-    /// may have left since the file was written.
-    pub fn forget_joined(&self) {
-        self.knows_members.store(true, Ordering::Relaxed);
+        };
+        directory.set_replicas(latest.members.iter().map(Member::contact), &latest);
+        Ok(directory)
     }
 
     /// Sets whether keys may be missing only because the local replica has just started (CM-7).
@@ -190,23 +167,15 @@ impl Directory {
         replicas: impl IntoIterator<Item = Contact<'a>>,
         epoch: &ActiveEpoch,
     ) {
-        let with_address = |Contact { id, identity, address }| {
+        let with_address = |Contact { id, identity, address }: Contact<'_>| {
             let address = if address.is_empty() {
-                self.address_in_file(&identity).unwrap_or_default().to_owned()
+                self.first_addresses.get(usize::from(id.0)).cloned().unwrap_or_default()
             } else {
                 String::from_utf8_lossy(address).into_owned()
             };
             (id, Listed { address, tls_key: identity })
         };
-        let mut listed: BTreeMap<ReplicaId, Listed> =
-            replicas.into_iter().map(with_address).collect();
-        let knows_members = self.knows_members.load(Ordering::Relaxed);
-        for (id, joined) in self.joined.iter().filter(|_| !knows_members) {
-            // A number may have belonged to several replicas, one after another. The latest one counts.
-            if epoch.number() < self.joined_epoch || !listed.contains_key(id) {
-                listed.insert(*id, joined.clone());
-            }
-        }
+        let listed = replicas.into_iter().map(with_address).collect();
         let next = Replicas::new(listed, &epoch.parameters, epoch.committee());
         *self.replicas.write() = next;
         let members = epoch.former_members().iter().chain(&*epoch.members);
@@ -224,12 +193,6 @@ impl Directory {
             }
         };
         label.unwrap_or_else(|| party.to_string())
-    }
-
-    fn address_in_file(&self, key: &PublicKey) -> Option<&str> {
-        let joined = self.joined.iter().map(|(_, listed)| listed);
-        let listed = self.listed.iter().chain(joined).find(|listed| listed.tls_key == *key);
-        listed.map(|listed| listed.address.as_str())
     }
 
     /// The replicas that may connect.
@@ -302,12 +265,13 @@ impl Directory {
         self.replicas.read().listed.get(&replica).map(|replica| replica.address.clone())
     }
 
-    /// The address of a replica in the cluster file, if it is another one.
-    ///
-    /// The file can be newer than the latest known epoch, in which the replica was elsewhere.
-    pub fn other_address_of(&self, replica: ReplicaId) -> Option<String> {
-        let Listed { address, tls_key } = self.replicas.read().listed.get(&replica)?.clone();
-        self.address_in_file(&tls_key).filter(|other| *other != address).map(str::to_owned)
+    /// The last proven address of one of the first replicas, even if it was removed.
+    pub fn founder_address(&self, replica: ReplicaId) -> Option<String> {
+        let first = self.first_addresses.get(usize::from(replica.0))?;
+        let epochs = self.genesis.proven_epochs();
+        let member = epochs.iter().rev().find_map(|proven| proven.epoch.member(replica));
+        let moved = member.filter(|member| !member.address.is_empty());
+        Some(moved.map_or_else(|| first.clone(), |it| String::from_utf8_lossy(&it.address).into()))
     }
 
     pub fn addresses(&self) -> Vec<String> {

@@ -179,20 +179,6 @@ impl Endpoint {
     /// Connects to a replica and verifies its identity.
     pub async fn dial(&self, to: ReplicaId) -> Result<Connection, DialError> {
         let address = self.shared.directory.address_of(to).ok_or(DialError::Unknown(to))?;
-        let dialed = self.dial_in_time(to, address).await;
-        let other = self.shared.directory.other_address_of(to).filter(|_| dialed.is_err());
-        match other {
-            Some(other) => self.dial_in_time(to, other).await.or(dialed),
-            None => dialed,
-        }
-    }
-
-    /// How messages refer to a replica.
-    pub fn label(&self, replica: ReplicaId) -> String {
-        self.shared.directory.label(Party::Replica(replica))
-    }
-
-    async fn dial_in_time(&self, to: ReplicaId, address: String) -> Result<Connection, DialError> {
         let dialed =
             tokio::time::timeout(self.shared.limits.handshake_timeout, self.dial_at(to, &address));
         let error = match dialed.await {
@@ -204,6 +190,11 @@ impl Endpoint {
             self.shared.count(refusal, &format_args!("{} at {address}", self.label(to)));
         }
         Err(error)
+    }
+
+    /// How messages refer to a replica.
+    pub fn label(&self, replica: ReplicaId) -> String {
+        self.shared.directory.label(Party::Replica(replica))
     }
 
     async fn dial_at(&self, to: ReplicaId, address: &str) -> Result<Connection, DialError> {

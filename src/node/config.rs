@@ -179,7 +179,8 @@ impl ReplicaConfig {
         let cluster = ClusterFile::load(&cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ReplicaId(raw.id);
-        let Some(address) = directory.address_of(id).or(raw.address) else {
+        let listed = directory.address_of(id).or_else(|| directory.founder_address(id));
+        let Some(address) = listed.or(raw.address) else {
             return Err(wrong(
                 path,
                 format!(

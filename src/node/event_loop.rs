@@ -103,8 +103,8 @@ pub(super) struct EventLoop {
     /// This replica's permanent key.
     pub(super) identity: PublicKey,
     pub(super) endpoint: Endpoint,
-    /// The epoch and the last change whose members this node has followed, and whether it voted.
-    pub(super) followed: Option<(Epoch, u64, bool)>,
+    /// The epoch and the last change whose members this node has followed.
+    pub(super) followed: Option<(Epoch, u64)>,
     /// The last change of clients that this node has followed.
     pub(super) followed_clients: Option<Seq>,
     /// The lowest read barrier since the start. Below it, the replica may not know all clients.
@@ -126,6 +126,7 @@ impl EventLoop {
     async fn run_steps(&mut self, first: Effects) -> Result<(), NodeError> {
         self.carry_out(first).await?;
         self.first_key.erase();
+        self.update_cluster_file();
         loop {
             if *self.replica.participation() == Participation::Halted {
                 // At the next start, the peers may have forgotten the signatures that prove the loss.
@@ -340,13 +341,14 @@ impl EventLoop {
         }
     }
 
-    /// Writes the current members to the cluster file, for the next start.
-    pub(super) fn update_cluster_file(&mut self) {
+    /// Writes the epoch proofs to the cluster file, for the next start.
+    fn update_cluster_file(&mut self) {
         let epoch = self.replica.epoch();
         // With an earlier replica of the same number in its file, this one could not start.
         let own = epoch.member(self.replica.id());
         if own.is_none_or(|own| own.identity == self.identity)
-            && let Err(error) = self.cluster_file.follow(epoch)
+            && let Err(error) =
+                self.cluster_file.follow(epoch, report::epoch_proofs_of(&self.replica).0)
         {
             tracing::warn!("{error}");
         }
@@ -372,14 +374,10 @@ impl EventLoop {
 
     /// Connects to new members, and disconnects from those that left.
     pub(super) fn follow_members(&mut self) {
-        let is_voting = *self.replica.participation() == Participation::Voting;
-        let latest = (self.replica.epoch().number(), self.replica.agreed().changes, is_voting);
+        let latest = (self.replica.epoch().number(), self.replica.agreed().changes);
         if self.followed != Some(latest) {
             self.followed = Some(latest);
             let directory = self.endpoint.directory();
-            if is_voting {
-                directory.forget_joined();
-            }
             directory.set_replicas(self.replica.contacts(), self.replica.epoch());
             self.outboxes.exclude(self.replica.departed());
             self.outboxes.peers().update_from_directory(&self.endpoint, None);

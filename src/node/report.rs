@@ -139,6 +139,6 @@ fn participation_of(replica: &Replica) -> status::Participation {
 }
 
 /// The epoch proofs from epoch 0 to the current one.
-fn epoch_proofs_of(replica: &Replica) -> List<EpochProof> {
+pub(super) fn epoch_proofs_of(replica: &Replica) -> List<EpochProof> {
     replica.epoch_proofs().iter().map(|epoch_proof| EpochProof::clone(epoch_proof)).collect()
 }

@@ -18,7 +18,7 @@ use super::recorder::Recorder;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
 use quorate_config::{FileFollower, base_file};
-use quorate_core::crypto::{ClusterId, VotingSecret, ed25519_signer};
+use quorate_core::crypto::{ClusterId, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
@@ -87,6 +87,8 @@ async fn assemble(
     let directory = config.directory;
     let genesis = Arc::clone(directory.genesis());
     let cluster = directory.cluster();
+    let proven = genesis.latest_epoch();
+    require_not_removed(&proven, keys.permanent.public())?;
     let endpoint = Endpoint::new(directory, keys.identity, config.limits)?;
     // Handshakes begin while the disk is still being read (CM-7).
     endpoint.directory().set_outdated(true);
@@ -115,13 +117,12 @@ async fn assemble(
             verifier.follow(epoch);
             Verifier::clone(&verifier.get())
         })?;
-    require_version(disk.epoch())?;
+    require_version(std::cmp::max_by_key(disk.epoch(), &proven, |epoch| epoch.number()))?;
     if let Some(origin) = disk.wanted_base()
         && let Some(base) = base_file::load(&config.cluster_path, origin, log_base_progress())?
     {
         disk.set_base(base);
     }
-    let committee = disk.epoch().committee();
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
@@ -137,12 +138,13 @@ async fn assemble(
         nonce: Nonce(nonce),
     };
     let (replica, first_effects) = Replica::start(clock.now(), origin, disk)?;
+    verifier.follow(replica.epoch());
     options.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
 
     let outboxes = Arc::new(Outboxes::default());
     let budgets = Arc::new(Budgets::new(clock, replica.epoch()));
     let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
-    let primary = committee.primary(replica.view()).0;
+    let primary = replica.epoch().committee().primary(replica.view()).0;
     let cluster = cluster.0.to_string();
     let status = report::status_of(&replica, cluster.clone(), primary, clock.now());
     let published = Arc::new(Published::new(cluster, status, report::evidence_of(&replica)));
@@ -176,7 +178,7 @@ async fn assemble(
         checkpoint_write_error: None,
         verifier: Arc::clone(&verifier),
         first_key,
-        cluster_file: FileFollower::new(&config.cluster_path, config.cluster),
+        cluster_file: FileFollower::new(&config.cluster_path, proven),
         data: config.data.clone(),
         identity,
         endpoint: endpoint.clone(),
@@ -184,7 +186,6 @@ async fn assemble(
         followed_clients: None,
         first_barrier: Seq(u64::MAX),
     };
-    event_loop.update_cluster_file();
     event_loop.follow_members();
     event_loop.follow_clients();
 
@@ -223,6 +224,15 @@ async fn assemble(
     let ended = Some(ended);
     let handle = Node { address, admin, published, inbox, ended, tasks, closed };
     Ok(AssembledNode { handle, event_loop, first_effects, result })
+}
+
+/// Fails if the replica was removed before the latest epoch. No peer would tell it any more (EP-13).
+fn require_not_removed(latest: &ActiveEpoch, identity: PublicKey) -> Result<(), NodeError> {
+    let mut epochs = latest.genesis().proven_epochs().into_iter().map(|proven| proven.epoch);
+    match epochs.find(|epoch| epoch.former_members().iter().any(|it| it.identity == identity)) {
+        Some(epoch) if epoch.number() < latest.number() => Err(NodeError::Removed(epoch.number())),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn thread_error(error: io::Error) -> NodeError {

@@ -413,12 +413,9 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     refused(text.replace("rw:acme/", "r:acme/"), "lists allow = ");
     refused(text.replace("\"acme\"", "\"acne\""), "does not list acme");
     let (key, tls_key) = (other(), other());
-    for extra in [
-        format!("[[client]]\nid = 4\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'"),
-        format!("[[joined]]\nid = 9\naddress = 'evil.example:1'\ntls_key = '{tls_key}'"),
-    ] {
-        refused(format!("{text}\n{extra}"), "exactly one replica");
-    }
+    let extra =
+        format!("[[client]]\nid = 4\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'");
+    refused(format!("{text}\n{extra}"), "exactly one replica");
     let admins = format!("admins = [{{ name = 'x', key = '{key}' }},");
     refused(text.replace("admins = [", &admins), "exactly one replica");
 

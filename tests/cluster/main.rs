@@ -38,6 +38,7 @@ mod stalls;
 mod support;
 mod timers;
 mod torture;
+mod trust;
 mod twins;
 #[cfg(feature = "testing")]
 mod upgrade;

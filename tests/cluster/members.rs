@@ -121,9 +121,9 @@ fn node_file(cluster: &Cluster, id: usize) -> PathBuf {
     cluster.layout.directory.join(format!("new-{id}/config/cluster.toml"))
 }
 
-fn lists_members(path: &Path, joined: &[u16]) -> bool {
+fn lists_members(path: &Path, members: &[u16]) -> bool {
     let file = config::ClusterFile::load(path).expect("a valid file");
-    file.joined.iter().map(|(id, _)| &id.0).eq(joined)
+    file.directory().expect("a valid file").replicas().keys().map(|id| &id.0).eq(members)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,7 +142,7 @@ async fn idle_client_updates_its_own_file_and_works_without_one() {
     let mut left = cluster.nodes[0].take().expect("it runs");
     within("the old replica stops", left.ended()).await;
     drop(left);
-    until("the file lists the new replica", async || lists_members(&copy, &[4])).await;
+    until("the file lists the new replica", async || lists_members(&copy, &[1, 2, 3, 4])).await;
     unwritable.put(b"key", b"value").await.expect("written");
 }
 
@@ -206,11 +206,14 @@ async fn all_replicas_are_replaced_while_clients_write() {
         assert_eq!(value, Some(Blob::from("v")), "write {number} is lost");
     }
     let late_receipt = put_with_receipt(&late, b"last").await;
-    let genesis = file.genesis().checked().expect("valid");
-    let verifier = quorate_message::Verifier::new(genesis, quorate_core::crypto::Ed25519);
-    for receipt in [early_receipt, late_receipt] {
-        quorate_session::receipt::verify(&verifier, &receipt).expect("valid for the first file");
+    for genesis in [file.genesis().checked().expect("valid"), file.verified().expect("valid")] {
+        let verifier = quorate_message::Verifier::new(genesis, quorate_core::crypto::Ed25519);
+        for receipt in [&early_receipt, &late_receipt] {
+            quorate_session::receipt::verify(&verifier, receipt).expect("valid for each file");
+        }
     }
+    let removed = cluster.node_builder(0).start().await;
+    assert!(matches!(removed, Err(NodeError::Removed(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

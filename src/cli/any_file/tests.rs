@@ -484,27 +484,3 @@ fn file_of_another_kind_or_with_a_misspelled_setting_is_explained_in_one_line() 
     let complaint = format!("is invalid at line {}: unknown field `timeuot`", lines + 2);
     assert!(error.contains(&complaint) && !error.contains('\n'), "{error}");
 }
-
-#[test]
-fn shared_cluster_file_keeps_the_latest_addresses_and_stays_loadable() {
-    use quorate_core::types::Seq;
-    use quorate_message::{ActiveEpoch, Configuration};
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = init(&options(folder.path())).expect("a new cluster").cluster;
-    let load = || ClusterFile::load(&path).expect("a valid file");
-    let moved = |epoch: &ActiveEpoch, address: &str| {
-        let mut next = Configuration::clone(epoch);
-        (next.epoch, next.previous) = (epoch.number().next(), epoch.id());
-        next.start = Seq(epoch.start().0 + 128);
-        next.members.0[2].address = address.into();
-        epoch.followed_by(next).expect("a valid configuration")
-    };
-    let genesis = load().genesis().checked().expect("a valid genesis");
-    let earlier = moved(&ActiveEpoch::first(genesis), "earlier:1");
-    let later = moved(&earlier, "later:1");
-    let [mut ahead, mut behind] = [(); 2].map(|()| FileFollower::new(&path, load()));
-    ahead.follow(&later).expect("a writable file");
-    behind.follow(&earlier).expect("nothing to write");
-    assert!(ahead.follow(&moved(&later, "not a host:1")).is_err());
-    assert_eq!(load().replicas[2].address, "later:1");
-}

@@ -35,7 +35,7 @@ impl OfflineArgs {
             (None, Some(config)) => ClientConfig::load(config)?.cluster,
             (None, None) => unreachable!("clap requires one of the two"),
         };
-        cluster.genesis().checked().map_err(Failure::local)
+        cluster.verified().map_err(Failure::local)
     }
 
     pub fn print(&self, report: &Report) -> Result<(), Failure> {

@@ -337,8 +337,12 @@ impl New {
         let New { dir, cluster, id, address, admin_port } = self;
         let made = config::init_replica(dir, cluster, *id, address, *admin_port);
         let (path, key) = made.map_err(Failure::local)?;
+        let file = config::ClusterFile::load(&path.with_file_name("cluster.toml"))?;
+        let (cluster, epoch) = (file.id().0, file.epoch_proofs.len());
         let text = format!(
-            "Created the files of replica {id}.\n\nNext steps:\n  On a host with an admin key, \
+            "Created the files of replica {id} for cluster {cluster}, epoch {epoch}.\n\nNext steps:\n  \
+             Compare both with 'quorate config check cluster.toml' at a running replica.\n  \
+             On a host with an admin key, \
              run 'quorate member add {id}' or 'quorate member replace OLD --by {id}' with\n    \
              --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
              --config {}\n",

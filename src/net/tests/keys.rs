@@ -2,12 +2,11 @@
 
 use super::support::*;
 use crate::tls::PROTOCOL;
-use crate::{DialError, Identity, Listed};
+use crate::{DialError, Identity};
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use quorate_core::crypto::SecretKey;
-use quorate_core::types::{Epoch, ReplicaId};
-use quorate_message::{ActiveEpoch, Contact};
+use quorate_core::types::ReplicaId;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
@@ -120,23 +119,12 @@ async fn unlisted_member_learns_reason_of_refusal() {
     let mut cluster = TestCluster::default();
     let (listening, _acceptor) = cluster.listen().await;
     // The dialer's cluster file lists another key for the dialer.
-    let replica_0 = crate::Listed {
-        address: cluster.addresses[0].clone(),
-        tls_key: secret(replica(0)).public(),
-    };
     let own = SecretKey::from_seed(&[9; 32]);
-    let others = (1..4).map(|id| crate::Listed {
-        address: "127.0.0.1:1".into(),
-        tls_key: match id {
-            1 => own.public(),
-            other => secret(replica(other)).public(),
-        },
-    });
     let directory = cluster.directory();
     let mut genesis = quorate_message::Genesis::clone(directory.genesis());
     genesis.identities.0[1] = own.public();
-    let listed = [replica_0].into_iter().chain(others).collect();
-    let directory = crate::Directory::new(genesis, listed);
+    let genesis = genesis.checked().expect("a valid genesis");
+    let directory = crate::Directory::new(genesis, directory.addresses());
     let identity = Identity::new(replica(1), own);
     let directory = directory.expect("a valid directory");
     let endpoint = crate::Endpoint::new(directory, identity, cluster.limits);
@@ -170,22 +158,4 @@ fn tls_sessions_cannot_be_resumed() {
     assert_eq!((server.send_tls13_tickets, server.max_early_data_size), (0, 0));
     assert!(!server.session_storage.can_cache());
     assert!(!server.ticketer.enabled());
-}
-
-/// Two replicas had the same number, one after the other.
-#[test]
-fn latest_replica_with_a_number_counts() {
-    let keys = [7, 8].map(|seed| quorate_core::crypto::SecretKey::from_seed(&[seed; 32]).public());
-    let [file, epoch] = keys.map(|tls_key| Listed { address: "127.0.0.1:1".into(), tls_key });
-    let directory = TestCluster::default().directory();
-    let first = ActiveEpoch::first(Arc::clone(directory.genesis()));
-    for (written_in, expected) in [(Epoch(0), &epoch), (Epoch(3), &file)] {
-        let directory = TestCluster::default().directory();
-        let directory = directory.with_joined(vec![(ReplicaId(5), file.clone())], written_in);
-        assert_eq!(directory.key_of(ReplicaId(5)), Some(file.tls_key));
-        let contact =
-            Contact { id: ReplicaId(5), identity: epoch.tls_key, address: &"127.0.0.1:1".into() };
-        directory.set_replicas([contact], &first);
-        assert_eq!(directory.key_of(ReplicaId(5)), Some(expected.tls_key));
-    }
 }

@@ -2,7 +2,7 @@
 
 use crate::tls::PROTOCOL;
 use crate::verifier::Verifier;
-use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Listed, Party};
+use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Party};
 use bytes::Bytes;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::types::{ClientId, ReplicaId};
@@ -77,16 +77,15 @@ impl TestCluster {
             replica_names: quorate_core::name::Name::sequence("replica", REPLICAS.into()),
             client_profiles: quorate_message::ClientProfile::sequence(CLIENTS.into()),
             replicas: (1..=REPLICAS).map(public).collect(),
-            identities: replica_keys.clone().into(),
+            identities: replica_keys.into(),
             admins: Default::default(),
             clients: (50..50 + CLIENTS).map(public).collect(),
             client_identities: client_keys.into(),
             parameters: self.parameters,
             origin: None,
         };
-        let listed = self.addresses.iter().cloned().zip(replica_keys);
-        let listed = listed.map(|(address, tls_key)| Listed { address, tls_key }).collect();
-        Directory::new(genesis, listed).expect("a valid directory")
+        let genesis = genesis.checked().expect("a valid genesis");
+        Directory::new(genesis, self.addresses.to_vec()).expect("a valid directory")
     }
 
     pub fn endpoint(&self, party: Party) -> Endpoint {

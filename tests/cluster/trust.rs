@@ -1,0 +1,155 @@
+//! What a process believes of its cluster file (EP-9).
+
+use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, start_processes};
+use quorate_client::internal::Survey;
+use quorate_config::{ClusterFile, FileFollower, keys};
+use quorate_core::crypto::SecretKey;
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_core::wire;
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::{
+    ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Verified,
+};
+use quorate_state::state::system_key;
+use quorate_state::{KeyRange, Tree};
+use std::fs;
+use std::sync::Arc;
+
+/// Epochs that a test signs itself. All have the first voting keys, and end at their first checkpoint.
+#[derive(Clone)]
+struct Chain {
+    latest: Arc<ActiveEpoch>,
+    proofs: Vec<EpochProof>,
+}
+
+impl Chain {
+    fn of(cluster: &Cluster) -> Chain {
+        let file = load(cluster);
+        Chain { latest: file.verified().expect("valid").latest_epoch(), proofs: file.epoch_proofs }
+    }
+
+    fn extend(&self, signers: &Cluster, change: impl FnOnce(&mut Configuration)) -> Chain {
+        let Chain { latest, mut proofs } = self.clone();
+        let seq = latest.start().plus(latest.parameters.checkpoint_interval);
+        let mut next = Configuration::clone(&latest);
+        (next.epoch, next.previous, next.start) = (latest.number().next(), latest.id(), seq);
+        change(&mut next);
+        let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+        state.put(&entry, wire::encode(&next).into(), seq);
+        let digest = state.digest();
+        let votes = [0, 1, 2].map(|id: u16| {
+            let vote = Checkpoint { seq, digest, by: ReplicaId(id) };
+            Verified::sign(vote, latest.id(), &signers.voting_key(id.into()))
+        });
+        let certificate = CheckpointCertificate::new(latest.committee(), seq, digest, &votes);
+        let certificate = certificate.expect("a quorum").into_inner();
+        proofs.push(EpochProof {
+            certificate,
+            configuration: state.prove(&KeyRange::single(&entry)),
+        });
+        Chain { latest: latest.followed_by(next).expect("a valid configuration"), proofs }
+    }
+
+    fn save(self, cluster: &Cluster) {
+        let file = ClusterFile { epoch_proofs: self.proofs, ..load(cluster) };
+        fs::write(&cluster.layout.cluster, file.to_text()).expect("a writable disk");
+    }
+}
+
+fn load(cluster: &Cluster) -> ClusterFile {
+    ClusterFile::load(&cluster.layout.cluster).expect("a valid file")
+}
+
+fn new_key() -> SecretKey {
+    keys::generate().expect("randomness")
+}
+
+/// The new members do not run.
+fn replace_all(next: &mut Configuration) {
+    next.primary = ReplicaId(4);
+    for member in &mut next.members.0 {
+        member.id.0 += 4;
+        (member.identity, member.address) = (new_key().public(), "127.0.0.1:1".into());
+    }
+}
+
+#[test]
+fn outsider_cannot_add_members_to_a_cluster_file() {
+    let [cluster, outsider] = [(); 2].map(|()| Cluster::create_files(frequent_checkpoints()));
+    let unsigned = format!(
+        "epoch = 1000000\n{}\n[[joined]]\nid = 3\naddress = 'evil.example:1'\ntls_key = '{}'",
+        load(&cluster).to_text(),
+        new_key().public()
+    );
+    let join = "member new --dir new --cluster config/cluster.toml --id 9 --address host:1";
+    Chain::of(&cluster).extend(&outsider, replace_all).save(&cluster);
+    assert!(expect_exit(&cluster.layout, 7, join).contains("epoch proofs are invalid"));
+    fs::write(&cluster.layout.cluster, unsigned).expect("a writable disk");
+    assert!(expect_exit(&cluster.layout, 7, join).contains("is invalid at line"));
+}
+
+/// The founders have kept their keys, and continue epoch 0.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_founders_cannot_pose_as_the_cluster() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let founders = start_processes(&cluster, &[0, 1, 2, 3]);
+    let writer = cluster.client(0).await;
+    for _ in 0..frequent_checkpoints().checkpoint_interval {
+        writer.put(b"debt", b"0").await.expect("written");
+    }
+    founders.expect(0, "put debt 0 --receipt forged.receipt");
+    founders.expect(0, "ledger follow forged.ledger --once");
+    founders.expect(0, "snapshot save forged.snapshot");
+    Chain::of(&cluster).extend(&cluster, replace_all).save(&cluster);
+
+    let survey = Survey::new(cluster.client_builder(0), TEST_TIMEOUT).expect("a valid key");
+    assert!(survey.statuses().await.into_keys().eq((4..8).map(ReplicaId)));
+    let client = cluster.client_with_short_timeout(0).await;
+    let error = client.get(b"debt").await.expect_err("no member runs").to_string();
+    assert!(error.contains("replica 7"), "{error}");
+    for kind in ["receipt", "ledger", "snapshot"] {
+        let verify = format!("{kind} verify forged.{kind} --cluster config/cluster.toml");
+        let error = expect_exit(&cluster.layout, 4, &verify);
+        assert!(error.contains("ContradictsClusterFile"), "{error}");
+    }
+    let join = "member new --dir new --cluster config/cluster.toml --id 4 --address host:1";
+    assert!(expect_exit(&cluster.layout, 7, join).contains("another member with the number 4"));
+}
+
+#[test]
+fn volume_keeps_the_cluster_file_with_the_later_epoch() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let volume = cluster.layout.directory.join("volume");
+    let first = Chain::of(&cluster);
+    for (given, kept) in [(first.clone(), 0), (first.extend(&cluster, replace_all), 1), (first, 1)]
+    {
+        given.save(&cluster);
+        expect_exit(
+            &cluster.layout,
+            0,
+            "volume prepare --dir volume --cluster config/cluster.toml --recover",
+        );
+        fs::write(volume.join("data/log"), "").expect("a writable disk");
+        let file = ClusterFile::load(&volume.join("config/cluster.toml")).expect("a valid file");
+        assert_eq!(file.epoch_proofs.len(), kept);
+    }
+}
+
+#[test]
+fn shared_cluster_file_only_gains_epochs() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let moved = |chain: &Chain, address: &str| {
+        chain.extend(&cluster, |next| next.members.0[2].address = address.into())
+    };
+    let first = Chain::of(&cluster);
+    let follow = |chain: Chain| {
+        let mut follower = FileFollower::new(&cluster.layout.cluster, Arc::clone(&first.latest));
+        follower.follow(&chain.latest, chain.proofs)
+    };
+    let earlier = moved(&first, "earlier:1");
+    follow(moved(&earlier, "later:1")).expect("a writable file");
+    assert!(follow(moved(&moved(&earlier, "fork:1"), "fork:2")).is_err());
+    follow(earlier).expect("nothing to write");
+    assert_eq!(Chain::of(&cluster).latest.number(), Epoch(2));
+    assert_eq!(cluster.config(2).address, "later:1");
+}
