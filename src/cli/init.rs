@@ -69,7 +69,7 @@ pub struct Init {
     #[arg(long, value_name = "N", requires = "party")]
     admin_signatures: Option<u16>,
     /// Parameter that differs from its default, e.g. window=1024; may be repeated
-    #[arg(long, value_name = "NAME=VALUE", requires = "party")]
+    #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<String>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
@@ -130,7 +130,11 @@ impl Init {
                 .collect(),
             ..InitOptions::default()
         };
-        let layout = config::init(&options).map_err(|error| match error {
+        let set_parameters = |file: &mut ClusterFile| {
+            file.parameters = file.changed_parameters(&file.parameters, &self.set)?;
+            Ok(())
+        };
+        let layout = config::init_with(&options, set_parameters).map_err(|error| match error {
             InitError::Host(_)
             | InitError::Ports(_)
             | InitError::Config(_)

@@ -178,6 +178,14 @@ impl NewParty {
 /// Makes new keys, and writes the files of a cluster, its replicas and its clients. Writes nothing
 /// if one of the files exists, or if the options are invalid.
 pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
+    init_with(options, |_| Ok(()))
+}
+
+/// Like [`init`], but `edit` may first change the names and parameters, which the cluster id covers.
+pub fn init_with(
+    options: &InitOptions,
+    edit: impl FnOnce(&mut ClusterFile) -> Result<(), String>,
+) -> Result<Layout, InitError> {
     if !is_host(&options.host) {
         return Err(InitError::Host(options.host.clone()));
     }
@@ -192,7 +200,9 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     let admin_path = |id: u16| options.directory.join(KEYS).join(format!("admin-{id}.key"));
 
     let cluster = options.directory.join(CONFIG).join("cluster.toml");
-    let text = template::cluster(&options.listing(&replicas, &clients, &admins, &ports));
+    let mut file = options.listing(&replicas, &clients, &admins, &ports);
+    edit(&mut file).map_err(|what| super::wrong(&cluster, what))?;
+    let text = file.to_text();
     let parsed = ClusterFile::parse(&cluster, &text)?;
     if options.origin.is_some() {
         parsed.genesis().clients_at_start(&options.restored_clients)?;

@@ -32,7 +32,7 @@ pub mod text;
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError};
 pub use grant::Grant;
-pub use init::{InitError, InitOptions, Layout, Ports, init, init_replica};
+pub use init::{InitError, InitOptions, Layout, Ports, init, init_replica, init_with};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 
 use quorate_net::directory::BadDirectory;

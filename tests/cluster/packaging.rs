@@ -111,6 +111,16 @@ fn each_visible_command_has_a_man_page() {
 }
 
 #[test]
+fn init_sets_the_parameters_of_a_trial() {
+    let cluster = Cluster::create_files(Parameters::default());
+    expect_exit(&cluster.layout, 2, "init --dir new --set window=1");
+    expect_exit(&cluster.layout, 0, "init --dir new --set window=1024");
+    expect_exit(&cluster.layout, 0, "config check new/config/replica-0.toml");
+    let text = fs::read_to_string(cluster.layout.directory.join("new/config/cluster.toml"));
+    assert!(text.expect("a file").contains("\nwindow = 1024"));
+}
+
+#[test]
 fn init_keeps_an_existing_trial_only_on_request() {
     let cluster = Cluster::create_files(Parameters::default());
     let before = fs::read(&cluster.layout.cluster).expect("a file");

@@ -43,16 +43,21 @@ struct Load {
 }
 
 fn run(options: &Options) -> Result {
-    let (history_bytes, missed) = (options.get("history-bytes")?, options.get("missed")?);
+    let (history_bytes, missed): (u64, _) = (options.get("history-bytes")?, options.get("missed")?);
     let binary = quorate_binary(options, "dist")?;
     let directory = scratch_directory("recovery")?;
+    let arguments = format!("--clients 8 --set history_bytes={history_bytes}");
     let experiment = Experiment {
-        cluster: Cluster::init(&binary, directory.join("cluster"), options.get("base-port")?)?,
+        cluster: Cluster::init_with(
+            &binary,
+            directory.join("cluster"),
+            options.get("base-port")?,
+            &arguments,
+        )?,
         keys: options.get("keys")?,
         value_bytes: options.get("value-bytes")?,
         seconds: options.get("seconds")?,
     };
-    experiment.set_history_bytes(history_bytes)?;
     let mut others = experiment.cluster.start_all()?;
     let victim = others.remove(VICTIM.into());
 
@@ -69,14 +74,6 @@ fn run(options: &Options) -> Result {
 }
 
 impl Experiment {
-    fn set_history_bytes(&self, bytes: u64) -> Result {
-        let file = self.cluster.config_file("cluster");
-        let text = fs::read_to_string(&file)?;
-        let line = text.lines().find(|line| line.starts_with("history_bytes ="));
-        let line = line.ok_or("cluster.toml does not set history_bytes")?;
-        Ok(fs::write(file, text.replace(line, &format!("history_bytes = {bytes}")))?)
-    }
-
     /// Writes all keys, and overwrites them until the history is full.
     fn fill(&self, victim: &Server) -> Result {
         let cluster = &self.cluster;

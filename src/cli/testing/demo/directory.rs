@@ -69,15 +69,17 @@ impl DemoDirectory {
             parameters: parameters(),
             ..InitOptions::default()
         };
-        let mut layout = quorate_config::init(&options).map_err(Failure::local)?;
-        let mut file = ClusterFile::load(&layout.cluster)?;
-        let replicas = file.replicas.iter_mut().map(|replica| &mut replica.name).zip(REPLICA_NAMES);
-        let clients = file.clients.iter_mut().map(|client| &mut client.name).zip(CLIENT_NAMES);
-        for (name, readable) in replicas.chain(clients) {
-            *name = readable.parse().map_err(Failure::local)?;
-        }
-        write(&layout.cluster, &file.to_text())?;
-        layout.id = file.id();
+        let rename = |file: &mut ClusterFile| {
+            let replicas =
+                file.replicas.iter_mut().map(|replica| &mut replica.name).zip(REPLICA_NAMES);
+            let clients = file.clients.iter_mut().map(|client| &mut client.name).zip(CLIENT_NAMES);
+            for (name, readable) in replicas.chain(clients) {
+                *name = readable.parse().expect("a valid name");
+            }
+            Ok(())
+        };
+        let layout = quorate_config::init_with(&options, rename).map_err(Failure::local)?;
+        let file = ClusterFile::load(&layout.cluster)?;
         Ok(DemoDirectory { layout, file, _lock: lock })
     }
 
