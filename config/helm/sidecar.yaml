@@ -1,5 +1,5 @@
 # The gateway as a sidecar of an application, which finds etcd at 127.0.0.1:2379. See "Kubernetes" in docs/install.md.
-# Replace the images, the client's id, and the names of the Secret and the ConfigMap, which you create with:
+# Replace the images, the ids of the cluster and the client, and the names of the Secret and the ConfigMap, which you create with:
 #
 #   kubectl create secret generic billing-quorate --from-file=client.key=keys/billing.key \
 #       --from-file=client-tls.key=keys/billing-tls.key
@@ -11,6 +11,7 @@ metadata:
 data:
   client.toml: |
     cluster = "cluster.toml"
+    cluster_id = "e8a73a72ae8e0b0dccdfb544f71ecc5cd45869570e3a2c83797dfee75cf0c85b"
     id = 4
     key = "../keys/client.key"
     tls_key = "../keys/client-tls.key"

@@ -40,6 +40,7 @@ for party in "${parties[@]}"; do
     kubectl create secret generic "$party-keys" --from-file "$own/keys/replica-tls.key" \
         --from-file "$own/keys/client.key" --from-file "$own/keys/client-tls.key"
     options=(--set "image.repository=localhost/quorate,replica.secret=$party-keys"
+        --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' "$own/config/replica.toml")"
         --set "replica.id=$(sed -n 's/^id = //p' "$own/config/replica.toml")")
     [[ $party != acme ]] || options+=(--set "gateway.enabled=true,gateway.secret=acme-keys,podDisruptionBudget.enabled=true"
         --set "gateway.clientId=$(sed -n 's/^id = //p' "$own/config/client.toml")")

@@ -34,6 +34,7 @@ pub struct ClientConfig {
 #[serde(deny_unknown_fields)]
 struct RawClient {
     cluster: PathBuf,
+    cluster_id: String,
     id: u32,
     key: PathBuf,
     tls_key: PathBuf,
@@ -57,7 +58,7 @@ impl ClientConfig {
     pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
         let raw: RawClient = parse(Kind::Client, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
-        let cluster = ClusterFile::load(&cluster_path)?;
+        let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ClientId(raw.id);
         raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;

@@ -163,6 +163,23 @@ impl ClusterFile {
         ClusterFile::parse(path, &read(path)?)
     }
 
+    /// Loads the file that a configuration names, and requires the cluster id that the configuration pins.
+    /// Processes rewrite the cluster file, so that file alone must not decide whom they trust.
+    pub fn load_pinned(path: &Path, config: &Path, id: &str) -> Result<ClusterFile, ConfigError> {
+        let file = ClusterFile::load(path)?;
+        let found = file.id().0.to_string();
+        if found.eq_ignore_ascii_case(id) {
+            return Ok(file);
+        }
+        let what = format!(
+            "`cluster_id` is {id:?}, but {} describes cluster {found}: that file was replaced or \
+             edited; get the cluster.toml of a running replica. Change `cluster_id` only to move to \
+             another cluster, such as a restored one, after comparing its id with the other parties",
+            path.display()
+        );
+        Err(wrong(config, what))
+    }
+
     /// Parses and checks the text of a file. Errors name the path.
     pub fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
         let raw: RawCluster = parse(Kind::Cluster, path, text)?;

@@ -312,8 +312,8 @@ pub fn join(
     let ([replica, ..], [client, ..]) = (paths(directory, "replica"), paths(directory, "client"));
     // The cluster file comes last, so its presence shows that the other files are for its cluster.
     for (path, text) in [
-        (&replica, template::party_replica(id, admin_port, data, address)),
-        (&client, template::client(client_id, "client")),
+        (&replica, template::party_replica(file.id(), id, admin_port, data, address)),
+        (&client, template::client(file.id(), client_id, "client")),
         (&cluster, file.to_text()),
     ] {
         if !(is_repeated && path.exists()) {

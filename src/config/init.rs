@@ -234,10 +234,12 @@ pub fn init_with(
         layout.admins.push(path);
     }
     for ((id, party), (_, admin)) in (0..).zip(&replicas).zip(&ports) {
-        layout.replicas.push(party.store(directory, &template::replica(id, *admin))?);
+        layout.replicas.push(party.store(directory, &template::replica(layout.id, id, *admin))?);
     }
     for (id, party) in parsed.genesis().client_ids().iter().zip(&clients) {
-        layout.clients.push(party.store(directory, &template::client(id.0, &party.stem))?);
+        layout
+            .clients
+            .push(party.store(directory, &template::client(layout.id, id.0, &party.stem))?);
     }
     Ok(layout)
 }
@@ -275,7 +277,7 @@ pub fn init_replica(
     if !is_same {
         write_new(&copy, &text)?;
     }
-    write_new(&config, &template::joining_replica(id, admin_port, address))?;
+    write_new(&config, &template::joining_replica(file.id(), id, admin_port, address))?;
     Ok((config, secret.public()))
 }
 

@@ -40,10 +40,12 @@ pub fn write_config(
     id: ClientId,
 ) -> Result<PathBuf, InitError> {
     let stem = name.to_string();
-    let ([path, key, _], text) = (paths(directory, &stem), template::client(id.0, &stem));
+    let [path, key, _] = paths(directory, &stem);
     if !key.exists() {
         return Err(InitError::NoClient(directory.to_path_buf()));
     }
+    let cluster = ClusterFile::load(&path.with_file_name("cluster.toml"))?.id();
+    let text = template::client(cluster, id.0, &stem);
     let has_id = |text: String| text.lines().any(|line| line == format!("id = {id}"));
     match super::read(&path).map(has_id) {
         Ok(true) => {}

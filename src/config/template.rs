@@ -7,6 +7,7 @@
 
 use super::text::written;
 use super::{ClusterFile, Grant};
+use quorate_core::crypto::ClusterId;
 use quorate_core::hex::hex;
 use quorate_core::wire;
 use quorate_message::{Admins, EpochProof, Member, Origin};
@@ -151,23 +152,26 @@ fn epochs(epoch_proofs: &[EpochProof]) -> String {
 }
 
 /// Writes `replica-N.toml` of a replica that joins a running cluster.
-pub(super) fn joining_replica(id: u16, admin: u16, address: &str) -> String {
+pub(super) fn joining_replica(cluster: ClusterId, id: u16, admin: u16, address: &str) -> String {
     let address = format!(
         "id = {id}\n# The address for which administrators admit this replica.\naddress = {}\n",
         quoted(address)
     );
-    replica(id, admin).replacen(&format!("id = {id}\n"), &address, 1)
+    replica(cluster, id, admin).replacen(&format!("id = {id}\n"), &address, 1)
 }
 
 /// Writes `replica.toml` of a party. One that joins a running cluster states its address.
 pub(super) fn party_replica(
+    cluster: ClusterId,
     id: u16,
     admin: u16,
     data: Option<&str>,
     address: Option<&str>,
 ) -> String {
-    let text =
-        address.map_or_else(|| replica(id, admin), |address| joining_replica(id, admin, address));
+    let text = address.map_or_else(
+        || replica(cluster, id, admin),
+        |address| joining_replica(cluster, id, admin, address),
+    );
     let text = text.replace(&format!("/replica-{id}"), "/replica");
     match data {
         Some(data) => text.replace("\"../data/replica\"", &quoted(data)),
@@ -176,8 +180,8 @@ pub(super) fn party_replica(
 }
 
 /// Writes `replica-N.toml`.
-pub(super) fn replica(id: u16, admin: u16) -> String {
-    include_str!("templates/replica-0.toml")
+pub(super) fn replica(cluster: ClusterId, id: u16, admin: u16) -> String {
+    pin(include_str!("templates/replica-0.toml"), cluster)
         .replace("127.0.0.1:7200", &format!("127.0.0.1:{admin}"))
         .replace("id = 0", &format!("id = {id}"))
         .replace("replica 0", &format!("replica {id}"))
@@ -185,9 +189,15 @@ pub(super) fn replica(id: u16, admin: u16) -> String {
 }
 
 /// Writes `client-N.toml`.
-pub(super) fn client(id: u32, stem: &str) -> String {
-    include_str!("templates/client-0.toml")
+pub(super) fn client(cluster: ClusterId, id: u32, stem: &str) -> String {
+    pin(include_str!("templates/client-0.toml"), cluster)
         .replace("id = 0", &format!("id = {id}"))
         .replace("client 0", &format!("client {id}"))
         .replace("client-0", stem)
+}
+
+/// Replaces the cluster id in an example.
+fn pin(example: &str, cluster: ClusterId) -> String {
+    let line = example.lines().find(|line| line.starts_with("cluster_id = "));
+    example.replace(line.expect("each example has one"), &format!("cluster_id = \"{}\"", cluster.0))
 }

@@ -118,6 +118,7 @@ impl Default for StorageSettings {
 #[serde(deny_unknown_fields)]
 struct RawReplica {
     cluster: PathBuf,
+    cluster_id: String,
     id: u16,
     key: PathBuf,
     tls_key: PathBuf,
@@ -176,7 +177,7 @@ impl ReplicaConfig {
     pub fn load(path: &Path) -> Result<ReplicaConfig, ConfigError> {
         let raw: RawReplica = parse(Kind::Replica, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
-        let cluster = ClusterFile::load(&cluster_path)?;
+        let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ReplicaId(raw.id);
         let listed = directory.address_of(id).or_else(|| directory.founder_address(id));

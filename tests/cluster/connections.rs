@@ -1,8 +1,8 @@
 //! Connections to a node: invalid messages, refused parties, and the pages for operators.
 
 use crate::support::{
-    Cluster, TEST_TIMEOUT, frequent_checkpoints, peer_frame, replace_in_file, start_processes,
-    until, within,
+    Cluster, TEST_TIMEOUT, frequent_checkpoints, peer_frame, pin_new_cluster, replace_in_file,
+    start_processes, until, within,
 };
 use bytes::Bytes;
 use quorate_client::Error;
@@ -187,6 +187,8 @@ async fn replica_with_different_parameters_is_told_the_difference() {
     let window = toml::Value::Integer(2 * window);
     parameters.as_table_mut().expect("a table").insert("window".into(), window);
     std::fs::write(path, table.to_string()).expect("a writable disk");
+    pin_new_cluster(&cluster.layout.replicas[3], &cluster.layout);
+    pin_new_cluster(&cluster.layout.clients[0], &cluster.layout);
     cluster.start_replica(3).await;
     let names_parameters = |status: &Status| {
         status

@@ -2,7 +2,7 @@
 
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, expect_exit, frequent_checkpoints,
-    start_processes, status_of, until,
+    pin_new_cluster, start_processes, status_of, until,
 };
 use quorate_client::{ClientBuilder, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
@@ -181,9 +181,10 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let past = reader.get_at(b"paid", revision).await;
     assert!(matches!(past, Err(Error::Service(KvRefusal::Compacted))), "{past:?}");
     expect_exit(&layout, 4, "receipt verify ../old.receipt --cluster config/cluster.toml");
-    // An application keeps its keys and its rights, and needs only the new cluster file.
+    // An application keeps its keys and its rights, and needs only the new cluster file and its id.
     fs::copy(&layout.cluster, files.layout.directory.join("billing/config/cluster.toml"))
         .expect("a copy");
+    pin_new_cluster(&files.layout.directory.join("billing/config/billing.toml"), &files.layout);
     let billing = client(&files.layout.directory.join("billing/config/billing.toml")).await;
     assert!(billing.put(b"b/1", b"").await.expect("its own prefix").revision > raised);
     assert!(billing.put(b"other", b"").await.is_err());

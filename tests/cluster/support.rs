@@ -321,6 +321,12 @@ pub fn replace_in_file(path: &Path, old: &str, new: &str) {
     fs::write(path, text.replace(old, new)).expect("a writable disk");
 }
 
+/// Makes a configuration accept the `cluster.toml` beside it, instead of this cluster.
+pub fn pin_new_cluster(config: &Path, old: &Layout) {
+    let file = config::ClusterFile::load(&config.with_file_name("cluster.toml"));
+    replace_in_file(config, &old.id.0.to_string(), &file.expect("a valid file").id().0.to_string());
+}
+
 /// Copies a folder with its content and its permissions.
 pub fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a writable disk");

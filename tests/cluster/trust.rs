@@ -153,3 +153,14 @@ fn shared_cluster_file_only_gains_epochs() {
     assert_eq!(Chain::of(&cluster).latest.number(), Epoch(2));
     assert_eq!(cluster.config(2).address, "later:1");
 }
+
+#[test]
+fn swapped_cluster_file_is_refused() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let mut file = load(&cluster);
+    file.replicas[1..].iter_mut().for_each(|replica| replica.key = new_key().public());
+    fs::write(&cluster.layout.cluster, file.to_text()).expect("a writable disk");
+    for line in ["status --config config/client-0.toml", "node --config config/replica-0.toml"] {
+        assert!(expect_exit(&cluster.layout, 7, line).contains("`cluster_id` is"));
+    }
+}

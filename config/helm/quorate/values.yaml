@@ -11,6 +11,8 @@ image:
 # Required: the text of cluster.toml, e.g. with --set-file cluster=config/cluster.toml. It contains no secrets.
 # The replica copies it to an empty volume, and keeps that copy current.
 cluster: ""
+# Required: `cluster_id` in the replica.toml that `quorate party join` wrote. A copy with another id is refused.
+clusterId: ""
 
 replica:
   # Required: `id` in the replica.toml that `quorate party join` wrote.

@@ -289,11 +289,11 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     assert_eq!(config.listen.as_deref(), Some("0.0.0.0:7100"));
     assert!(config.admin_allowed_hosts.is_empty());
     let text = fs::read_to_string(replica).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 5 + 11 + 10 + 2);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 7 + 5 + 11 + 10 + 2);
     let config = ClientConfig::load(client).expect("all entries are known");
     assert_eq!(config.settings, quorate_session::Settings::default());
     let text = fs::read_to_string(client).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 5 + 5);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 5);
 }
 
 /// Whether a line has the form `name = value`.
@@ -334,8 +334,10 @@ fn examples_load_with_new_keys() {
         }
     }
     fs::write(config.join("cluster.toml"), text).expect("a new file");
+    let own = ClusterFile::load(&config.join("cluster.toml")).expect("a valid file");
     for name in ["replica-0.toml", "client-0.toml"] {
         fs::copy(examples.join(name), config.join(name)).expect("a new file");
+        replace(&config.join(name), &cluster.id().0.to_string(), &own.id().0.to_string());
     }
     let replica = ReplicaConfig::load(&config.join("replica-0.toml")).expect("a valid file");
     replica.keys().expect("the keys match");

@@ -33,6 +33,7 @@ fuzz_target!(|data: &[u8]| {
         return;
     }
     let path = cluster().0.cluster.with_file_name("fuzzed.toml");
+    let text = format!("cluster_id = \"{}\"\n{text}", cluster().0.id.0);
     std::fs::write(&path, text).expect("a writable disk");
     match kind % 3 {
         1 => {

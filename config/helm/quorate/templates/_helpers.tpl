@@ -33,6 +33,7 @@ securityContext:
 
 {{- define "quorate.replicaConfig" -}}
 cluster = "/var/lib/quorate/config/cluster.toml"
+cluster_id = {{ quote .Values.clusterId }}
 id = {{ int .Values.replica.id }}
 {{- with .Values.replica.address }}
 address = {{ quote . }}
@@ -49,6 +50,7 @@ admin = "{{ .Values.listenHost }}:7200"
 
 {{- define "quorate.clientConfig" -}}
 cluster = "/var/lib/quorate/config/cluster.toml"
+cluster_id = {{ quote .Values.clusterId }}
 id = {{ int .Values.gateway.clientId }}
 key = "/etc/quorate/keys/client.key"
 tls_key = "/etc/quorate/keys/client-tls.key"
