@@ -120,9 +120,15 @@ impl Hello {
     }
 
     /// Checks the peer's hello against the member whose TLS key it has shown, and the protocol
-    /// version of the cluster.
+    /// version of the latest known epoch.
     pub fn check(&self, theirs: &Hello, shown: Party, version: u16) -> Result<(), Refusal> {
-        if !theirs.versions.contains(&version) {
+        let is_usable = |offered: &u16| match shown {
+            // The cluster may have switched since that epoch. A replica stops by itself in an epoch that it does
+            // not support (EP-15).
+            Party::Replica(_) => *offered >= version && self.versions.contains(offered),
+            Party::Client(_) => *offered == version,
+        };
+        if !theirs.versions.iter().any(is_usable) {
             let supported = theirs.versions.0.clone();
             return Err(Refusal::VersionMismatch { party: shown, supported, version });
         }

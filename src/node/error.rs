@@ -73,7 +73,7 @@ pub enum NodeError {
     /// The epoch needs a newer binary.
     #[error(
         "the cluster uses protocol version {0}, but this binary supports only {supported:?}: install the \
-         release that the other replicas run",
+         release that the other replicas run, and use a current cluster.toml",
         supported = version::supported()
     )]
     Version(u16),

@@ -1,6 +1,8 @@
 //! What a process believes of its cluster file (EP-9).
 
-use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, start_processes};
+use crate::support::{
+    Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, start_processes, until,
+};
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, FileFollower, keys};
 use quorate_core::crypto::SecretKey;
@@ -8,7 +10,8 @@ use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
-    ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Verified,
+    ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Parameters,
+    Verified, version,
 };
 use quorate_state::state::system_key;
 use quorate_state::{KeyRange, Tree};
@@ -163,4 +166,25 @@ fn swapped_cluster_file_is_refused() {
     for line in ["status --config config/client-0.toml", "node --config config/replica-0.toml"] {
         assert!(expect_exit(&cluster.layout, 7, line).contains("`cluster_id` is"));
     }
+}
+
+/// EP-15: no release supports version 0.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn binary_need_not_support_the_version_of_the_founding() {
+    let mut cluster =
+        Cluster::create_files(Parameters { protocol_version: 0, ..frequent_checkpoints() });
+    let with_first_file =
+        Survey::new(cluster.client_builder(0), TEST_TIMEOUT).expect("a valid key");
+    let switch = |next: &mut Configuration| next.parameters.protocol_version = version::DEFAULT;
+    Chain::of(&cluster).extend(&cluster, switch).save(&cluster);
+    cluster.start_replica(0).await;
+    until("the client learns of the switch", async || {
+        let response = with_first_file.statuses().await.remove(&ReplicaId(0)).expect("a member");
+        assert!(
+            !response.as_ref().is_err_and(|error| error.why.contains("versions")),
+            "{response:?}"
+        );
+        with_first_file.epoch().number() == Epoch(1)
+    })
+    .await;
 }
