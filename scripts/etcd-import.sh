@@ -55,6 +55,11 @@ start_import() {
     pids[13]=$!
 }
 
+follow() {
+    start_import --follow "$@"
+    await "the import follows" 600 grep -q '^Following' "$folder/log-import"
+}
+
 # Sends it SIGTERM, and returns its exit code.
 stop_import() {
     local pid=${pids[13]} code=0
@@ -76,7 +81,7 @@ etcd_listens() { (: <>"/dev/tcp/127.0.0.1/$((base_port + 10))"); }
 start_tls_etcd() {
     start_etcd "$url" --cert-file "$folder/etcd.crt" --key-file "$folder/etcd.key" --client-cert-auth \
         --trusted-ca-file "$folder/ca.crt" --max-txn-ops 1000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
-        --heartbeat-interval 20 --election-timeout 200
+        --heartbeat-interval 20 --election-timeout 200 "$@"
     # etcdctl waits a second after a refused connection.
     await "etcd listens" 60 etcd_listens
     await "etcd serves" 60 old endpoint health
@@ -149,8 +154,7 @@ was_renewed() {
 
 test_following() {
     local short remaining=9999
-    start_import --follow
-    await "the import follows" 600 grep -q '^Following' "$folder/log-import"
+    follow
     short=$(grant 5)
     etcdctl --endpoints "$url" "${tls[@]}" lease keep-alive "$short" >/dev/null 2>&1 &
     pids[14]=$!
@@ -179,8 +183,7 @@ test_following() {
 
 # Applications start too early, with the import's own client: a command for the store.
 write_during_import() {
-    start_import --follow --overwrite --prefix early/
-    await "the import follows" 600 grep -q '^Following' "$folder/log-import"
+    follow --overwrite --prefix early/
     new put outside 1 >/dev/null
     old put early/signal "$1" >/dev/null
     await "the import accepts a change of another key" 60 has early/signal "$1"
@@ -207,6 +210,35 @@ test_late_application() {
     touch "$folder/stop"
     wait "${pids[14]}"
     unset 'pids[14]'
+}
+
+test_own_gateway() {
+    local before
+    before=$(revision new)
+    expect 2 'a gateway of this cluster' "$QUORATE" import --from-etcd "http://$gateway"
+    (($(revision new) == before)) || fail "an import from the store itself has written"
+}
+
+# etcd comes back without its data: the expected cause, the writes before the import reconnects, options of etcd.
+replace_etcd() {
+    local write
+    old put kept/plain 1 >/dev/null
+    old put kept/leased 1 --lease "$(grant 600)" >/dev/null
+    follow --overwrite --prefix kept/
+    kill -STOP "${pids[13]}"
+    end 10 KILL
+    rm -r "$folder/etcd"
+    start_tls_etcd "${@:3}"
+    for ((write = 0; write < $2; write++)); do old put kept/plain 2 >/dev/null; done
+    kill -CONT "${pids[13]}"
+    expect 4 "$1" stop_import
+    has kept/plain 1 && has kept/leased 1 || fail "the import has copied from a replaced etcd"
+}
+
+test_replaced_etcd() {
+    replace_etcd 'revision went back' 0
+    replace_etcd 'data at revision 3 has changed' 3
+    replace_etcd 'cluster ID has changed' 0 --initial-cluster-token other
 }
 
 test_password() {
@@ -240,5 +272,7 @@ test_repetition
 test_following
 test_early_applications
 test_late_application
+test_own_gateway
+test_replaced_etcd
 test_password >/dev/null
 say "the import works"

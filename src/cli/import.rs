@@ -6,10 +6,11 @@ use super::{Exit, Failure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{Blob, KeyValueClient};
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::ClientId;
 use quorate_import::{
-    Comparison, Difference, Import, ImportError, Plan, Problem, Progress, Source, Stage, Summary,
-    TlsFiles,
+    Comparison, Difference, Import, ImportError, Plan, Problem, Progress, Source, SourceError,
+    Stage, Summary, TlsFiles,
 };
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -30,7 +31,7 @@ use std::time::Duration;
   quorate import --from-etcd https://10.0.0.7:2379 --cacert ca.crt --cert client.crt --key client.key
 
 Exits with 1 if etcd's data exceeds a limit or would replace other data, with 3 if etcd is unreachable,
-with 4 if the stores differ in the end or another client writes the imported keys,
+with 4 if the stores differ in the end, etcd is replaced, or another client writes the imported keys,
 and with 8 if a signal interrupts it.")]
 pub struct Command {
     /// Client URL of an etcd member
@@ -96,9 +97,10 @@ impl Credentials {
 
 impl Command {
     pub fn run(&self) -> Result<(), Failure> {
-        let (source, id) = (self.credentials.source(&self.from_etcd)?, self.common.config()?.id);
+        let (source, config) = (self.credentials.source(&self.from_etcd)?, self.common.config()?);
+        let (id, cluster) = (config.id, config.directory.cluster());
         let (plan, result) =
-            self.common.run(async |client| self.import(source, client, id).await)?;
+            self.common.run(async |client| self.import(source, client, id, cluster).await)?;
         match (self.common.output(), &result) {
             (Output::Json, _) => print_json(&json_of(&plan, result.as_ref()))?,
             (Output::Table, Some((comparison, summary))) => {
@@ -119,9 +121,10 @@ impl Command {
         source: Source,
         client: &KeyValueClient,
         id: ClientId,
+        cluster: ClusterId,
     ) -> Result<(Plan, Option<(Comparison, Summary)>), Failure> {
         let (stops, bar, prefix) = (&mut Stops::new()?, Bar::new(), bytes(&self.prefix));
-        let connect = Import::connect(source, &prefix, client.clone(), &bar);
+        let connect = Import::connect(source, &prefix, client.clone(), cluster, &bar);
         let mut import = unless_stopped(stops, connect).await?;
         let plan = unless_stopped(stops, import.plan(id)).await?;
         if self.common.output() == Output::Table {
@@ -326,6 +329,7 @@ impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Failure {
         match error {
             ImportError::Url(_)
+            | ImportError::Source(SourceError::IsTarget)
             | ImportError::NoAuthority
             | ImportError::PlainPassword
             | ImportError::UnusedCertificates => Failure::usage(error),
@@ -335,9 +339,10 @@ impl From<ImportError> for Failure {
             | ImportError::Compacted
             | ImportError::Rights
             | ImportError::Limit(_) => Failure::refused(error),
-            ImportError::OtherWriter(_) | ImportError::HistoryLost | ImportError::Expired => {
-                Failure::not_verified(error)
-            }
+            ImportError::Source(_)
+            | ImportError::OtherWriter(_)
+            | ImportError::HistoryLost
+            | ImportError::Expired => Failure::not_verified(error),
             ImportError::Cluster(error) => {
                 let failure = Failure::from(error);
                 let message = format!("{}; a repeated import continues", failure.message);

@@ -131,14 +131,19 @@ struct Inner {
     last_probe: Arc<tokio::sync::Mutex<Option<(tokio::time::Instant, maintenance::Condition)>>>,
 }
 
+/// The cluster ID in the responses of this cluster's gateways.
+pub fn etcd_cluster_id(cluster: ClusterId) -> u64 {
+    let Digest(digest) = cluster.0;
+    u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+}
+
 impl Gateway {
     /// Creates a gateway on the current Tokio runtime.
     pub fn new(client: KeyValueClient, cluster: ClusterId, options: Options) -> Gateway {
-        let Digest(digest) = cluster.0;
         let feeds = Arc::new(Feeds::new(client.clone()));
         let mirror = Mirror::new(client.clone(), Arc::clone(&feeds), options.mirror_bytes);
         Gateway(Arc::new(Inner {
-            cluster: u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")),
+            cluster: etcd_cluster_id(cluster),
             highest: AtomicU64::new(0),
             options,
             revisions: Revisions::new(client.clone(), mirror.clone()),

@@ -69,6 +69,11 @@ async fn forward(
             if response.canceled {
                 return Err(ImportError::Refused(response.cancel_reason));
             }
+            for event in &response.events {
+                let Some(kv) = &event.kv else { continue };
+                let is_put = event.r#type() == EventType::Put;
+                etcd.identity.record(kv.mod_revision, is_put.then_some(kv));
+            }
             // A fragment may end within a revision. Repeating its events after a failure is harmless.
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             if let Some(last) = last.filter(|_| !response.fragment) {

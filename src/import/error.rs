@@ -4,6 +4,24 @@ use crate::Problem;
 use quorate_client::Blob;
 use std::path::PathBuf;
 
+const REPLACED: &str = "so etcd was replaced or has lost data, and the import stopped. The store may now \
+     have the only copy: do not repeat the import with --overwrite until the original etcd is back";
+
+/// The server at the URL must not be copied.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error(
+        "--from-etcd names a gateway of this cluster, so the import would copy the store into itself: name an etcd member"
+    )]
+    IsTarget,
+    #[error("etcd's cluster ID has changed, {REPLACED}")]
+    OtherCluster,
+    #[error("etcd's revision went back from {from} to {to}, {REPLACED}")]
+    WentBack { from: i64, to: i64 },
+    #[error("etcd's data at revision {revision} has changed, {REPLACED}")]
+    OtherHistory { revision: i64 },
+}
+
 /// Why an import stopped. What it has written stays, and a repeated import continues from there.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -38,6 +56,8 @@ pub enum ImportError {
          of --prefix"
     )]
     Refused(String),
+    #[error(transparent)]
+    Source(SourceError),
     /// etcd has deleted the revision that was being read.
     #[error(
         "etcd compacted the revision that was being read: pause its compaction or stop its clients, and \

@@ -1,9 +1,11 @@
 //! The calls to etcd. All of them only read.
 
 use crate::connection::{Channel, Connector};
-use crate::{ImportError, Source};
+use crate::identity::Identity;
+use crate::{ImportError, Source, SourceError};
 use bytes::Bytes;
 use quorate_client::KeyRange;
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::Span;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
@@ -11,6 +13,7 @@ use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
 use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use quorate_gateway::api::mvccpb::KeyValue;
+use quorate_gateway::etcd_cluster_id;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
@@ -48,7 +51,8 @@ const MAX_PAGE_KEYS: usize = 20_000;
 #[derive(Clone)]
 pub(crate) struct Etcd {
     connector: Arc<Connector>,
-    /// None after a failure.
+    pub(crate) identity: Arc<Identity>,
+    /// A connection whose identity was verified. None after a failure.
     channel: Arc<Mutex<Option<Channel>>>,
     key: Bytes,
     range_end: Bytes,
@@ -72,7 +76,7 @@ fn is_transient(status: &Status) -> bool {
 }
 
 /// Only the text tells it from other errors with its code. etcd's own clients compare it, too.
-fn is_compacted(status: &Status) -> bool {
+pub(crate) fn is_compacted(status: &Status) -> bool {
     status.message() == "etcdserver: mvcc: required revision has been compacted"
 }
 
@@ -82,25 +86,27 @@ fn timed_out<T>(_: T) -> Status {
 
 impl Etcd {
     /// Connects, and requires that the keys can be read. A mistake in the options is reported without retries.
-    pub(crate) async fn connect(source: Source, keys: &KeyRange) -> Result<Etcd, ImportError> {
+    pub(crate) async fn connect(
+        source: Source,
+        keys: &KeyRange,
+        target: ClusterId,
+    ) -> Result<Etcd, ImportError> {
         // For etcd, a zero byte is both the first key and no end.
         let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { b"\0" } else { key });
         let (key, range_end) = (bound(&keys.from), bound(keys.until.as_deref().unwrap_or(b"")));
         let connector = Arc::new(Connector::new(source)?);
-        let etcd = Etcd { connector, channel: Arc::default(), key, range_end };
+        let identity = Arc::new(Identity::new(etcd_cluster_id(target), key.clone()));
+        let etcd = Etcd { connector, identity, channel: Arc::default(), key, range_end };
         let request = pb::RangeRequest { count_only: true, ..etcd.all_at(0) };
         let probe = etcd.attempt(&|channel| range(channel, request.clone())).await;
         probe.map_err(|status| etcd.error_of(&status))?;
         Ok(etcd)
     }
 
-    /// The latest revision.
+    /// The latest revision. Verifies the identity again, because a proxy keeps the connection when etcd is replaced.
     pub(crate) async fn revision(&self) -> Result<u64, ImportError> {
-        let request =
-            pb::RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() };
-        let response = self.call(|channel| range(channel, request.clone())).await;
-        let header = response.map_err(|status| self.error_of(&status))?.header;
-        Ok(header.map_or(0, |header| header.revision.try_into().unwrap_or(0)))
+        let latest = self.call(|channel| self.identity.verify(channel)).await;
+        latest.map_err(|status| self.error_of(&status))
     }
 
     /// The number of keys at a revision.
@@ -132,6 +138,8 @@ impl Etcd {
                 page => break page.map_err(|status| self.error_of(&status))?,
             }
         };
+        let newest = page.kvs.iter().max_by_key(|kv| kv.mod_revision);
+        self.identity.record(cursor.revision.cast_signed(), newest);
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = PAGE_BYTES / (bytes / page.kvs.len().max(1)).max(1);
         cursor.limit = fitting.min(4 * cursor.limit).clamp(1, MAX_PAGE_KEYS);
@@ -223,7 +231,11 @@ impl Etcd {
         let channel = match current.clone() {
             Some(channel) => channel,
             None => {
-                timeout(CONNECT_TIMEOUT, self.connector.connect()).await.map_err(timed_out)??
+                let connect = timeout(CONNECT_TIMEOUT, self.connector.connect());
+                let channel = connect.await.map_err(timed_out)??;
+                let verify = timeout(CALL_TIMEOUT, self.identity.verify(channel.clone()));
+                verify.await.map_err(timed_out)??;
+                channel
             }
         };
         *current = Some(channel.clone());
@@ -232,6 +244,9 @@ impl Etcd {
     }
 
     fn error_of(&self, status: &Status) -> ImportError {
+        if let Some(error) = status.source().and_then(|it| it.downcast_ref::<SourceError>()) {
+            return ImportError::Source(*error);
+        }
         if is_compacted(status) {
             return ImportError::Compacted;
         }
@@ -245,7 +260,7 @@ impl Etcd {
     }
 }
 
-async fn range(
+pub(crate) async fn range(
     channel: Channel,
     request: pb::RangeRequest,
 ) -> Result<Response<pb::RangeResponse>, Status> {

@@ -7,6 +7,7 @@
 //! | file | contains |
 //! | --- | --- |
 //! | `connection`, `etcd` | TLS and authentication; the calls to etcd, with retries |
+//! | `identity` | the check that etcd was not replaced |
 //! | `changes` | the watch of etcd |
 //! | `guard` | the search for writes of other clients, which the import must not undo |
 //! | `pairs` | the walk through both stores |
@@ -20,13 +21,14 @@ mod connection;
 mod error;
 mod etcd;
 mod guard;
+mod identity;
 mod leases;
 mod pairs;
 mod plan;
 mod writer;
 
 pub use connection::{Source, TlsFiles};
-pub use error::ImportError;
+pub use error::{ImportError, SourceError};
 pub use pairs::{Comparison, Difference};
 pub use plan::{Plan, Problem};
 
@@ -36,6 +38,7 @@ use guard::Guard;
 use leases::Leases;
 use pairs::{Pair, Pairs};
 use quorate_client::{Error, KeyRange, KeyValueClient};
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::ClientId;
 use quorate_kv::{KvOperation, KvOutcome};
 use std::time::Duration;
@@ -94,10 +97,11 @@ impl<'a> Import<'a> {
         source: Source,
         prefix: &[u8],
         client: KeyValueClient,
+        cluster: ClusterId,
         progress: &'a dyn Progress,
     ) -> Result<Import<'a>, ImportError> {
         let keys = KeyRange::prefix(prefix);
-        let etcd = Etcd::connect(source, &keys).await?;
+        let etcd = Etcd::connect(source, &keys, cluster).await?;
         let leases = Leases::new(client.clone());
         let guard = Guard::new(client.clone(), keys.clone());
         Ok(Import { etcd, client, keys, leases, guard, progress, written: 0, deleted: 0 })
