@@ -25,7 +25,7 @@ trap 'end_all; rm -rf "$folder"' EXIT
 trap 'exit 130' INT TERM
 
 install() {
-    local packages=(golang-go golang-etcd-server-dev etcd-client openssl) missing=() package
+    local packages=(golang-go golang-etcd-server-dev etcd-client openssl curl) missing=() package
     [[ -n ${ETCD:-} ]] || packages+=(etcd-server)
     for package in "${packages[@]}"; do
         dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")

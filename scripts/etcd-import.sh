@@ -5,7 +5,7 @@
 # Usage: scripts/etcd-import.sh [KEYS]
 #
 # KEYS: the number of keys of 1 KiB (600). The script prints how long their import takes.
-# Needs etcd, etcdctl and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
+# Needs etcd, etcdctl, curl and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
 # BASE_PORT (24100). Stops only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -29,6 +29,9 @@ revision() { "$1" get none -w fields | field Revision; }
 grant() { old lease grant "$1" | cut -d ' ' -f 2; }
 has() { [[ $(new get "$1" --print-value-only) == "$2" ]]; }
 lacks_lease() { new lease timetolive "$1" | grep -q expired; }
+
+# etcdctl cannot choose the ID of a lease: the URL of a store, the ID, the TTL.
+grant_id() { curl --fail --silent --show-error --noproxy '*' "${tls[@]}" "$1/v3/lease/grant" -d "{\"ID\":$2,\"TTL\":$3}" >/dev/null; }
 
 # Requires the exit code and a part of the output of a command: the code, a pattern, the command.
 expect() {
@@ -212,6 +215,66 @@ test_late_application() {
     unset 'pids[14]'
 }
 
+test_foreign_lease() {
+    grant_id "http://$gateway" 7 3600
+    new put foreign 1 --lease 7 >/dev/null
+    follow --prefix clash/
+    grant_id "$url" 7 3600
+    old put clash/key 1 --lease 7 >/dev/null
+    expect 1 'another lease with the ID 7' stop_import
+    expect 1 'Problem: .* another lease with the ID 7' import --prefix clash/ --overwrite
+    has foreign 1 && has clash/key '' || fail "the import has used another application's lease"
+}
+
+test_lease_of_two_prefixes() {
+    local shared
+    shared=$(grant 3600)
+    old put one/key 1 --lease "$shared" >/dev/null
+    old put two/key 1 --lease "$shared" >/dev/null
+    expect 0 'the stores are equal' import --prefix one/
+    follow --prefix two/
+    old lease revoke "$shared" >/dev/null
+    expect 0 'the stores are equal' stop_import
+    has one/key 1 && has two/key '' || fail "a revocation must delete only the keys with the prefix"
+}
+
+# Replaces lease 8 and its key in etcd: the new TTL.
+grant_again() {
+    old lease revoke 8 >/dev/null
+    grant_id "$url" 8 "$1"
+    old put again/key 1 --lease 8 >/dev/null
+}
+
+test_lease_granted_again() {
+    grant_id "$url" 8 600
+    old put again/key 1 --lease 8 >/dev/null
+    follow --prefix again/
+    kill -STOP "${pids[13]}"
+    grant_again 700
+    kill -CONT "${pids[13]}"
+    expect 0 'the stores are equal' stop_import
+    expect 0 'TTL(700s).*again/key' new lease timetolive 8 --keys
+    grant_again 800
+    expect 1 'different TTL: lease 8' import --prefix again/
+    expect 0 'the stores are equal' import --prefix again/ --overwrite
+    expect 0 'TTL(800s).*again/key' new lease timetolive 8 --keys
+}
+
+# The import cannot tell a revocation from an expiry, and revocations keep pace with a slow machine.
+test_expiring_leases() {
+    local id
+    for id in {100..199}; do grant_id "$url" "$((16#$id))" 3600; done
+    { echo && for id in {100..199}; do echo "put session/$id 1 --lease $id"; done && printf '\n\n'; } | old txn >/dev/null
+    for id in {100..199}; do old lease revoke "$id" >/dev/null; done &
+    pids[14]=$!
+    while true; do
+        expect 0 'the stores are equal' import --prefix session/ --overwrite
+        kill -0 "${pids[14]}" 2>/dev/null || break
+    done
+    wait "${pids[14]}"
+    unset 'pids[14]'
+}
+
 test_own_gateway() {
     local before
     before=$(revision new)
@@ -272,6 +335,10 @@ test_repetition
 test_following
 test_early_applications
 test_late_application
+test_foreign_lease
+test_lease_of_two_prefixes
+test_lease_granted_again
+test_expiring_leases
 test_own_gateway
 test_replaced_etcd
 test_password >/dev/null

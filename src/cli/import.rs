@@ -46,7 +46,7 @@ pub struct Command {
     /// Keep copying etcd's changes until SIGINT (Ctrl-C) or SIGTERM; then catch up and compare
     #[arg(long)]
     follow: bool,
-    /// Replace keys that differ from etcd's, and delete those with the prefix that etcd does not have
+    /// Replace keys and leases that differ from etcd's, and delete keys with the prefix that etcd does not have
     #[arg(long)]
     overwrite: bool,
     /// How far above etcd's revision the store continues
@@ -152,17 +152,21 @@ impl Command {
     fn require_possible(&self, plan: &Plan) -> Result<(), Failure> {
         if !plan.problems.is_empty() {
             return Err(Failure::refused(
-                "etcd's data exceeds the limits of the store, so nothing was written: correct the listed \
+                "etcd's data does not fit into the store, so nothing was written: correct the listed \
                  problems, or import a part with --prefix",
             ));
         }
         let Comparison { changed, extra, .. } = plan.comparison;
-        if changed + extra > 0 && !self.overwrite {
+        let leases = plan.changed_leases.len() as u64;
+        if changed + extra + leases > 0 && !self.overwrite {
+            let mut replaced = counted(changed, "key");
+            if leases > 0 {
+                replaced += &format!(" and {}", counted(leases, "lease"));
+            }
             return Err(Failure::refused(format!(
                 "the store has data that etcd does not have, so nothing was written: import beside it \
                  with --prefix. Only if it is all left from an earlier import, and no other client's, add \
-                 --overwrite to replace {} and delete {extra}",
-                counted(changed, "key")
+                 --overwrite to replace {replaced} and delete {extra}"
             )));
         }
         Ok(())
@@ -184,8 +188,8 @@ async fn unless_stopped<T>(
 fn judge(comparison: &Comparison, summary: &Summary) -> Result<(), Failure> {
     if !comparison.is_equal() {
         return Err(Failure::not_verified(
-            "the stores differ, because a client still writes to etcd or a lease expired: stop etcd's \
-             clients, and repeat the import with --overwrite",
+            "the stores differ, because a client still writes to etcd or a lease expired in the store: \
+             stop etcd's clients, and repeat the import with --overwrite",
         ));
     }
     if summary.etcd_revision > comparison.revision {
@@ -219,6 +223,7 @@ fn describe_plan(plan: &Plan) -> String {
         plan.bytes,
     );
     text += &describe_examples(&plan.comparison, &[Difference::Changed, Difference::Extra]);
+    text.extend(plan.changed_leases.iter().map(|id| format!("  different TTL: lease {id:x}\n")));
     text.extend(plan.problems.iter().map(|problem| format!("Problem: {problem}\n")));
     if plan.unlisted_problems > 0 {
         text += &format!("Not listed: {}.\n", counted(plan.unlisted_problems, "more problem"));
@@ -277,6 +282,7 @@ fn json_of(plan: &Plan, result: Option<&(Comparison, Summary)>) -> Value {
         "before": of_comparison(&plan.comparison),
         "bytes": plan.bytes,
         "leases": result.map_or(plan.leases.len() as u64, |(_, summary)| summary.leases),
+        "different_leases": plan.changed_leases.len(),
         "problems": plan.problems.iter().map(of_problem).collect::<Vec<_>>(),
         "unlisted_problems": plan.unlisted_problems,
         "written": result.map_or(0, |(_, summary)| summary.written),
@@ -341,6 +347,7 @@ impl From<ImportError> for Failure {
             | ImportError::Limit(_) => Failure::refused(error),
             ImportError::Source(_)
             | ImportError::OtherWriter(_)
+            | ImportError::AttachedLate { .. }
             | ImportError::HistoryLost
             | ImportError::Expired => Failure::not_verified(error),
             ImportError::Cluster(error) => {

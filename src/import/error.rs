@@ -79,6 +79,13 @@ pub enum ImportError {
         .0.as_ref().map_or_else(|| "a key".to_owned(), |key| format!("\"{}\"", key.escape_ascii()))
     )]
     OtherWriter(Option<Blob>),
+    /// Another client attached a key between the check of a lease's keys and its revocation.
+    #[error(
+        "another client attached \"{}\" to the imported lease {lease:x} while the import revoked it, so that \
+         key was deleted: write the key again with another lease, and repeat the import with --overwrite",
+        key.escape_ascii()
+    )]
+    AttachedLate { lease: u64, key: Blob },
     /// The store has had other writes, and their history is gone.
     #[error(
         "the store's history was compacted, so the import cannot tell whether another client changed the \

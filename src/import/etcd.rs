@@ -173,6 +173,21 @@ impl Etcd {
         Ok(seconds.map(|seconds| Span(seconds.saturating_mul(1_000_000))))
     }
 
+    /// All keys of a lease. No keys if the user may not read them.
+    pub(crate) async fn keys_of(&self, lease: u64) -> Result<Vec<Bytes>, ImportError> {
+        let ask = |channel| async move {
+            let request = pb::LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: true };
+            let mut client =
+                LeaseClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
+            client.lease_time_to_live(request).await
+        };
+        match self.call(ask).await {
+            Ok(found) => Ok(found.keys),
+            Err(status) if status.code() == Code::PermissionDenied => Ok(Vec::new()),
+            Err(status) => Err(self.error_of(&status)),
+        }
+    }
+
     /// Starts a watch of the changes after a revision.
     pub(crate) async fn watch(
         &self,

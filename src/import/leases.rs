@@ -1,11 +1,15 @@
 //! The imported leases. Their holders still renew them in etcd, so the import renews them in the store while it runs.
+//!
+//! Applications may choose lease IDs. So an ID may also be in use in the store, and etcd may grant it again.
 
 use crate::etcd::Etcd;
-use crate::writer::execute;
+use crate::writer::{Writer, execute};
 use crate::{ImportError, Problem};
-use quorate_client::{Error, KeyValueClient, KvRefusal};
+use futures_util::future::try_join_all;
+use quorate_client::{Blob, Error, KeyRange, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
+use quorate_kv::capacity::MIN_TTL;
 use quorate_kv::{KvOperation, KvOutcome, LeaseOperation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,22 +23,49 @@ const ENDED_TTL: Span = Span::seconds(10);
 /// Time between two searches for leases that need a renewal.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Maximum leases that are granted or renewed at the same time.
+/// Maximum leases with a request in progress.
 const MAX_IN_PROGRESS: usize = 256;
 
 /// The TTL of each lease, and when to renew it.
 type Held = Mutex<BTreeMap<u64, (Span, Instant)>>;
 
 pub(crate) struct Leases {
+    etcd: Etcd,
+    keys: KeyRange,
     client: KeyValueClient,
     held: Arc<Held>,
     /// Dropping this stops the renewals.
     _task: JoinSet<()>,
 }
 
-/// The TTL that a lease of etcd gets in the store.
-pub(crate) async fn ttl_for(etcd: &Etcd, lease: u64) -> Result<Span, ImportError> {
-    Ok(etcd.granted_ttl(lease).await?.unwrap_or(ENDED_TTL))
+/// Why the store's lease with some ID cannot stand for etcd's.
+#[derive(Clone, Copy)]
+pub(crate) enum Conflict {
+    /// It has another TTL, and no keys outside the prefix.
+    Replaceable,
+    /// It has keys outside the prefix.
+    InUse,
+}
+
+/// A lease in the store.
+struct Stored {
+    ttl: Span,
+    /// Its keys with and without the prefix.
+    inside: Vec<Blob>,
+    outside: Vec<Blob>,
+}
+
+/// Makes a request for each lease, several at a time.
+pub(crate) async fn for_each_lease<T, E, F: Future<Output = Result<T, E>>>(
+    leases: &[u64],
+    request: impl Fn(u64) -> F,
+) -> Result<BTreeMap<u64, T>, E> {
+    let mut results = BTreeMap::new();
+    for chunk in leases.chunks(MAX_IN_PROGRESS) {
+        let responses = try_join_all(chunk.iter().copied().map(&request)).await?;
+        results.extend(chunk.iter().copied().zip(responses));
+    }
+    Ok(results)
 }
 
 fn next_renewal(ttl: Span) -> Instant {
@@ -42,10 +73,30 @@ fn next_renewal(ttl: Span) -> Instant {
 }
 
 impl Leases {
-    pub(crate) fn new(client: KeyValueClient) -> Leases {
+    pub(crate) fn new(etcd: Etcd, client: KeyValueClient, keys: KeyRange) -> Leases {
         let (held, mut task) = (Arc::<Held>::default(), JoinSet::new());
         task.spawn(keep_alive(client.clone(), Arc::clone(&held)));
-        Leases { client, held, _task: task }
+        Leases { etcd, keys, client, held, _task: task }
+    }
+
+    /// The TTL that a lease of etcd gets in the store, and whether a lease in the store is in its way.
+    pub(crate) async fn inspect(
+        &self,
+        lease: u64,
+    ) -> Result<(Span, Option<Conflict>), ImportError> {
+        let ttl = self.ttl_in_etcd(lease).await?;
+        let Some(stored) = self.stored(LeaseOperation::Info(lease)).await?.map(|(_, it)| it) else {
+            return Ok((ttl.unwrap_or(ENDED_TTL), None));
+        };
+        let ttl = ttl.unwrap_or(stored.ttl);
+        if stored.outside.is_empty() {
+            return Ok((ttl, (ttl != stored.ttl).then_some(Conflict::Replaceable)));
+        }
+        // The import of another prefix may have copied the same lease.
+        let in_etcd = self.etcd.keys_of(lease).await?;
+        let is_in_etcd = |key: &Blob| in_etcd.iter().any(|other| other[..] == key[..]);
+        let is_same = ttl == stored.ttl && stored.outside.iter().any(is_in_etcd);
+        Ok((ttl, (!is_same).then_some(Conflict::InUse)))
     }
 
     /// Grants these leases unless they exist, and renews them from now on.
@@ -57,51 +108,86 @@ impl Leases {
     }
 
     /// Holds a lease of etcd, unless it is held already.
-    pub(crate) async fn require(&self, etcd: &Etcd, lease: u64) -> Result<(), ImportError> {
+    pub(crate) async fn require(&self, lease: u64) -> Result<(), ImportError> {
         if self.held.lock().contains_key(&lease) {
             return Ok(());
         }
-        let ttl = ttl_for(etcd, lease).await?;
-        if let Some(problem) = Problem::of_ttl(lease, ttl) {
+        let (ttl, conflict) = self.inspect(lease).await?;
+        let in_use = conflict.map(|_| Problem::LeaseInUse { lease });
+        if let Some(problem) = Problem::of_ttl(lease, ttl).or(in_use) {
             return Err(ImportError::Limit(problem));
         }
-        self.hold(&BTreeMap::from([(lease, ttl)])).await
+        grant(&self.client, lease, ttl).await?;
+        self.held.lock().insert(lease, (ttl, next_renewal(ttl)));
+        Ok(())
     }
 
-    /// Revokes the leases that have ended in etcd. If `adopts_all`, also holds those that are new there.
+    pub(crate) fn held(&self) -> Vec<u64> {
+        self.held.lock().keys().copied().collect()
+    }
+
+    /// The held leases that have ended in etcd, each with its new TTL if the ID was granted again.
+    pub(crate) async fn find_ended(&self) -> Result<BTreeMap<u64, Option<Span>>, ImportError> {
+        let mut ttls = for_each_lease(&self.held(), |lease| self.ttl_in_etcd(lease)).await?;
+        let held = self.held.lock();
+        ttls.retain(|lease, ttl| held.get(lease).map(|(ttl, _)| *ttl) != *ttl);
+        Ok(ttls)
+    }
+
+    /// Stops renewing a lease, and deletes its keys with the prefix. Revokes it unless it has other keys.
     ///
-    /// A revocation may delete a key that etcd has moved to another lease. That change is still to be copied.
+    /// That may delete a key that etcd has moved to another lease. That change is still to be copied.
     /// Returns the revisions in which it deleted keys.
-    pub(crate) async fn mirror(
+    pub(crate) async fn remove(
         &self,
-        etcd: &Etcd,
-        adopts_all: bool,
+        lease: u64,
+        mut writer: Writer,
     ) -> Result<Vec<u64>, ImportError> {
-        let mut revisions = Vec::new();
-        let Some(listed) = etcd.leases().await? else { return Ok(revisions) };
-        let mut ended: Vec<u64> = self.held.lock().keys().copied().collect();
-        ended.retain(|lease| !listed.contains(lease));
-        for lease in ended {
-            self.held.lock().remove(&lease);
-            match execute(&self.client, KvOperation::Lease(LeaseOperation::Revoke(lease))).await {
-                Ok((at, KvOutcome::Lease { keys, .. })) if !keys.is_empty() => {
-                    revisions.push(at.revision)
-                }
-                Ok(_) | Err(Error::Service(KvRefusal::NoLease { .. })) => {}
-                Err(error) => return Err(error.into()),
+        self.held.lock().remove(&lease);
+        let Some((_, stored)) = self.stored(LeaseOperation::Info(lease)).await? else {
+            return Ok(Vec::new());
+        };
+        if !stored.outside.is_empty() {
+            for key in stored.inside {
+                writer.delete(&key).await?;
             }
+            return writer.finish().await;
         }
-        for lease in listed.into_iter().filter(|_| adopts_all) {
-            self.require(etcd, lease).await?;
+        let Some((revision, mut revoked)) = self.stored(LeaseOperation::Revoke(lease)).await?
+        else {
+            return Ok(Vec::new());
+        };
+        match revoked.outside.pop() {
+            Some(key) => Err(ImportError::AttachedLate { lease, key }),
+            None if revoked.inside.is_empty() => Ok(Vec::new()),
+            None => Ok(vec![revision]),
         }
-        Ok(revisions)
     }
 
     /// Renews all leases for the last time, so that none expires earlier than in etcd. Returns their number.
     pub(crate) async fn release(&self) -> Result<u64, ImportError> {
-        let all: Vec<u64> = self.held.lock().keys().copied().collect();
+        let all = self.held();
         renew_all(&self.client, &self.held, &all).await?;
         Ok(all.len() as u64)
+    }
+
+    /// The TTL as the store would grant it. None if the lease has ended.
+    async fn ttl_in_etcd(&self, lease: u64) -> Result<Option<Span>, ImportError> {
+        Ok(self.etcd.granted_ttl(lease).await?.map(|ttl| ttl.max(MIN_TTL)))
+    }
+
+    /// Executes an operation. Returns the revision and the lease, if that exists.
+    async fn stored(&self, operation: LeaseOperation) -> Result<Option<(u64, Stored)>, Error> {
+        match execute(&self.client, KvOperation::Lease(operation)).await {
+            Ok((at, KvOutcome::Lease { ttl, keys, .. })) => {
+                let (inside, outside) =
+                    keys.iter().cloned().partition(|key| self.keys.contains(key));
+                Ok(Some((at.revision, Stored { ttl, inside, outside })))
+            }
+            Ok(_) => Err(Error::Unreadable),
+            Err(Error::Service(KvRefusal::NoLease { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -118,23 +204,26 @@ async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
     }
 }
 
-async fn renew_all(client: &KeyValueClient, held: &Arc<Held>, leases: &[u64]) -> Result<(), Error> {
-    for chunk in leases.chunks(MAX_IN_PROGRESS) {
-        let renewals = chunk.iter().map(|lease| renew(client.clone(), Arc::clone(held), *lease));
-        renewals.collect::<JoinSet<_>>().join_all().await.into_iter().collect::<Result<(), _>>()?;
-    }
-    Ok(())
+async fn renew_all(client: &KeyValueClient, held: &Held, leases: &[u64]) -> Result<(), Error> {
+    for_each_lease(leases, |lease| renew(client, held, lease)).await.map(drop)
 }
 
 /// Renews a lease, or grants it if it does not exist and is still held.
-async fn renew(client: KeyValueClient, held: Arc<Held>, lease: u64) -> Result<(), Error> {
-    match execute(&client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await {
+async fn renew(client: &KeyValueClient, held: &Held, lease: u64) -> Result<(), Error> {
+    match execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await {
         Err(Error::Service(KvRefusal::NoLease { .. })) => {}
         renewed => return renewed.map(drop),
     }
     let Some((ttl, _)) = held.lock().get(&lease).copied() else { return Ok(()) };
-    match execute(&client, KvOperation::Lease(LeaseOperation::Grant(lease, ttl))).await {
-        Err(Error::Service(KvRefusal::LeaseExists { .. })) => Ok(()),
+    grant(client, lease, ttl).await
+}
+
+/// Grants a lease, or renews it if it exists.
+async fn grant(client: &KeyValueClient, lease: u64, ttl: Span) -> Result<(), Error> {
+    match execute(client, KvOperation::Lease(LeaseOperation::Grant(lease, ttl))).await {
+        Err(Error::Service(KvRefusal::LeaseExists { .. })) => {
+            execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await.map(drop)
+        }
         granted => granted.map(drop),
     }
 }

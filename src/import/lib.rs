@@ -35,12 +35,13 @@ pub use plan::{Plan, Problem};
 use changes::Changes;
 use etcd::Etcd;
 use guard::Guard;
-use leases::Leases;
+use leases::{Leases, for_each_lease};
 use pairs::{Pair, Pairs};
 use quorate_client::{Error, KeyRange, KeyValueClient};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::ClientId;
 use quorate_kv::{KvOperation, KvOutcome};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use writer::{Writer, execute};
@@ -102,7 +103,7 @@ impl<'a> Import<'a> {
     ) -> Result<Import<'a>, ImportError> {
         let keys = KeyRange::prefix(prefix);
         let etcd = Etcd::connect(source, &keys, cluster).await?;
-        let leases = Leases::new(client.clone());
+        let leases = Leases::new(etcd.clone(), client.clone(), keys.clone());
         let guard = Guard::new(client.clone(), keys.clone());
         Ok(Import { etcd, client, keys, leases, guard, progress, written: 0, deleted: 0 })
     }
@@ -118,11 +119,12 @@ impl<'a> Import<'a> {
             survey.add(&pair);
         }
         let listed = if self.has_all_keys() { self.etcd.leases().await? } else { None };
-        survey.finish(listed.unwrap_or_default(), &self.etcd).await
+        survey.finish(listed.unwrap_or_default(), &self.leases).await
     }
 
     /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the plan's revision.
     pub async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
+        self.remove_leases(&plan.changed_leases).await?;
         self.raise_above(plan.comparison.revision, margin).await?;
         self.leases.hold(&plan.leases).await?;
         self.write_differences(Stage::Copying, plan.comparison.revision).await.map(drop)
@@ -145,7 +147,7 @@ impl<'a> Import<'a> {
                 next = changes.next() => Some(next),
             };
             match next {
-                None => self.mirror_leases().await?,
+                None => self.follow_leases().await?,
                 Some(Err(ImportError::Compacted)) => {
                     let latest = self.etcd.revision().await?;
                     self.guard.check().await?;
@@ -168,7 +170,7 @@ impl<'a> Import<'a> {
 
     /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
     pub async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
-        self.mirror_leases().await?;
+        self.settle_leases().await?;
         let latest = self.etcd.revision().await?;
         self.guard.check().await?;
         let found = self.write_differences(Stage::Comparing, latest).await?;
@@ -177,10 +179,20 @@ impl<'a> Import<'a> {
 
     /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
     pub async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
+        self.compare_without(revision, &BTreeSet::new()).await
+    }
+
+    /// Leaves out etcd's keys whose leases have ended since the revision.
+    async fn compare_without(
+        &mut self,
+        revision: u64,
+        ended: &BTreeSet<u64>,
+    ) -> Result<Comparison, ImportError> {
         self.guard.check().await?;
         let mut comparison = Comparison::at(revision);
         let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
-        while let Some(pair) = self.next_pair(&mut pairs).await? {
+        while let Some(mut pair) = self.next_pair(&mut pairs).await? {
+            pair.etcd.take_if(|entry| ended.contains(&entry.lease));
             comparison.add(&pair);
         }
         Ok(comparison)
@@ -194,11 +206,14 @@ impl<'a> Import<'a> {
         mut comparison: Comparison,
         margin: u64,
     ) -> Result<(Comparison, Summary), ImportError> {
-        if comparison.is_equal() && self.etcd.revision().await? > comparison.revision {
+        if comparison.is_equal() {
             // Leases expire in etcd even after its clients have stopped. No other change is copied any more.
-            self.mirror_leases().await?;
+            // The revision is read first, so that no lease stays that has ended before it.
             let latest = self.etcd.revision().await?;
-            comparison = self.compare(latest).await?;
+            let ended = self.settle_leases().await?;
+            if latest > comparison.revision {
+                comparison = self.compare_without(latest, &ended).await?;
+            }
         }
         let leases = self.leases.release().await?;
         if self.guard.check().await? && comparison.is_equal() {
@@ -210,11 +225,41 @@ impl<'a> Import<'a> {
         Ok((comparison, Summary { written, deleted, leases, revision, etcd_revision }))
     }
 
-    async fn mirror_leases(&mut self) -> Result<(), ImportError> {
+    /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the import renews them.
+    async fn follow_leases(&mut self) -> Result<(), ImportError> {
+        self.guard.check().await?;
+        let Some(listed) = self.etcd.leases().await? else { return Ok(()) };
+        let mut ended = self.leases.held();
+        ended.retain(|lease| !listed.contains(lease));
+        self.remove_leases(&ended).await?;
+        self.adopt_leases(listed).await
+    }
+
+    /// Like `follow_leases`, but also compares each TTL. Returns the removed leases that etcd has not granted again.
+    async fn settle_leases(&mut self) -> Result<BTreeSet<u64>, ImportError> {
+        let ended = self.leases.find_ended().await?;
+        self.remove_leases(&Vec::from_iter(ended.keys().copied())).await?;
+        self.adopt_leases(self.etcd.leases().await?.unwrap_or_default()).await?;
+        Ok(ended.into_iter().filter(|(_, ttl)| ttl.is_none()).map(|(lease, _)| lease).collect())
+    }
+
+    async fn adopt_leases(&self, listed: BTreeSet<u64>) -> Result<(), ImportError> {
+        if self.has_all_keys() {
+            for_each_lease(&Vec::from_iter(listed), |lease| self.leases.require(lease)).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_leases(&mut self, leases: &[u64]) -> Result<(), ImportError> {
+        if leases.is_empty() {
+            return Ok(());
+        }
+        // In a replaced etcd, all leases seem to have ended.
+        self.etcd.revision().await?;
         // A revocation would delete the keys that another client has attached to the lease.
         self.guard.check().await?;
-        let revisions = self.leases.mirror(&self.etcd, self.has_all_keys()).await?;
-        self.guard.own.extend(revisions);
+        let revisions = for_each_lease(leases, |id| self.leases.remove(id, self.writer())).await?;
+        self.guard.own.extend(revisions.into_values().flatten());
         Ok(())
     }
 
@@ -288,7 +333,7 @@ impl<'a> Import<'a> {
             return Err(ImportError::Limit(problem));
         }
         if entry.lease != 0 {
-            self.leases.require(&self.etcd, entry.lease).await?;
+            self.leases.require(entry.lease).await?;
         }
         self.written += 1;
         writer.put(key, entry).await

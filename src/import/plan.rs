@@ -1,7 +1,6 @@
 //! The checks before the first write.
 
-use crate::etcd::Etcd;
-use crate::leases::ttl_for;
+use crate::leases::{Conflict, Leases, for_each_lease};
 use crate::pairs::{Entry, Pair};
 use crate::writer::execute;
 use crate::{Comparison, ImportError};
@@ -24,13 +23,15 @@ pub struct Plan {
     pub bytes: u64,
     /// The leases with their TTLs.
     pub leases: BTreeMap<u64, Span>,
+    /// Those of the leases that the store has with another TTL.
+    pub changed_leases: Vec<u64>,
     /// Why etcd's data does not fit.
     pub problems: Vec<Problem>,
     /// The number of further problems.
     pub unlisted_problems: u64,
 }
 
-/// Data in etcd that exceeds a limit of the store.
+/// Data in etcd that does not fit into the store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
     #[error("the key \"{}\" has {} bytes, but the limit is {MAX_KEY_BYTES}", key.escape_ascii(), key.len())]
@@ -45,6 +46,10 @@ pub enum Problem {
         "the {keys} keys of the lease {lease:x} are too many or too large to expire in one revision"
     )]
     LeaseTooHeavy { lease: u64, keys: u64 },
+    #[error(
+        "the store has another lease with the ID {lease:x}, so one of both must be revoked or expire"
+    )]
+    LeaseInUse { lease: u64 },
     #[error("there are {leases} leases, but the limit for one client is {MAX_LEASES_EACH}")]
     TooManyLeases { leases: u64 },
     #[error(
@@ -136,7 +141,7 @@ impl Survey {
     pub(crate) async fn finish(
         self,
         mut ids: BTreeSet<u64>,
-        etcd: &Etcd,
+        imported: &Leases,
     ) -> Result<Plan, ImportError> {
         let Survey { mut plan, limits, replaced_bytes, leased } = self;
         for (lease, (keys, weight)) in leased {
@@ -148,8 +153,13 @@ impl Survey {
             plan.problems.push(Problem::TooManyLeases { leases });
             ids.clear();
         }
-        for lease in ids {
-            let ttl = ttl_for(etcd, lease).await?;
+        let ids = Vec::from_iter(ids);
+        for (lease, (ttl, conflict)) in for_each_lease(&ids, |id| imported.inspect(id)).await? {
+            match conflict {
+                Some(Conflict::Replaceable) => plan.changed_leases.push(lease),
+                Some(Conflict::InUse) => plan.report(Some(Problem::LeaseInUse { lease })),
+                None => {}
+            }
             plan.report(Problem::of_ttl(lease, ttl));
             plan.leases.insert(lease, ttl);
         }

@@ -2,7 +2,7 @@
 
 use super::history::data_bytes;
 use super::lease::{self, EMPTY_WEIGHT, MAX_WEIGHT};
-pub use super::lease::{MAX_LEASES_EACH, MAX_TTL};
+pub use super::lease::{MAX_LEASES_EACH, MAX_TTL, MIN_TTL};
 pub use super::records::LEASE_BYTES;
 
 /// The bytes that a current key counts against `data_bytes` and its writer's quota. A lease has another entry for it.
