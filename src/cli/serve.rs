@@ -14,9 +14,6 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Open files of a node besides its connections.
-const OTHER_FILES: usize = 64;
-
 /// Options to start a replica.
 #[derive(Args)]
 pub struct ServeArgs {
@@ -45,12 +42,10 @@ impl ServeArgs {
         start_logging(&config.log)?;
         // The name server may start later than this host.
         let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };
-        let node =
-            NodeBuilder::from_config(config.clone()).map_err(|error| Failure::new(exit, error))?;
+        let node = NodeBuilder::from_config(config).map_err(|error| Failure::new(exit, error))?;
         // Only the node's user may read its data: files get mode 600, directories 700.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
         raise_file_limit();
-        check_file_limit(&config);
         let runtime = super::runtime(None)?;
         runtime.block_on(run(customize(node).recover(self.recover), self.until_stdin_closes))
     }
@@ -97,32 +92,17 @@ pub(super) fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// Warns if the limit of open files may be too low. A node that cannot open its next log file stops.
-fn check_file_limit(config: &ReplicaConfig) {
-    let limits = &config.limits;
-    let replicas = 2 * config.cluster.replicas.len();
-    let parts = [limits.max_handshakes, limits.max_client_connections, replicas, OTHER_FILES];
-    let needed = parts.into_iter().fold(0, usize::saturating_add);
-    let allowed = getrlimit(Resource::Nofile).current;
-    if let Some(allowed) = allowed.filter(|allowed| *allowed < needed as u64) {
-        tracing::warn!(
-            allowed,
-            needed,
-            "the open-file limit is too low for the allowed connections: raise 'ulimit -n' \
-             (LimitNOFILE= in systemd) or lower limits.max_client_connections"
-        );
-    }
-}
-
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Failure {
         let exit = match &error {
             NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
+            NodeError::Storage(StorageError::OutOfFiles { .. }) => Exit::Temporary,
             NodeError::RolledBack
             | NodeError::NoVotingKey
             | NodeError::Storage(StorageError::RolledBack { .. }) => Exit::NotVerified,
             NodeError::Storage(_)
             | NodeError::PermanentFirstKey(_)
+            | NodeError::FileLimit { .. }
             | NodeError::Version(_)
             | NodeError::Removed(_)
             | NodeError::Start(_)

@@ -241,13 +241,15 @@ async fn accept_all(
     runtime: Handle,
 ) {
     let mut handshakes = Handshakes::new(&shared.directory);
+    // An evicted handshake keeps its socket until its task has ended.
+    let max_sockets = shared.limits.max_handshakes.saturating_add(shared.limits.max_handshakes / 4);
     loop {
         tokio::select! {
             Some(ended) = handshakes.tasks.join_next_with_id() => {
                 let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), HandshakeResult::Failed));
                 handshakes.remove(task, outcome);
             }
-            accepted = listener.accept() => match accepted {
+            accepted = listener.accept(), if handshakes.tasks.len() <= max_sockets => match accepted {
                 Ok((stream, from)) => {
                     let address = network_of(from.ip());
                     if !handshakes.may_begin(address) {

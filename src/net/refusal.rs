@@ -106,8 +106,7 @@ pub enum Refusal {
     TooManyConnectionsOfClient(usize),
     /// All clients together have too many connections (K6).
     #[error(
-        "clients already have {0} connections: use another replica, or raise \
-         limits.max_client_connections"
+        "clients already have {0} connections: raise limits.max_client_connections or 'ulimit -n'"
     )]
     TooManyConnections(usize),
     /// The member connects too often (X5).

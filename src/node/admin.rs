@@ -50,7 +50,12 @@ pub(super) struct Sources {
 
 /// Serves requests until the node stops. `allowed_hosts` are accepted as host names, besides IP
 /// addresses and `localhost`.
-pub(super) async fn serve(listener: TcpListener, sources: Sources, allowed_hosts: Vec<String>) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    limits: AdminLimits,
+    sources: Sources,
+    allowed_hosts: Vec<String>,
+) {
     let respond = move |request: &admin_listener::Request| {
         if !is_allowed_host(request.headers(), &allowed_hosts) {
             let why = "host name not allowed: use an IP address, or add the name to \
@@ -62,7 +67,7 @@ pub(super) async fn serve(listener: TcpListener, sources: Sources, allowed_hosts
         }
         sources.page(request.uri())
     };
-    admin_listener::serve(listener, AdminLimits::DEFAULT, respond).await;
+    admin_listener::serve(listener, limits, respond).await;
 }
 
 fn response(code: StatusCode, content_type: &'static str, body: String) -> Response<String> {

@@ -32,7 +32,7 @@ pub(super) struct AdminLimits {
 }
 
 impl AdminLimits {
-    /// The limits of every node. Operators and their tools need far less.
+    /// Operators and their tools need far less.
     pub(super) const DEFAULT: AdminLimits =
         AdminLimits { connections: 64, duration: Duration::from_secs(10) };
 }
@@ -60,6 +60,10 @@ pub(super) async fn serve(
         connections.retain(|connection| !connection.is_finished());
         while connections.len() >= limits.connections {
             connections.pop_front().inspect(AbortHandle::abort);
+        }
+        // An aborted task keeps its socket until it has ended.
+        while tasks.len() >= limits.connections {
+            tasks.join_next().await;
         }
         let respond = Arc::clone(&respond);
         let service = service_fn(move |request| {

@@ -53,6 +53,17 @@ pub enum NodeError {
         /// The system's error.
         why: String,
     },
+    /// The limit of open files leaves no room for connections.
+    #[error(
+        "the limit of {allowed} open files leaves no room for connections: raise 'ulimit -n' (LimitNOFILE= in \
+         systemd) to {needed}"
+    )]
+    FileLimit {
+        /// The limit of this process.
+        allowed: usize,
+        /// The limit that the configured connections need.
+        needed: usize,
+    },
     /// The data directory is empty, and the first voting key was used before.
     #[error(
         "the data directory is empty, but this replica ran before: its volume is not mounted, \

@@ -51,6 +51,7 @@
 // | `monitor` | derives metrics and log lines from the events |
 // | `recorder` | records protocol steps while a console asks for them |
 // | `current_verifier` | verifies messages of the current epoch |
+// | `file_limit` | keeps connections from using up the file descriptors |
 // | `first_key` | the file of the first voting key |
 // | `clock` | monotonic clock and wall clock |
 
@@ -68,6 +69,7 @@ mod current_verifier;
 mod error;
 mod event;
 mod event_loop;
+mod file_limit;
 mod first_key;
 mod inbox;
 mod interceptor;

@@ -9,6 +9,7 @@ use super::connections::{self, ConnectionContext};
 use super::current_verifier::CurrentVerifier;
 use super::event::Event;
 use super::event_loop::{EventLoop, require_version};
+use super::file_limit::fit_connections;
 use super::first_key::FirstKey;
 use super::inbox::Inbox;
 use super::metrics::Metrics;
@@ -89,7 +90,8 @@ async fn assemble(
     let cluster = directory.cluster();
     let proven = genesis.latest_epoch();
     require_not_removed(&proven, keys.permanent.public())?;
-    let endpoint = Endpoint::new(directory, keys.identity, config.limits)?;
+    let (limits, admin_limits) = fit_connections(config.limits, proven.committee().size())?;
+    let endpoint = Endpoint::new(directory, keys.identity, limits)?;
     // Handshakes begin while the disk is still being read (CM-7).
     endpoint.directory().set_outdated(true);
     let io_runtime = connection_runtime(options.connection_runtime, &caller);
@@ -217,7 +219,7 @@ async fn assemble(
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());
-    let admin_server = admin::serve(caller.admin, sources, allowed_hosts);
+    let admin_server = admin::serve(caller.admin, admin_limits, sources, allowed_hosts);
     tasks.spawn_on(admin_server, &caller.runtime);
     tracing::info!(replica = id.0, name, %address, %admin, "started");
     let (result, ended) = oneshot::channel();

@@ -1,6 +1,7 @@
 //! Storage errors, as an operator reads them.
 
 use quorate_core::types::{ReplicaId, Seq};
+use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +35,17 @@ pub enum StorageError {
     )]
     NotPermitted {
         /// The file that could not be used.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The process or the system has too many open files.
+    #[error(
+        "{} cannot be opened ({error}), because no file descriptor is left: start the node again, and raise \
+         'ulimit -n' (LimitNOFILE= in systemd) or fs.file-max if this recurs",
+        path.display()
+    )]
+    OutOfFiles {
         path: PathBuf,
         /// The error of the operating system.
         error: io::Error,
@@ -220,6 +232,9 @@ impl StorageError {
     /// The error of an operation that must not be retried, such as a sync.
     pub(super) fn fatal(doing: &'static str, path: &Path, error: io::Error) -> StorageError {
         let path = path.to_owned();
+        if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {
+            return StorageError::OutOfFiles { path, error };
+        }
         match error.kind() {
             io::ErrorKind::PermissionDenied => StorageError::NotPermitted { path, error },
             _ => StorageError::Failed { doing, path, error },

@@ -3,15 +3,18 @@
 
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, copy_folder, frequent_checkpoints, replace_in_file,
-    replica_processes, status_of, until,
+    replica_processes, status_of, until, within,
 };
 use quorate_client::KeyValueClient;
+use quorate_core::types::ReplicaId;
 use quorate_node::{DiskProblem, RunState};
 use quorate_testkit::internal::{ProcessError, Processes, admin};
+use rustix::process::{Pid, Resource, Rlimit};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use tokio::net::TcpStream;
 
 /// The replica with the failing disk.
 const FAULTY: u16 = 3;
@@ -21,6 +24,9 @@ const LOCAL: Option<i32> = Some(7);
 
 /// Exit code: other replicas hold messages that this replica lost.
 const NOT_VERIFIED: Option<i32> = Some(4);
+
+/// Exit code: a restart may help.
+const TEMPORARY: Option<i32> = Some(8);
 
 /// S1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -339,6 +345,60 @@ async fn failed_sync_ends_node_until_restart() {
     }
 }
 
+/// K6: clients, strangers and admin connections each try to take more files than the replica has.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_leave_files_for_the_log() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let config = &cluster.layout.replicas[usize::from(FAULTY)];
+    replace_in_file(config, "[storage]", "[storage]\nsegment_bytes = 65536");
+    let mut scenario = Scenario::begin_with(cluster, |cluster| {
+        started_by(cluster, "with-64-files", WITH_64_FILES)
+    })
+    .await;
+    let listen = scenario.cluster.config(usize::from(FAULTY)).listen_address().expect("an address");
+    let (endpoint, mut clients, mut strangers) =
+        (scenario.cluster.client_endpoint(1), Vec::new(), Vec::new());
+    while let Ok(connection) = within("a handshake", endpoint.dial(ReplicaId(FAULTY))).await {
+        clients.push(connection);
+    }
+    for address in [listen, scenario.processes.admin(FAULTY)].repeat(64) {
+        strangers.push(
+            within("a connection", TcpStream::connect(address)).await.expect("the replica listens"),
+        );
+    }
+    let last = scenario.segments().pop();
+    until("the replica opens another log file", async || {
+        scenario.client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
+        scenario.processes.require_alive(FAULTY).expect("the replica runs");
+        scenario.segments().pop() > last
+    })
+    .await;
+    scenario.wait_until_caught_up().await;
+    assert!(!scenario.messages().contains("Too many open files"), "{}", scenario.messages());
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_file_descriptors_asks_for_a_restart() {
+    let mut scenario = Scenario::begin().await;
+    let process = scenario.processes.process(FAULTY).expect("the replica runs");
+    let none = Rlimit { current: Some(0), maximum: Some(0) };
+    rustix::process::prlimit(Pid::from_raw(process.cast_signed()), Resource::Nofile, none)
+        .expect("a process of this test");
+    let mut ended = None;
+    until("the replica stops", async || {
+        scenario.client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
+        ended = scenario.processes.require_alive(FAULTY).err();
+        ended.is_some()
+    })
+    .await;
+    let Some(ProcessError::Ended { status, tail, .. }) = ended else { panic!("{ended:?}") };
+    assert_eq!(status.code(), TEMPORARY, "{tail}");
+    assert!(tail.contains("no file descriptor is left"), "{tail}");
+    scenario.processes.start(FAULTY).expect("the replica starts");
+    scenario.wait_until_caught_up().await;
+}
+
 /// A running cluster of four processes, and a client.
 struct Scenario {
     cluster: Cluster,
@@ -468,6 +528,12 @@ case "$*" in
     ' DATA PROGRAM "$@" ;;
 *) exec PROGRAM "$@" ;;
 esac
+"#;
+
+/// Runs replica 3 with a hard limit of open files. The others run as usual.
+const WITH_64_FILES: &str = r#"#!/bin/sh
+case "$*" in *replica-3.toml*) ulimit -n 64 ;; esac
+exec PROGRAM "$@"
 "#;
 
 /// Makes one sync fail. The file `fail` holds the end of the path that the sync must have, and is
