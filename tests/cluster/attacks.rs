@@ -44,6 +44,9 @@ const WRITES: u8 = 50;
 /// Pairs of measurements, without and with the attack. The median counts, unless the first one is clear.
 const ROUNDS: usize = 3;
 
+/// Maximum pairs of measurements that are repeated because the machine was overloaded.
+const MAX_REPEATS: usize = 20;
+
 /// Maximum ratio of the duration of writes with the attack to that without.
 const MAX_SLOWDOWN: f64 = 3.0;
 
@@ -51,7 +54,7 @@ const MAX_SLOWDOWN: f64 = 3.0;
 const MAX_CALM: Duration = Duration::from_secs(2);
 
 /// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a margin. On an
-/// overloaded machine, even this share slows the writes. So there, a slowdown counts only with a larger share.
+/// overloaded machine, even this share slows the writes. So there, a slowdown with a smaller share is measured again.
 const MAX_SHARE: f64 = 0.3;
 
 /// Frames that must be sent before the measurement begins.
@@ -188,8 +191,9 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
 
 /// WK-2, X6: each operation sorts all keys, in the event loop of every replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(debug_assertions, ignore = "the prices of work are set for optimised builds")]
+#[ignore = "needs a release build, for which the prices of work are set"]
 async fn writes_stay_fast_under_ordered_scans() {
+    require_release_build();
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -220,7 +224,26 @@ async fn writes_stay_fast_under_refused_bundles() {
 
 /// LI-5, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn primary_withstands_a_flood_at_the_backups() {
+async fn primary_drops_nothing_of_a_flood_at_the_backups() {
+    flood_backups_until(|dropped, _| dropped == 0).await;
+}
+
+/// LI-5, VC-2, X6
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a release build: a debug build may keep a request waiting for several timeouts"]
+async fn primary_keeps_its_view_under_a_flood_at_the_backups() {
+    require_release_build();
+    flood_backups_until(|dropped, view_changes| dropped == 0 && view_changes == 0).await;
+}
+
+fn require_release_build() {
+    if cfg!(debug_assertions) {
+        panic!("this test needs a release build: add --release");
+    }
+}
+
+/// Requires a round whose numbers of dropped requests and view changes are acceptable.
+async fn flood_backups_until(is_acceptable: fn(u64, u64) -> bool) {
     let _alone = ONE_ATTACK.lock().await;
     // A primary that the machine has paused receives too many requests at once.
     for _ in 0..ROUNDS {
@@ -241,8 +264,7 @@ async fn primary_withstands_a_flood_at_the_backups() {
         let dropped: u64 = (0..4).map(|id| dropped_relays(&processes, id)).sum();
         let view = status_of(&processes, 1).await.view;
         println!("{dropped} requests were dropped; from view {first} to {view}");
-        // A debug build on a busy machine may keep a request waiting for several timeouts (VC-2).
-        if dropped == 0 && (view == first || cfg!(debug_assertions)) {
+        if is_acceptable(dropped, view - first) {
             return;
         }
     }
@@ -358,8 +380,8 @@ async fn require_speed<A: Future<Output = ()> + Send + 'static>(
     attack: impl Fn(Arc<AtomicU32>) -> A,
 ) {
     write(client).await;
-    let (mut slowdowns, mut lost_views) = (Vec::new(), 0);
-    for _ in 0..ROUNDS {
+    let (mut slowdowns, mut lost_views, mut repeats) = (Vec::new(), 0, 0);
+    while slowdowns.len() < ROUNDS {
         let first = status_of(processes, VICTIM).await.view;
         let (calm, calm_work) = measure(client, processes).await;
         let second = status_of(processes, VICTIM).await.view;
@@ -371,8 +393,16 @@ async fn require_speed<A: Future<Output = ()> + Send + 'static>(
         let share = work.saturating_sub(calm_work).div_duration_f64(attacked);
         let sent = sent.load(Ordering::Relaxed);
         println!("{calm:?}, attacked {attacked:?}, {share:.2} of a processor, {sent} sent");
-        let is_attacker_to_blame = calm <= MAX_CALM || share > MAX_SHARE;
-        slowdowns.push(if is_attacker_to_blame { attacked.div_duration_f64(calm) } else { 1.0 });
+        let slowdown = attacked.div_duration_f64(calm);
+        if slowdown >= MAX_SLOWDOWN && calm > MAX_CALM && share <= MAX_SHARE {
+            repeats += 1;
+            assert!(
+                repeats <= MAX_REPEATS,
+                "the attack slows writes, or the machine is too busy to tell"
+            );
+            continue;
+        }
+        slowdowns.push(slowdown);
         // On a busy machine, views change without an attack, too.
         let has_lost_view = status_of(processes, VICTIM).await.view - second > second - first;
         lost_views += usize::from(has_lost_view);

@@ -216,16 +216,11 @@ async fn second_process_with_same_data_is_refused() {
     scenario.wait_until_caught_up().await;
 }
 
-/// S7, with a full file system. Skipped if the test may not mount one; the storage's unit tests
-/// cover that case.
+/// S7, with a full file system.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root or user namespaces, to mount a file system"]
 async fn replica_with_full_disk_stops_until_there_is_space() {
-    let mounts = ["-rm", "sh", "-c", "mount -t tmpfs none /mnt"];
-    if !Command::new("unshare").args(mounts).output().is_ok_and(|ran| ran.status.success()) {
-        println!("skipped: cannot mount a file system");
-        return;
-    }
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
         replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");

@@ -751,7 +751,7 @@ mod false_lengths {
         let messages: Vec<Vec<u8>> = samples.peer_messages().iter().map(wire::encode).collect();
         let records: Vec<Vec<u8>> = samples.records().iter().map(wire::encode).collect();
         let view_change = wire::encode(&samples.view_change(2));
-        let Some((resident, space)) = peaks() else { return };
+        let (resident, space) = peaks().expect("a readable /proc/self/status");
         for message in messages.iter().chain(&records) {
             decode_with_false_lengths(message, &verifier);
             for cut in 4..message.len().min(200) {
@@ -771,6 +771,7 @@ mod false_lengths {
 
     /// D1
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn false_lengths_allocate_little_memory() {
         if std::env::var_os(ALONE).is_some() {
             return measure();

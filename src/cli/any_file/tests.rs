@@ -346,6 +346,16 @@ fn examples_load_with_new_keys() {
 }
 
 #[test]
+#[ignore = "needs root, to give a directory to another user"]
+fn keys_of_another_user_are_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
+    chown(layout.directory.join("keys"), Some(65_534), None).expect("the test runs as root");
+    let keys = ReplicaConfig::load(&layout.replicas[0]).expect("a good file").keys();
+    assert!(matches!(keys, Err(KeyError::OtherOwner { owner: 65_534, .. })));
+}
+
+#[test]
 fn keys_that_others_can_access_are_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let layout = init(&options(folder.path())).expect("a new cluster");
@@ -366,11 +376,6 @@ fn keys_that_others_can_access_are_refused() {
         assert!(matches!(error, KeyError::NotPrivate { path, .. } if path.ends_with("keys")));
     }
     set_mode(&keys, 0o700);
-    // Only root may give a folder away.
-    if chown(&keys, Some(65_534), None).is_ok() {
-        assert!(matches!(loaded(), Err(KeyError::OtherOwner { owner: 65_534, .. })));
-        chown(&keys, Some(0), None).expect("it was root's");
-    }
     let moved = layout.directory.join("moved");
     fs::rename(&keys, &moved).expect("our own folder");
     symlink(&moved, &keys).expect("a new link");
