@@ -9,7 +9,7 @@
 # docs/images/console.png is the screenshot cluster-liar.png, and console-protocol.png is protocol-selected.png.
 #
 # Installs Chromium and Node.js from the distribution where they are missing, which takes root, and Playwright
-# into the target directory. Exits with 77 if that fails. Stops only what it started.
+# into the target directory. Stops only what it started.
 set -euo pipefail
 
 case "$#:${1:-}" in
@@ -35,7 +35,7 @@ install() {
         npm install --prefix "$modules" --silent --no-audit --no-fund --ignore-scripts >/dev/null &&
         cp tests/browser/package.json "$modules/installed"
 }
-install || { echo "cannot install Chromium, Node.js or Playwright" >&2; exit 77; }
+install || { echo "cannot install Chromium, Node.js or Playwright" >&2; exit 1; }
 [[ ${1:-} != --install ]] || exit 0
 if [[ -z ${QUORATE:-} ]]; then
     cargo build --quiet --bin quorate

@@ -12,7 +12,7 @@
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
 # Installs etcd and a Go compiler from the distribution where they are missing, which takes root, and the
-# other clients into a temporary folder. Exits with 77 if that fails. Ends only what it started.
+# other clients into a temporary folder. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -41,7 +41,7 @@ install() {
         pip install --quiet --root-user-action ignore --upgrade --target "$clients/py" etcd3gw &&
         touch "$clients/installed"
 }
-install || { echo "cannot install etcd, Go or the other clients" >&2; exit 77; }
+install || { echo "cannot install etcd, Go or the other clients" >&2; exit 1; }
 for program in same clients/go; do
     (cd "tests/compare/$program" && GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$clients/cache \
         go build -o "$clients/${program#*/}" .)

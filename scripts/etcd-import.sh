@@ -49,7 +49,11 @@ content() {
     "$1" lease list | sort
 }
 
-require_equal() { cmp <(content old) <(content new) || fail "$1: the stores differ"; }
+require_equal() {
+    content old >"$folder/old"
+    content new >"$folder/new"
+    cmp "$folder/old" "$folder/new" || fail "$1: the stores differ"
+}
 
 # Starts an import in the background: its options.
 start_import() {

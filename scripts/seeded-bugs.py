@@ -193,11 +193,15 @@ def simulate(number, limit, *arguments):
             command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=limit, check=False
         )
     except subprocess.TimeoutExpired:
-        return None
+        # The control without a bug has to finish.
+        return None if number else f"no result within {limit} s"
     output = result.stdout.decode(errors="replace")
     found = re.findall(r"^(?:seed|schedule) [\d.]+(?: violates |: a replica panicked).*", output, re.MULTILINE)
     if result.returncode == 0:
         return None
+    if result.returncode == 2:
+        print(f"{output}\nthe simulator refuses the arguments {arguments}", file=sys.stderr)
+        sys.exit(2)
     return found[-1][:100] if found else f"exit code {result.returncode}: {output[-200:]}"
 
 
@@ -216,6 +220,8 @@ def main():
     parser.add_argument("names", nargs="*", metavar="NAME", help="names of bugs [all]")
     options = parser.parse_args()
     names = options.names or sorted(patch.stem for patch in PATCHES.glob("*.patch"))
+    if not names:
+        parser.error(f"{PATCHES} has no patches")
 
     shutil.rmtree(SOURCE, ignore_errors=True)
     SOURCE.mkdir(parents=True)

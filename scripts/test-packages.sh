@@ -11,7 +11,7 @@
 #        helm      installs the chart in a real API server, and runs the containers of its pods with podman
 #
 # The tests run in their own network and mount namespaces, with their own container storage.
-# Tools come from Debian and conda-forge. Exits with 77 if they cannot be installed.
+# Tools come from Debian and conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -68,7 +68,7 @@ install_all() {
 
 unavailable() {
     echo "cannot install the tools for the packages" >&2
-    exit 77
+    exit 1
 }
 
 lint() {

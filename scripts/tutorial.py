@@ -10,7 +10,7 @@ The page has these kinds of fenced blocks:
   sh repeat   a check without effects, which is repeated until it succeeds with the shown output
   text        lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. Exits with 77 if etcdctl is missing.
+Only the ports are changed, to free ones. Needs etcdctl.
 """
 
 import contextlib
@@ -163,8 +163,7 @@ def main():
     if not binary.is_file():
         sys.exit(f"{binary} does not exist; run `cargo build`\n\n{__doc__}")
     if not shutil.which("etcdctl"):
-        print("the tutorial needs etcdctl; install the package etcd-client", file=sys.stderr)
-        sys.exit(77)
+        sys.exit("the tutorial needs etcdctl; install the package etcd-client")
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, lambda *_: sys.exit(130))
     try:

@@ -25,7 +25,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/micromamba
       # As root, the script can install its tools.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run'
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run --require-advisories'
 
   # Keeps the packages working between releases, with a binary that builds quickly.
   packages:

@@ -22,7 +22,8 @@ fn run(options: &Options) -> Result {
     println!("== seeded bugs");
     check_seeded_bugs()?;
     println!("== fixtures");
-    crates::check_fixtures()?;
+    let releases = crates::releases()?;
+    crates::check_fixtures(&releases)?;
     println!("== lints");
     cargo("clippy --quiet --workspace --all-targets -- --deny warnings").run()?;
     println!("== lints of the production build");
@@ -40,12 +41,22 @@ fn run(options: &Options) -> Result {
     if !is_installed("cargo-deny") {
         return Err("cargo-deny is missing; run `cargo install --locked cargo-deny`".into());
     }
-    cargo("deny --log-level error check bans licenses sources").words(advisories).run()
+    cargo("deny --log-level error check bans licenses sources").words(advisories).run()?;
+    if releases.is_empty() {
+        println!("SKIPPED fixtures: this clone has no release tag to compare them with");
+    }
+    if advisories.is_empty() {
+        println!("SKIPPED advisories: they need `--advisories true` and a network");
+    }
+    Ok(())
 }
 
 /// Checks each patch on its own, because several of them change the same lines.
 fn check_seeded_bugs() -> Result {
     let patches = Command::new("git").words("ls-files tests/seeded-bugs/*.patch").read()?;
+    if patches.is_empty() {
+        return Err("git lists no patches in tests/seeded-bugs; restore them".into());
+    }
     let applies = |patch: &str| Command::new("git").words("apply --check").arg(patch).run().is_ok();
     let stale: Vec<_> = patches.lines().filter(|patch| !applies(patch)).collect();
     if stale.is_empty() {

@@ -37,9 +37,15 @@ fn package_of(file: &Path) -> Result<Option<PathBuf>> {
     Ok(directory.ancestors().find(|it| it.join("Cargo.toml").exists()).map(Path::to_owned))
 }
 
-/// Refuses changes to the fixtures of all release tags that the clone has.
-pub fn check_fixtures() -> Result {
-    for tag in Command::new("git").words("tag --list v[0-9]* --merged HEAD").read()?.lines() {
+/// The release tags that the clone has.
+pub fn releases() -> Result<Vec<String>> {
+    let tags = Command::new("git").words("tag --list v[0-9]* --merged HEAD").read()?;
+    Ok(tags.lines().map(str::to_owned).collect())
+}
+
+/// Refuses changes to the fixtures of these releases.
+pub fn check_fixtures(releases: &[String]) -> Result {
+    for tag in releases {
         let diff =
             format!("diff --name-only --no-renames --diff-filter=a {tag} -- tests/fixtures/v*");
         let changed = Command::new("git").words(&diff).read()?;

@@ -62,8 +62,14 @@ fn soak(options: &Options) -> Result {
 
 fn torture(options: &Options) -> Result {
     let seed = options.optional::<u64>("seed")?.map(|seed| ("QUORATE_SEED", seed.to_string()));
-    cargo("test --release --package quorate --test cluster -- --nocapture")
-        .arg("no_acknowledged_write_is_lost_under_random_kills")
+    let name = "no_acknowledged_write_is_lost_under_random_kills";
+    let test = format!("test --release --package quorate --test cluster -- {name}");
+    // A filter that matches no test succeeds.
+    if !cargo(&test).arg("--list").read()?.contains(name) {
+        return Err(format!("there is no test {name}; correct its name in {}", file!()).into());
+    }
+    cargo(&test)
+        .arg("--nocapture")
         .env("QUORATE_ROUNDS", options.get::<u64>("rounds")?.to_string())
         .envs(seed)
         .run()
