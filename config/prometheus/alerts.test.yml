@@ -210,6 +210,18 @@ tests:
               runbook_url: docs/operations.md#impersonated-replica
   - interval: 1m
     input_series:
+      - { series: 'quorate_has_diverged{job="quorate",instance="bad"}', values: 1x30 }
+      - { series: 'quorate_has_diverged{job="quorate",instance="good"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: QuorateDivergedReplica
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate, instance: bad }
+            exp_annotations:
+              summary: The state of bad has differed from the certified one.
+              runbook_url: docs/operations.md#diverged-replica
+  - interval: 1m
+    input_series:
       - { series: 'quorate_gateway_wrong_answers_total{job="quorate-gateway",instance="bad",name="cora"}', values: _x15 1x15 }
       - { series: 'quorate_gateway_wrong_answers_total{job="quorate-gateway",instance="good",name="cora"}', values: 0x30 }
     alert_rule_test:

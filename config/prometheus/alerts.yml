@@ -93,6 +93,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has proof that a replica signed conflicting messages."
           runbook_url: docs/operations.md#faulty-replica
+      - alert: QuorateDivergedReplica
+        expr: quorate_has_diverged == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The state of {{ $labels.instance }} has differed from the certified one."
+          runbook_url: docs/operations.md#diverged-replica
       # The counter appears with its first message, which `increase` would miss.
       - alert: QuorateHostileMessages
         expr: |

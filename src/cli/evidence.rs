@@ -14,6 +14,7 @@ use quorate_core::types::{Committee, Digest, ReplicaId};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, Evidence, SavedEvidence, Verifier};
 use quorate_net::status::EvidenceRecord;
+use quorate_node::internal::{DismissError, Dismissal, ReplicaConfig, dismiss};
 use quorate_session::statement::{self, ProvedConflict, VerifyError};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,9 @@ use std::time::Duration;
 
 /// Default timeout for the answer of a replica.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum records of one replica that are verified.
+const MAX_RECORDS: usize = 128;
 
 /// Inspect evidence against faulty replicas
 ///
@@ -40,6 +44,8 @@ pub enum Command {
     Show(Show),
     /// Verify a saved record offline
     Verify(Verify),
+    /// Make your own replica stop reporting evidence, or its past divergence
+    Dismiss(Dismiss),
 }
 
 impl Command {
@@ -48,6 +54,7 @@ impl Command {
             Command::List(command) => command.run(),
             Command::Show(command) => command.run(),
             Command::Verify(command) => command.run(),
+            Command::Dismiss(command) => command.run(),
         }
     }
 }
@@ -98,16 +105,49 @@ pub struct Verify {
     output: Output,
 }
 
+/// Renames the record's file in the data directory.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate evidence dismiss --against 1 --config demo/config/replica-0.toml
+  quorate evidence dismiss --divergence --config demo/config/replica-0.toml
+
+Run it on the replica's host, after the cause is repaired. The replica may be running.
+Exits with 1 if there is no such record, or if the evidence is of the current epoch.")]
+pub struct Dismiss {
+    /// Dismiss the evidence against the replica with this ID
+    #[arg(long, value_name = "N", required_unless_present = "divergence")]
+    against: Option<u16>,
+    /// Dismiss that the state of your replica has differed from the certified one
+    #[arg(long, conflicts_with = "against")]
+    divergence: bool,
+    /// Configuration file of your replica
+    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
+    config: PathBuf,
+}
+
+impl Dismiss {
+    fn run(&self) -> Result<(), Failure> {
+        let what = self.against.map(ReplicaId).map_or(Dismissal::Divergence, Dismissal::Evidence);
+        let data = ReplicaConfig::load(&self.config)?.data;
+        let files = dismiss(&data, what).map_err(|error| match error {
+            DismissError::NotFound | DismissError::CurrentEpoch => Failure::refused(error),
+            DismissError::Io(_) => Failure::local(error),
+        })?;
+        files.iter().for_each(|file| say!("Dismissed. The record is now {}.", file.display()));
+        Ok(())
+    }
+}
+
 /// A verified record and the replicas that hold it.
-struct Found {
+pub struct Found {
     record: SavedEvidence,
-    conflict: ProvedConflict,
-    holders: BTreeSet<ReplicaId>,
+    pub conflict: ProvedConflict,
+    pub holders: BTreeSet<ReplicaId>,
 }
 
 /// All verified records, by ID.
-struct Collection {
-    found: BTreeMap<String, Found>,
+pub(super) struct Collection {
+    pub(super) found: BTreeMap<String, Found>,
     /// Replicas that did not answer or sent invalid records.
     warnings: Vec<String>,
     /// The latest epoch, which has the names of the replicas that were asked.
@@ -115,7 +155,7 @@ struct Collection {
 }
 
 impl Collection {
-    fn new(
+    pub(super) fn new(
         answers: Responses<Vec<EvidenceRecord>>,
         verifier: &Verifier<Ed25519>,
         epoch: Arc<ActiveEpoch>,
@@ -136,7 +176,7 @@ impl Collection {
     /// Adds the valid records of one replica, and one warning for all of its invalid ones.
     fn add(&mut self, from: ReplicaId, exhibits: &[EvidenceRecord], verifier: &Verifier<Ed25519>) {
         let mut errors = Vec::new();
-        for exhibit in exhibits {
+        for exhibit in exhibits.iter().take(MAX_RECORDS) {
             match parse_record(&exhibit.record, verifier) {
                 Err(error) => errors.push(error),
                 Ok((record, conflict)) => {
@@ -300,7 +340,7 @@ fn record_json(found: &Found) -> Value {
 }
 
 /// Decodes and verifies a record in hexadecimal.
-pub(super) fn parse_record(
+fn parse_record(
     hex: &str,
     verifier: &Verifier<Ed25519>,
 ) -> Result<(SavedEvidence, ProvedConflict), String> {

@@ -107,6 +107,7 @@ impl From<NodeError> for Failure {
             | NodeError::Removed(_)
             | NodeError::Start(_)
             | NodeError::Base(_)
+            | NodeError::Incidents(..)
             | NodeError::Endpoint(_) => Exit::Local,
             NodeError::DiskFullAtStart(_)
             | NodeError::DiskFullAtStop(_)

@@ -75,6 +75,8 @@ pub struct Status {
     pub in_state_transfer: bool,
     /// Whether the replica's state differed from a certified one and is not replaced yet.
     pub diverged: bool,
+    /// The first checkpoint at which the replica's state differed, until an operator dismisses that.
+    pub diverged_at: Option<u64>,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
     /// The busy time after which the replica asks for the next primary.
@@ -93,7 +95,7 @@ pub struct Status {
     pub age_ms: u64,
     /// The last view change that this replica asked for.
     pub last_view_change: Option<ViewChangeStatus>,
-    /// Evidence against replicas.
+    /// Evidence against replicas that no operator has dismissed, also of earlier epochs.
     pub evidence: Vec<EvidenceSummary>,
     /// The other replicas, as seen by this one.
     pub peers: Vec<PeerStatus>,

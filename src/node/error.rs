@@ -25,6 +25,9 @@ pub enum NodeError {
     /// The replica cannot start with the data on its disk.
     #[error(transparent)]
     Start(#[from] StartError),
+    /// The files with evidence or a divergence cannot be read.
+    #[error("cannot read the evidence in {0} ({1}): check the disk and the permissions")]
+    Incidents(std::path::PathBuf, std::io::Error),
     /// The base of a restored cluster is unusable.
     #[error(transparent)]
     Base(#[from] quorate_config::ConfigError),

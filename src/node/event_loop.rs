@@ -13,6 +13,7 @@ use super::current_verifier::CurrentVerifier;
 use super::event::{Event, party_of};
 use super::first_key::FirstKey;
 use super::inbox::{Inbox, Source};
+use super::incidents::Incidents;
 use super::interceptor::Interceptor;
 use super::metrics::Metrics;
 use super::monitor::{Monitor, milliseconds};
@@ -86,6 +87,7 @@ pub(super) struct EventLoop {
     pub(super) clock: Clock,
     pub(super) metrics: Arc<Metrics>,
     pub(super) monitor: Monitor,
+    pub(super) incidents: Incidents,
     pub(super) published: Arc<Published>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) publish_due: Instant,
@@ -467,8 +469,9 @@ impl EventLoop {
 
     fn on_notice(&mut self, now: Instant, notice: &Notice) {
         self.monitor.on_notice(now, notice, self.replica.epoch());
+        self.incidents.on_notice(notice, &self.replica);
         if matches!(notice, Notice::Evidence(_) | Notice::BeganEpoch(..)) {
-            self.published.set_evidence(report::evidence_of(&self.replica));
+            self.published.set_evidence(self.incidents.evidence(&self.replica));
         }
         if matches!(notice, Notice::Entered(_)) {
             self.publish_due = now;
@@ -486,6 +489,9 @@ impl EventLoop {
         let now = self.clock.now().instant;
         if now >= self.publish_due {
             self.publish_due = now.plus(PUBLISH_INTERVAL);
+            if self.incidents.refresh(&self.replica) {
+                self.published.set_evidence(self.incidents.evidence(&self.replica));
+            }
             self.publish_now(RunState::Running);
         }
     }
@@ -506,6 +512,7 @@ impl EventLoop {
             }),
             last_view_change: self.monitor.last_view_change(now),
             peers: self.peers(now),
+            diverged_at: self.incidents.diverged_at(),
             ..report::status_of(&self.replica, self.published.cluster(), primary, clocks)
         };
         status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));

@@ -48,6 +48,7 @@
 // | `interceptor` | an extension point: sees and may change all messages |
 // | `admin`, `admin_listener` | HTTP interface for operators |
 // | `report`, `metrics`, `causes` | data for operators |
+// | `incidents` | keeps evidence and divergences until an operator dismisses them |
 // | `monitor` | derives metrics and log lines from the events |
 // | `recorder` | records protocol steps while a console asks for them |
 // | `current_verifier` | verifies messages of the current epoch |
@@ -72,6 +73,7 @@ mod event_loop;
 mod file_limit;
 mod first_key;
 mod inbox;
+mod incidents;
 mod interceptor;
 mod metrics;
 mod monitor;
@@ -95,6 +97,7 @@ pub use running::Node;
 pub mod internal {
     pub use crate::builder::ConnectionRuntime;
     pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
+    pub use crate::incidents::{DismissError, Dismissal, dismiss};
     pub use crate::interceptor::Interceptor;
     pub use quorate_storage::StorageError;
 }

@@ -220,6 +220,8 @@ metrics! {
     view_change_timeout_seconds: Gauge<f64, AtomicU64>,
     /// Evidence records held against replicas
     evidence_records: Gauge,
+    /// 1 if the replica's state has differed from a certified one, until an operator dismisses that
+    has_diverged: Gauge,
     /// 1 while the replica fetches a state from its peers
     in_state_transfer: Gauge,
     /// Peers that this replica is connected to
@@ -362,6 +364,7 @@ impl Metrics {
         self.stable_checkpoint_seq.set(signed(status.stable));
         self.execution_lag.set(signed(status.lag()));
         self.view_change_timeout_seconds.set(status.view_change_timeout_ms as f64 / 1e3);
+        self.has_diverged.set(i64::from(status.diverged_at.is_some()));
         self.evidence_records.set(signed(status.evidence.len()));
         self.in_state_transfer.set(i64::from(status.in_state_transfer));
         for (name, value) in &status.service {

@@ -4,9 +4,10 @@ use super::Published;
 use super::recorder::{Cursor, Recorder};
 use bytes::Bytes;
 use quorate_core::hex::hex;
+use quorate_core::types::Epoch;
 use quorate_core::wire::{self, List};
 use quorate_message::version;
-use quorate_message::{EpochProof, Evidence, SavedEvidence, Verified};
+use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
     self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
@@ -36,7 +37,6 @@ pub(super) fn answer(
 pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: Now) -> Status {
     let id = replica.id().0;
     let held = replica.memory_usage();
-    let evidence = replica.evidence().iter();
     let (term, term_used) = replica.term();
     Status {
         id,
@@ -66,6 +66,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
             .map(|certificate| hex(&wire::encode(&**certificate))),
         in_state_transfer: replica.is_in_transfer(),
         diverged: replica.is_diverged(),
+        diverged_at: None,
         view_change_timeout_ms: replica.view_change_timeout().0 / 1_000,
         term_ms: term.0 / 1_000,
         term_used_ms: term_used.0 / 1_000,
@@ -73,7 +74,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         view_change_timer: None,
         age_ms: 0,
         last_view_change: None,
-        evidence: evidence.map(|evidence| EvidenceSummary::of(evidence)).collect(),
+        evidence: Vec::new(),
         peers: Vec::new(),
         memory: MemoryStatus {
             slots: held.slots,
@@ -111,18 +112,27 @@ fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {
     (change.is_ending || !change.may_join.is_empty()).then_some(change)
 }
 
-/// All evidence that a replica holds. It is of the current epoch.
-pub(super) fn evidence_of(replica: &Replica) -> Vec<EvidenceRecord> {
-    let record = |evidence: &Verified<Evidence>| {
-        let evidence = Evidence::clone(evidence);
-        let saved = SavedEvidence { epoch_proofs: epoch_proofs_of(replica), evidence };
-        EvidenceRecord {
-            summary: EvidenceSummary::of(&saved.evidence),
-            epoch: replica.epoch().number().0,
-            record: hex(&wire::encode(&saved)),
-        }
-    };
-    replica.evidence().iter().map(record).collect()
+/// Adds the epoch proofs to evidence of the current epoch, or of an earlier one.
+pub(super) fn saved_evidence(
+    evidence: &Evidence,
+    epoch: Epoch,
+    replica: &Replica,
+) -> SavedEvidence {
+    let epoch_proofs = (0..epoch.0).zip(replica.epoch_proofs());
+    let epoch_proofs = epoch_proofs.map(|(_, proof)| EpochProof::clone(proof)).collect();
+    SavedEvidence { epoch_proofs, evidence: evidence.clone() }
+}
+
+pub(super) fn epoch_of(saved: &SavedEvidence) -> Epoch {
+    Epoch(saved.epoch_proofs.len() as u64)
+}
+
+pub(super) fn evidence_record(saved: &SavedEvidence) -> EvidenceRecord {
+    EvidenceRecord {
+        summary: EvidenceSummary::of(&saved.evidence),
+        epoch: epoch_of(saved).0,
+        record: hex(&wire::encode(saved)),
+    }
 }
 
 pub(super) fn disk_problem(error: &StorageError) -> DiskProblem {

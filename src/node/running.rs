@@ -107,7 +107,8 @@ struct StatusSnapshot {
 }
 
 impl StatusSnapshot {
-    fn now(status: Status) -> StatusSnapshot {
+    fn now(mut status: Status, evidence: &[EvidenceRecord]) -> StatusSnapshot {
+        status.evidence = evidence.iter().map(|record| record.summary.clone()).collect();
         StatusSnapshot { status: Arc::new(status), at: Instant::now() }
     }
 }
@@ -121,7 +122,7 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new(cluster: String, status: Status, evidence: Vec<EvidenceRecord>) -> Published {
-        let status = watch::Sender::new(StatusSnapshot::now(status));
+        let status = watch::Sender::new(StatusSnapshot::now(status, &evidence));
         Published { cluster, status, evidence: Mutex::new(Arc::new(evidence)) }
     }
 
@@ -137,7 +138,7 @@ impl Published {
     }
 
     pub(crate) fn set_status(&self, status: Status) {
-        self.status.send_replace(StatusSnapshot::now(status));
+        self.status.send_replace(StatusSnapshot::now(status, &self.evidence()));
     }
 
     pub(crate) fn evidence(&self) -> Arc<Vec<EvidenceRecord>> {

@@ -12,6 +12,7 @@ use super::event_loop::{EventLoop, require_version};
 use super::file_limit::fit_connections;
 use super::first_key::FirstKey;
 use super::inbox::Inbox;
+use super::incidents::Incidents;
 use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::outboxes::Outboxes;
@@ -149,7 +150,9 @@ async fn assemble(
     let primary = replica.epoch().committee().primary(replica.view()).0;
     let cluster = cluster.0.to_string();
     let status = report::status_of(&replica, cluster.clone(), primary, clock.now());
-    let published = Arc::new(Published::new(cluster, status, report::evidence_of(&replica)));
+    let incidents = Incidents::open(&config.data, &replica)
+        .map_err(|error| NodeError::Incidents(config.data.clone(), error))?;
+    let published = Arc::new(Published::new(cluster, status, incidents.evidence(&replica)));
     let recorder = Arc::new(Recorder::new(clock));
     let check_worker =
         CheckWorker::start(format!("checks {id}"), Arc::clone(&verifier), Arc::clone(&inbox));
@@ -173,6 +176,7 @@ async fn assemble(
         monitor: Monitor::new(Arc::clone(&metrics)),
         published: Arc::clone(&published),
         recorder: Arc::clone(&recorder),
+        incidents,
         publish_due: Instant(0),
         check_worker: check_worker.map_err(thread_error)?,
         answer_worker: answer_worker.map_err(thread_error)?,

@@ -12,6 +12,15 @@ use std::sync::Arc;
 /// The directory of the epoch proofs.
 pub(super) const EPOCH_PROOFS: &str = "links";
 
+fn file_name(epoch: Epoch) -> String {
+    format!("epoch-{epoch}")
+}
+
+/// Whether the replica of a data directory has begun a later epoch than this one. The replica may be running.
+pub fn has_epoch_ended(data: &Path, epoch: Epoch) -> bool {
+    data.join(EPOCH_PROOFS).join(file_name(epoch.next())).exists()
+}
+
 /// The epoch proofs of a data directory.
 pub(super) struct Chain {
     files: Arc<dyn FileSystem>,
@@ -35,7 +44,7 @@ impl Chain {
 
     /// The file of the epoch proof with which an epoch begins.
     fn path(&self, epoch: Epoch) -> PathBuf {
-        self.directory.join(format!("epoch-{epoch}"))
+        self.directory.join(file_name(epoch))
     }
 
     fn read(&self, epoch: Epoch) -> Result<Option<EpochProof>, StorageError> {

@@ -55,6 +55,7 @@ mod synced;
 mod tests;
 
 pub use archive::{Archive, ArchiveReader};
+pub use chain::has_epoch_ended;
 pub use error::StorageError;
 
 use chain::Chain;

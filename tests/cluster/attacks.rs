@@ -525,7 +525,7 @@ fn signer(cluster: &Cluster, replica: u16) -> SecretKey {
 
 /// A view-change of the faulty replica with this number of certificates. The signers are those of
 /// the pre-prepare and of the prepares of replicas 1 and 2.
-fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> Signed<ViewChange> {
+pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> Signed<ViewChange> {
     let config = cluster.config(usize::from(FAULTY));
     let (name, committee) = (config.directory.cluster(), config.directory.genesis().committee());
     let keys = signers.map(|id| signer(cluster, id));

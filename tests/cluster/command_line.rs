@@ -751,7 +751,7 @@ fn keep_alive_keeps_trying_during_outage() {
 #[test]
 fn each_help_page_has_examples() {
     let commands = "init party config config-check demo node byzantine-node put get del txn list status \
-                    evidence evidence-list evidence-show evidence-verify receipt receipt-verify \
+                    evidence evidence-list evidence-show evidence-verify evidence-dismiss receipt receipt-verify \
                     watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
                     member client simulate bench completions snapshot snapshot-verify ledger \
                     ledger-verify ledger-show ledger-compare import console";

@@ -31,12 +31,12 @@ pub async fn wait_for_status(layout: &Layout, condition: impl Fn(&Value) -> bool
     status
 }
 
-fn has_cause(status: &Value, text: &str) -> bool {
+pub fn has_cause(status: &Value, text: &str) -> bool {
     status["causes"].to_string().contains(text)
 }
 
 /// Waits until a page has this status code, and contains this text.
-async fn wait_for_page(address: SocketAddr, path: &str, code: u16, text: &str) {
+pub async fn wait_for_page(address: SocketAddr, path: &str, code: u16, text: &str) {
     until(text, async || {
         let page = block_in_place(|| admin::get(address, path));
         page.is_ok_and(|page| page.0 == code && page.1.contains(text))
@@ -150,7 +150,7 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
 }
 
 /// Restarts replicas with `--recover` and other data directories, as if their volumes were not mounted.
-async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory: &str) {
+pub async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory: &str) {
     for id in ids {
         cluster.stop_replica(*id).await;
     }

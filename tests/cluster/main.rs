@@ -24,6 +24,7 @@ mod founding;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod health;
+mod incidents;
 mod leases;
 mod members;
 #[cfg(feature = "gateway")]

@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::cli::access::now_us;
-use crate::cli::evidence;
+use crate::cli::evidence::{self, Found};
 use crate::cli::status::Problem;
 use crate::cli::status::health::{Health, Verdict};
 use crate::cli::status::replicas::Replicas;
@@ -10,7 +10,6 @@ use crate::cli::status::row::Row;
 use quorate_core::types::{ReplicaId, View};
 use quorate_message::ActiveEpoch;
 use quorate_net::status::{Status, highest_credible};
-use quorate_session::statement::ProvedConflict;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -21,7 +20,7 @@ pub(super) struct Findings {
     pub(super) health: Health,
     pub(super) replicas: Replicas,
     pub(super) epoch: Arc<ActiveEpoch>,
-    pub(super) evidence: Vec<ProvedConflict>,
+    pub(super) evidence: Arc<[Found]>,
     pub(super) is_probe_executed: bool,
     pub(super) revision: Option<u64>,
 }
@@ -151,7 +150,7 @@ fn describe_state(status: &Status) -> String {
     }
 }
 
-fn describe_evidence(conflict: &ProvedConflict) -> Value {
+fn describe_evidence(Found { conflict, .. }: &Found) -> Value {
     json!({
         "id": evidence::id(&conflict.evidence),
         "replica": conflict.evidence.accused().0,

@@ -8,6 +8,7 @@ use super::cluster::{self, Findings, Sample};
 use super::{ApiError, Context};
 use crate::cli::Failure;
 use crate::cli::access::now_us;
+use crate::cli::evidence::Found;
 use crate::cli::status::health::Observations;
 use crate::cli::status::observer::{compare_answers, reports_evidence};
 use axum::Json;
@@ -16,7 +17,6 @@ use quorate_client::internal::probe;
 use quorate_core::sync::Mutex;
 use quorate_kv::KvOperation;
 use quorate_net::status::MAX_REQUEST_WAIT;
-use quorate_session::statement::ProvedConflict;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,9 +33,6 @@ const PROBES_PER_QUERY: u64 = 5;
 /// Time between two fetches of evidence, while a replica claims to hold some.
 const EVIDENCE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Maximum records against one replica that are kept.
-const MAX_EVIDENCE_PER_REPLICA: usize = 8;
-
 /// How far back the charts reach.
 const HISTORY_MS: u64 = 5 * 60 * 1_000;
 
@@ -49,8 +46,8 @@ pub(super) struct Monitor {
     report: watch::Sender<Option<Arc<Value>>>,
     probes: watch::Sender<Probes>,
     is_evidence_reported: watch::Sender<bool>,
-    /// Verified records, the oldest first. They stay even if no replica presents them any more.
-    evidence: Mutex<Vec<ProvedConflict>>,
+    /// The verified records that the replicas last presented.
+    evidence: Mutex<Arc<[Found]>>,
     history: Mutex<VecDeque<Sample>>,
 }
 
@@ -136,7 +133,7 @@ async fn survey(context: &Context) {
         let evidence = monitor.evidence.lock().clone();
         let (health, replicas) = observer.judge(Observations {
             is_probe_executed,
-            proven_faulty: observer.proven_faulty(&evidence),
+            accused: observer.weigh_evidence(&evidence),
             wrong_answers: context.wrong_answers.of_members(&epoch),
             answers,
             clocks,
@@ -150,30 +147,15 @@ async fn survey(context: &Context) {
 }
 
 async fn collect_evidence(context: &Context) {
-    let mut is_reported = context.monitor.is_evidence_reported.subscribe();
-    while is_reported.wait_for(|is_reported| *is_reported).await.is_ok() {
-        for conflict in context.observer.fetch_evidence().await {
-            keep_evidence(context, conflict);
-        }
+    let monitor = &context.monitor;
+    let mut is_reported = monitor.is_evidence_reported.subscribe();
+    // One more fetch after the last report removes the dismissed records.
+    let is_due = |is_reported: &bool| *is_reported || !monitor.evidence.lock().is_empty();
+    while is_reported.wait_for(is_due).await.is_ok() {
+        let evidence = context.observer.fetch_evidence().await;
+        *monitor.evidence.lock() = evidence.into();
         sleep(EVIDENCE_INTERVAL).await;
     }
-}
-
-/// Keeps a record unless it is known. If there are too many against its replica, one of an earlier epoch goes.
-fn keep_evidence(context: &Context, new: ProvedConflict) {
-    let mut kept = context.monitor.evidence.lock();
-    let id = crate::cli::evidence::id(&new.evidence);
-    if kept.iter().any(|known| crate::cli::evidence::id(&known.evidence) == id) {
-        return;
-    }
-    let is_same_replica =
-        |known: &ProvedConflict| known.evidence.accused() == new.evidence.accused();
-    if kept.iter().filter(|known| is_same_replica(known)).count() >= MAX_EVIDENCE_PER_REPLICA {
-        let older = kept.iter().position(|known| is_same_replica(known) && known.epoch < new.epoch);
-        let Some(older) = older else { return };
-        kept.remove(older);
-    }
-    kept.push(new);
 }
 
 impl Monitor {

@@ -30,6 +30,10 @@ pub enum Cause {
     Full { bytes: u64, limit: u64 },
     /// A correct replica has waited for this many milliseconds without executing anything.
     NoProgress(u64),
+    /// A replica reports that its state differed from the certified one at this checkpoint.
+    PastDivergence { replica: ReplicaId, seq: u64 },
+    /// Replicas keep evidence of an earlier epoch that no longer counts against a member.
+    PastEvidence { accused: ReplicaId, holders: BTreeSet<ReplicaId> },
 }
 
 impl Cause {
@@ -42,7 +46,16 @@ impl Cause {
             Cause::NearlyFull { .. } => "nearly_full",
             Cause::Full { .. } => "full",
             Cause::NoProgress(_) => "no_progress",
+            Cause::PastDivergence { .. } => "past_divergence",
+            Cause::PastEvidence { .. } => "past_evidence",
         }
+    }
+
+    pub fn may_explain_stall(&self) -> bool {
+        !matches!(
+            self,
+            Cause::NoProgress(_) | Cause::PastDivergence { .. } | Cause::PastEvidence { .. }
+        )
     }
 
     pub fn describe(&self, replicas: &Replicas) -> String {
@@ -74,6 +87,18 @@ impl Cause {
             Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
                 "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
                  delete data, or raise data_bytes with 'quorate member set'"
+            ),
+            Cause::PastDivergence { replica, seq } => format!(
+                "replica {} reports that its state differed from the certified one at checkpoint \
+                 {seq}, so it may have given wrong results: follow \"Diverged replica\" in \
+                 docs/operations.md",
+                replicas.name(*replica)
+            ),
+            Cause::PastEvidence { accused, holders } => format!(
+                "replica {accused} signed conflicting messages in an earlier epoch: see 'quorate \
+                 evidence list'. If it was repaired or replaced, run 'quorate evidence dismiss \
+                 --against {accused}' on the host of replica {}",
+                replicas.names(holders.iter().copied())
             ),
             Cause::NoProgress(ms) => {
                 format!("nothing has been executed for {} although requests are pending", span(*ms))
@@ -121,6 +146,9 @@ pub fn find_causes(
     let waits = statuses().map(|(_, status)| status.no_progress_ms);
     let wait = highest_credible(waits, committee.faults());
     causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(Cause::NoProgress));
+    causes.extend(statuses().filter_map(|(replica, status)| {
+        Some(Cause::PastDivergence { replica, seq: status.diverged_at? })
+    }));
     causes
 }
 

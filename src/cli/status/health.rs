@@ -57,6 +57,14 @@ impl Verdict {
     }
 }
 
+/// The replicas against which there is valid evidence.
+#[derive(Default)]
+pub struct Accused {
+    pub proven_faulty: BTreeSet<ReplicaId>,
+    /// Replicas that have left or may be repaired, each with the replicas that still keep the evidence.
+    pub past: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
+}
+
 /// What this client has observed.
 #[derive(Default)]
 pub struct Observations {
@@ -64,8 +72,7 @@ pub struct Observations {
     pub is_probe_executed: bool,
     pub answers: Responses<Status>,
     pub clocks: BTreeMap<ReplicaId, ClockOffset>,
-    /// The replicas against which there is valid evidence.
-    pub proven_faulty: BTreeSet<ReplicaId>,
+    pub accused: Accused,
     pub wrong_answers: WrongAnswers,
 }
 
@@ -107,8 +114,7 @@ impl Health {
         epoch: &ActiveEpoch,
         replicas: &Replicas,
     ) -> Health {
-        let Observations { is_probe_executed, answers, clocks, proven_faulty, wrong_answers } =
-            observed;
+        let Observations { is_probe_executed, answers, clocks, accused, wrong_answers } = observed;
         let committee = epoch.committee();
         let clocks = offsets_from_median(&clocks, committee);
         let executed = answers.values().flatten().map(|status| status.executed);
@@ -123,7 +129,7 @@ impl Health {
         let row = |(id, answer): (ReplicaId, Result<Status, NoResponse>)| {
             let verified = verify_checkpoint(&answer, verifier);
             let lag = |(status, most): (&Status, u64)| most.saturating_sub(status.executed);
-            let problem = if proven_faulty.contains(&id) {
+            let problem = if accused.proven_faulty.contains(&id) {
                 Some(Problem::ProvenFaulty)
             } else if wrong_answers.contains_key(&id) {
                 Some(Problem::WrongAnswers)
@@ -151,8 +157,10 @@ impl Health {
         }
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
         let data_bytes = service.get("data_bytes").copied();
-        let causes =
+        let mut causes =
             find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+        let past = accused.past.into_iter();
+        causes.extend(past.map(|(accused, holders)| Cause::PastEvidence { accused, holders }));
         let byzantine = rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine));
         let has_quorum = participating >= committee.quorum();
         let verdict = match is_probe_executed {
@@ -165,7 +173,7 @@ impl Health {
         };
         let advice = rows.iter().filter_map(|row| advise(row, is_probe_executed, replicas));
         let mut advice: Vec<String> = advice.collect();
-        if verdict == Verdict::Stalled && matches!(causes[..], [] | [Cause::NoProgress(_)]) {
+        if verdict == Verdict::Stalled && !causes.iter().any(Cause::may_explain_stall) {
             advice.push(STALLED_ADVICE.to_owned());
         }
         let may_be_lost = |row: &&Row| match &row.answer {
@@ -494,7 +502,7 @@ mod tests {
     #[test]
     fn fault_limit_is_exceeded_only_by_observed_misbehaviour() {
         let mut observed = observe(true, all(json!({})));
-        observed.proven_faulty.insert(ReplicaId(0));
+        observed.accused.proven_faulty.insert(ReplicaId(0));
         observed.wrong_answers.insert(ReplicaId(1), 1);
         assert_eq!(judge(observed).verdict, Verdict::FaultLimitExceeded);
     }

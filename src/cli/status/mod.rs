@@ -91,7 +91,7 @@ impl ShowStatus {
                 let is_refused = is_refused(&answers, observer.survey.epoch().committee());
                 let (health, replicas) = observer.judge(Observations {
                     is_probe_executed,
-                    proven_faulty: observer.proven_faulty(&evidence),
+                    accused: observer.weigh_evidence(&evidence),
                     wrong_answers: wrong_answers(&client),
                     answers,
                     clocks,

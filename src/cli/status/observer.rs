@@ -1,9 +1,9 @@
 //! Collects what the health of a cluster is derived from, for `status` and the console.
 
-use super::health::{Health, Observations};
+use super::health::{Accused, Health, Observations};
 use super::replicas::Replicas;
 use crate::cli::Failure;
-use crate::cli::evidence::parse_record;
+use crate::cli::evidence::{Collection, Found};
 use quorate_client::internal::{Responses, Survey, await_late_answers, probe};
 use quorate_client::{Client, ClientBuilder};
 use quorate_core::crypto::Ed25519;
@@ -12,13 +12,9 @@ use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_net::Directory;
 use quorate_net::status::Status;
-use quorate_session::statement::ProvedConflict;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Maximum evidence records of one replica that are verified.
-const MAX_RECORDS: usize = 128;
 
 pub struct Observer {
     pub survey: Survey,
@@ -37,23 +33,34 @@ impl Observer {
     }
 
     /// Fetches the evidence that the replicas hold, and returns the valid records.
-    pub async fn fetch_evidence(&self) -> Vec<ProvedConflict> {
+    pub async fn fetch_evidence(&self) -> Vec<Found> {
         let (answers, verifier) = (self.survey.evidence().await, self.verifier.clone());
+        let epoch = self.survey.epoch();
         // A faulty replica can send records that take seconds to verify, which must not delay the probes.
-        let verify = move || {
-            let records = answers.values().flatten().flat_map(|all| all.iter().take(MAX_RECORDS));
-            let valid = records.filter_map(|it| parse_record(&it.record, &verifier).ok());
-            valid.map(|(_, conflict)| conflict).collect()
-        };
+        let verify =
+            move || Collection::new(answers, &verifier, epoch).found.into_values().collect();
         tokio::task::spawn_blocking(verify).await.unwrap_or_default()
     }
 
-    /// The members against whose current voting key there is evidence.
-    pub fn proven_faulty(&self, evidence: &[ProvedConflict]) -> BTreeSet<ReplicaId> {
-        let epoch = self.survey.epoch();
-        // A faulty replica may keep evidence against a replica that was recovered or replaced since.
-        let accused = evidence.iter().map(|conflict| (conflict.evidence.accused(), conflict.key));
-        accused.filter(|(id, key)| epoch.voting_key(*id) == Some(*key)).map(|(id, _)| id).collect()
+    /// Sorts evidence by whether it counts against a current member.
+    pub fn weigh_evidence(&self, evidence: &[Found]) -> Accused {
+        let (epoch, mut accused) = (self.survey.epoch(), Accused::default());
+        for Found { conflict, .. } in evidence {
+            let id = conflict.evidence.accused();
+            let same = || evidence.iter().filter(|it| it.conflict.identity == conflict.identity);
+            let holders: BTreeSet<ReplicaId> = same().flat_map(|it| &it.holders).copied().collect();
+            // A faulty replica may keep evidence that all correct ones have dismissed.
+            let is_upheld = holders.len() >= epoch.committee().weak_quorum();
+            let member = epoch.member(id).filter(|member| member.identity == conflict.identity);
+            if member
+                .is_some_and(|member| is_upheld || same().any(|it| it.conflict.key == member.key))
+            {
+                accused.proven_faulty.insert(id);
+            } else {
+                accused.past.entry(id).or_default().extend(holders);
+            }
+        }
+        accused
     }
 
     /// Derives the health in the latest epoch.

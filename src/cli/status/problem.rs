@@ -93,7 +93,7 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
         }
         Problem::ProvenFaulty => format!(
             "replica {name} signed conflicting messages: run 'quorate evidence list', {inspect} or \
-             its key is in use twice"
+             its key is in use twice. After the repair, each party runs 'quorate evidence dismiss'"
         ),
         Problem::WrongAnswers => format!(
             "replica {name} gave this client an answer that contradicts the agreed history, and \

@@ -113,7 +113,7 @@ fn report_signed(
 impl ProvedConflict {
     /// The statement as it is shown.
     pub fn report(&self) -> Report {
-        let ProvedConflict { cluster, epoch, name, key, evidence } = self;
+        let ProvedConflict { cluster, epoch, name, identity: _, key, evidence } = self;
         let messages: Value = evidence::describe(evidence).into_iter().collect();
         let proven = fields! {
             cluster,

@@ -56,6 +56,8 @@ pub struct ProvedConflict {
     pub epoch: Epoch,
     /// The name of the accused replica in that epoch.
     pub name: Name,
+    /// The permanent key of the accused replica.
+    pub identity: PublicKey,
     /// The voting key of the accused replica in that epoch.
     pub key: PublicKey,
     /// The messages. Only their own signatures were checked, not the certificates in them.
@@ -138,6 +140,13 @@ pub fn verify_evidence_record<S: Scheme>(
     let epoch = verifier.epoch();
     let accused = epoch.member(evidence.accused());
     let accused = accused.ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
-    let (name, key) = (accused.name.clone(), accused.key);
-    Ok(ProvedConflict { cluster: epoch.cluster(), epoch: epoch.number(), name, key, evidence })
+    let (name, identity, key) = (accused.name.clone(), accused.identity, accused.key);
+    Ok(ProvedConflict {
+        cluster: epoch.cluster(),
+        epoch: epoch.number(),
+        name,
+        identity,
+        key,
+        evidence,
+    })
 }

@@ -6,9 +6,9 @@ use super::relays::Relays;
 use super::{POLL_INTERVAL, TIMEOUT};
 use crate::cli::Failure;
 use quorate_config::Layout;
-use quorate_core::types::Committee;
+use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::Status;
-use quorate_node::internal::ReplicaConfig;
+use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
 use quorate_sim::byzantine::{ActsAs, find_behaviour};
 use quorate_testkit::internal::{Processes, admin};
 use serde::Serialize;
@@ -121,9 +121,9 @@ impl Replica {
                 "It misbehaves only as primary. If no other replica is faulty, the demo restarts \
                  the primaries before it, so that it gets one turn.",
             ),
-            None if self.was_byzantine => Some(
-                "It is honest again. Signed evidence counts until the next epoch, which Wipe starts.",
-            ),
+            None if self.was_byzantine => {
+                Some("It is honest again. Signed evidence counts until Wipe gives it a new key.")
+            }
             _ => None,
         }
     }
@@ -251,6 +251,12 @@ impl Cluster {
                 let state = self.state.lock().await;
                 (state.actions, state.replicas[index])
             };
+            if replica.latest == Action::Wipe {
+                // The demo is the operator of all replicas. Each one refuses until its epoch has ended.
+                for member in &self.members {
+                    let _ = dismiss(&member.data, Dismissal::Evidence(ReplicaId(id)));
+                }
+            }
             let can_answer = !matches!(replica.latest, Action::Kill | Action::Pause);
             if can_answer
                 && (replica.is_starting || replica.has_lost_disk)
