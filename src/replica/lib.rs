@@ -64,7 +64,7 @@ pub use serve::deferred::DeferredAnswer;
 pub use serve::executor::{Agreed, Executed, Executor, NotAState, OperationReply};
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
 pub use settings::Settings;
-pub use watchdog::MAX_EVIDENCE;
+pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
 use agreement::checkpoints::Checkpoints;
 use agreement::entries::Entries;

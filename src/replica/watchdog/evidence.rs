@@ -16,8 +16,8 @@ pub const MAX_EVIDENCE: usize = 64;
 const MAX_EVIDENCE_BYTES: u64 = 4 << 20;
 
 /// Maximum size of a record that a compacted log repeats, in bytes. A restart may forget larger
-/// ones.
-const MAX_REPEATED_BYTES: usize = 64 << 10;
+/// ones, which only lets the accused be primary again: the node keeps the operators' copy in a file.
+pub const MAX_REPEATED_EVIDENCE_BYTES: usize = 64 << 10;
 
 /// Whether two records accuse the same replica of the same kind of conflict.
 fn is_same_accusation(first: &Evidence, second: &Evidence) -> bool {
@@ -78,7 +78,7 @@ impl Accusations {
     /// The records that a compacted log repeats.
     pub(crate) fn repeated(&self) -> impl Iterator<Item = Evidence> {
         let records = self.records.iter().map(|evidence| &**evidence);
-        let small = records.filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_BYTES);
+        let small = records.filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_EVIDENCE_BYTES);
         small.cloned()
     }
 

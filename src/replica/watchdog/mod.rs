@@ -32,7 +32,7 @@ mod complaints;
 mod evidence;
 mod timeout;
 
-pub use evidence::MAX_EVIDENCE;
+pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
 use crate::mempool::Pool;
 use crate::observation::Observation;

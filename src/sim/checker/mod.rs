@@ -285,7 +285,12 @@ impl Checker {
     }
 
     /// Reports a violation. Only the first one is kept.
-    pub fn fail(&mut self, invariant: Invariant, problem: String) {
+    pub fn fail(&mut self, invariant: Invariant, mut problem: String) {
+        /// A description may quote a message of any size.
+        const MAX_CHARS: usize = 2_000;
+        if let Some((end, _)) = problem.char_indices().nth(MAX_CHARS) {
+            problem = format!("{}... ({} more bytes)", &problem[..end], problem.len() - end);
+        }
         self.violation.get_or_insert(Violation { invariant, description: problem });
     }
 
@@ -884,11 +889,13 @@ impl Checker {
         }
     }
 
-    /// Checks that a start keeps the evidence that the replica sent earlier.
+    /// Checks that a start keeps the evidence that the replica sent earlier, unless a compaction may omit it.
     fn check_restored_evidence(&mut self, id: ReplicaId, held: &[Verified<Evidence>]) {
         let shown = self.shown_evidence.get(&id).into_iter().flatten();
+        let mut small =
+            shown.filter(|it| wire::size(*it) <= quorate_replica::MAX_REPEATED_EVIDENCE_BYTES);
         let is_held = |shown: &Evidence| held.iter().any(|held| **held == *shown);
-        if let Some(lost) = shown.into_iter().find(|evidence| !is_held(evidence)) {
+        if let Some(lost) = small.find(|evidence| !is_held(evidence)) {
             let problem = format!("{id:?} lost evidence that it had sent: {lost:?}");
             self.fail(Invariant::Durability, problem);
         }

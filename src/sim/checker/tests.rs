@@ -569,3 +569,25 @@ fn view_changes_with_different_content_have_different_digests() {
     assert_ne!(digest_of(&view_change(1, 1).body), digest_of(&view_change(1, 2).body));
     assert_eq!(digest_of(&view_change(1, 1).body), digest_of(&view_change(1, 1).body));
 }
+
+/// EV-1: a compacted log does not repeat large evidence. The node keeps that in a file.
+#[test]
+fn accepts_that_a_restart_forgets_only_large_evidence() {
+    for (proposals, may_forget) in [(2, false), (1_000, true)] {
+        let mut checker = checker();
+        let [first, second] = [proposals, 1].map(|count| {
+            Box::new(sign(NewView { by: r(3), ..new_view(Vec::new(), vec![NULL; count]) }))
+        });
+        send(&mut checker, 1, &PeerMessage::Evidence(Evidence::NewView(first, second)), &[]);
+        assert!(checker.violation.is_none());
+        checker.check_restored_evidence(r(1), &[]);
+        assert_eq!(checker.violation.is_none(), may_forget);
+    }
+}
+
+#[test]
+fn description_of_a_violation_fits_on_a_screen() {
+    let mut checker = checker();
+    checker.fail(Invariant::Durability, "µ".repeat(50_000));
+    assert!(checker.violation.expect("a violation").to_string().chars().count() < 2_100);
+}
