@@ -15,7 +15,7 @@ use quorate_net::peer_connection::state_after;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::Status;
 use quorate_net::trace::TraceReport;
-use quorate_net::{Connection, ConnectionState, DialError, Endpoint, Limits};
+use quorate_net::{Connection, ConnectionState, DialError, Endpoint, Limits, Refusal};
 use quorate_session::epoch_proofs::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -37,11 +37,13 @@ pub struct NoResponse {
     /// Whether the client or the replica refused the connection, because the other side is not
     /// in its genesis. Retrying does not help then.
     pub is_refusal: bool,
+    /// Whether the replica's host accepted the connection, but the replica did not respond in time.
+    pub is_hung: bool,
 }
 
 impl NoResponse {
     fn new(why: impl Display) -> NoResponse {
-        NoResponse { why: why.to_string(), cause: None, is_refusal: false }
+        NoResponse { why: why.to_string(), cause: None, is_refusal: false, is_hung: false }
     }
 }
 
@@ -119,7 +121,10 @@ impl Survey {
     /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
     pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
         let epoch = Mutex::new(builder.directory.genesis().latest_epoch());
-        let endpoint = Endpoint::new(builder.directory, builder.keys.identity, Limits::default())?;
+        // A connection that no host accepts must fail before the timeout, or it would look like a hung replica.
+        let mut limits = Limits::default();
+        limits.handshake_timeout = limits.handshake_timeout.min(timeout / 4 * 3);
+        let endpoint = Endpoint::new(builder.directory, builder.keys.identity, limits)?;
         Ok(Survey { endpoint, epoch, timeout })
     }
 
@@ -192,7 +197,10 @@ impl Survey {
                         endpoint.label(replica)
                     ))
                 };
-                (replica, answer.await.unwrap_or_else(|_| Err(late())))
+                (
+                    replica,
+                    answer.await.unwrap_or_else(|_| Err(NoResponse { is_hung: true, ..late() })),
+                )
             });
         }
         questions.join_all().await.into_iter().collect()
@@ -237,6 +245,7 @@ impl QueryConnection {
                 DialError::Unreachable { error, .. } => Some(error.to_string()),
                 _ => None,
             },
+            is_hung: matches!(error, DialError::Refused { refusal: Refusal::HandshakeTimeout, .. }),
             is_refusal: matches!(
                 state_after(&error),
                 ConnectionState::Refused(_) | ConnectionState::KeyRefused(_)

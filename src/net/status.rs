@@ -64,6 +64,8 @@ pub struct Status {
     /// written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_write_error: Option<DiskProblem>,
+    /// Median duration of the log's latest syncs. Null before the first one.
+    pub sync_ms: Option<u64>,
     /// Last executed sequence number.
     pub executed: u64,
     /// Sequence number of the stable checkpoint.
@@ -250,6 +252,8 @@ pub struct PeerStatus {
     pub reason: Option<String>,
     /// Time since its last message, in milliseconds. Null if none has arrived.
     pub last_seen_ago_ms: Option<u64>,
+    /// How long this replica had been ahead of its last status when that arrived, in milliseconds.
+    pub behind_ms: Option<u64>,
     /// Its view, as it reported.
     pub view: Option<u64>,
     /// Its last executed sequence number, as it reported.
@@ -422,8 +426,9 @@ impl EvidenceSummary {
 #[cfg(any(test, feature = "testing"))]
 pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
     let peers = (0..4).filter(|peer| *peer != id);
-    let peers: Vec<_> =
-        peers.map(|id| serde_json::json!({ "id": id, "connected": true })).collect();
+    let peers: Vec<_> = peers
+        .map(|id| serde_json::json!({ "id": id, "connected": true, "last_seen_ago_ms": 0 }))
+        .collect();
     let mut status = serde_json::json!({
         "clock_ms": 0, "no_progress_ms": 0,
         "id": id, "version": "0", "cluster": "", "uptime_ms": 1, "view": 0, "active": true,

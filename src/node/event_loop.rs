@@ -399,7 +399,7 @@ impl EventLoop {
         let before = std::time::Instant::now();
         let durable = self.write(Storage::sync).await?;
         if is_measured {
-            self.metrics.log_sync_seconds.observe(before.elapsed().as_secs_f64());
+            self.monitor.on_sync(before.elapsed().into());
         }
         Ok(durable)
     }
@@ -512,10 +512,12 @@ impl EventLoop {
             }),
             last_view_change: self.monitor.last_view_change(now),
             peers: self.peers(now),
+            sync_ms: self.monitor.median_sync().map(milliseconds),
             diverged_at: self.incidents.diverged_at(),
             ..report::status_of(&self.replica, self.published.cluster(), primary, clocks)
         };
         status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
+        self.monitor.record_progress(now, &status);
         self.monitor.report_foreign_key(&status);
         self.published.set_status(status);
     }
@@ -534,6 +536,7 @@ impl EventLoop {
                     ConnectionState::Connected | ConnectionState::Dialing => None,
                 },
                 last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
+                behind_ms: latest.behind.map(milliseconds),
                 view: latest.status.map(|(view, ..)| view),
                 executed: latest.status.map(|(_, executed, _)| executed),
                 stable: latest.status.map(|(.., stable)| stable),

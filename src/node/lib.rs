@@ -50,6 +50,7 @@
 // | `report`, `metrics`, `causes` | data for operators |
 // | `incidents` | keeps evidence and divergences until an operator dismisses them |
 // | `monitor` | derives metrics and log lines from the events |
+// | `progress` | measures how far each peer is behind |
 // | `recorder` | records protocol steps while a console asks for them |
 // | `current_verifier` | verifies messages of the current epoch |
 // | `file_limit` | keeps connections from using up the file descriptors |
@@ -78,6 +79,7 @@ mod interceptor;
 mod metrics;
 mod monitor;
 mod outboxes;
+mod progress;
 mod recorder;
 mod report;
 mod running;

@@ -3,15 +3,19 @@
 
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
+use super::progress::{Position, Progress};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
 use quorate_net::status::{Status, ViewChangeStatus};
 use quorate_replica::{Input, Notice, Record, ViewChangeReason};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Maximum batches whose times are kept: the size of the largest window.
 const MAX_TIMED: usize = 1 << 18;
+
+/// Number of syncs whose median is reported. One slow sync says nothing about a disk.
+const MEASURED_SYNCS: usize = 5;
 
 /// The latest messages of a peer.
 #[derive(Clone, Copy, Default)]
@@ -20,6 +24,8 @@ pub(super) struct LatestFromPeer {
     pub(super) received_at: Option<Instant>,
     /// View, executed number and stable checkpoint in its last status.
     pub(super) status: Option<(u64, u64, u64)>,
+    /// How long this replica had been ahead of that status when it arrived.
+    pub(super) behind: Option<Span>,
 }
 
 /// When a batch was proposed, and when it entered its current phase.
@@ -40,12 +46,40 @@ pub(super) struct Monitor {
     waiting: Option<(u64, Instant)>,
     /// The foreign key that was last logged.
     foreign_key: Option<String>,
+    progress: Progress,
+    latest_syncs: VecDeque<Span>,
 }
 
 impl Monitor {
     pub(super) fn new(metrics: Arc<Metrics>) -> Monitor {
-        let (times, peers) = Default::default();
-        Monitor { metrics, times, peers, last_view_change: None, waiting: None, foreign_key: None }
+        let (times, peers, progress, latest_syncs) = Default::default();
+        Monitor {
+            metrics,
+            times,
+            peers,
+            last_view_change: None,
+            waiting: None,
+            foreign_key: None,
+            progress,
+            latest_syncs,
+        }
+    }
+
+    pub(super) fn on_sync(&mut self, took: Span) {
+        self.metrics.log_sync_seconds.observe(seconds(took));
+        self.latest_syncs.push_front(took);
+        self.latest_syncs.truncate(MEASURED_SYNCS);
+    }
+
+    pub(super) fn median_sync(&self) -> Option<Span> {
+        let mut sorted = Vec::from(self.latest_syncs.clone());
+        sorted.sort_unstable();
+        sorted.get(sorted.len().saturating_sub(1) / 2).copied()
+    }
+
+    pub(super) fn record_progress(&mut self, now: Instant, status: &Status) {
+        let view = (status.epoch, status.view, status.active);
+        self.progress.record(now, Position { view, executed: status.executed });
     }
 
     /// Returns how long requests or a view change have waited while nothing was executed. Unlike the timers of
@@ -86,12 +120,15 @@ impl Monitor {
 
     /// Observes an input before the replica handles it.
     pub(super) fn on_input(&mut self, now: Instant, input: &Input) {
-        let Input::Peer { from, message, .. } = input else { return };
+        let Input::Peer { from, epoch, message } = input else { return };
         let latest = self.peers.entry(*from).or_default();
         latest.received_at = Some(now);
         match &**message {
             VerifiedPeerMessage::Status(status) => {
                 latest.status = Some((status.view.0, status.executed.0, status.stable.0));
+                let view = (epoch.0, status.view.0, status.active);
+                let position = Position { view, executed: status.executed.0 };
+                latest.behind = Some(self.progress.time_ahead_of(now, position));
             }
             VerifiedPeerMessage::Part(.., part) => {
                 self.metrics.state_transfer_received_parts.inc();

@@ -59,6 +59,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         participation: participation_of(replica),
         run_state: RunState::Running,
         checkpoint_write_error: None,
+        sync_ms: None,
         executed: replica.executed().0,
         stable: replica.stable().0,
         stable_certificate: replica

@@ -97,6 +97,19 @@ async fn all_health_checks_fail_if_clocks_stop_the_writes() {
     }
 }
 
+/// With few cores, the thread that a hung disk blocks also accepts the connections. Only the kernel responds.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_replica_is_told_from_a_stopped_one() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let _hung = std::net::TcpListener::bind(cluster.config(3).address).expect("a free port");
+    let status = wait_for_status(&cluster.layout, |status| {
+        status["members"][2]["problem"] == "unreachable"
+            && status["members"][3]["problem"] == "unresponsive"
+    })
+    .await;
+    assert!(status["advice"][3].to_string().contains("its disk hangs"), "{status}");
+}
+
 /// Each side has wrong addresses for the other one. The client reaches all replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_is_reported_with_its_sides() {

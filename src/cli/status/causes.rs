@@ -1,16 +1,20 @@
 //! Conditions of the whole cluster that stop it, or soon will. No I/O.
 
+use super::problem::Problem;
 use super::replicas::Replicas;
 use super::row::Row;
 use crate::cli::duration::span;
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::status::{Participation, highest_credible, is_data_full};
+use quorate_net::status::{NotReady, Participation, highest_credible, is_data_full};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A clock is reported if it is off by the time tolerance divided by this.
 const SKEW_DIVISOR: u64 = 4;
+
+/// Syncs are reported from this duration, which is far above that of a working disk.
+const SLOW_SYNC_MS: u64 = 200;
 
 /// The data is reported from this percentage of its limit.
 const NEARLY_FULL_PERCENT: u128 = 90;
@@ -22,6 +26,12 @@ pub enum Cause {
     KeysLost(Vec<ReplicaId>),
     /// The replicas that respond form groups without connections between them.
     Partition(Vec<BTreeSet<ReplicaId>>),
+    /// Pairs of running replicas of which at least one does not confirm their link.
+    CutLinks(Vec<(ReplicaId, ReplicaId)>),
+    /// A replica reports that the syncs of its log take this long.
+    SlowSyncs { replica: ReplicaId, ms: u64 },
+    /// At least half of the clocks differ from the median, so the median may be wrong.
+    ClocksSplit,
     /// A replica's clock differs from the median.
     ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
     /// The service's data has nearly reached its limit.
@@ -42,6 +52,9 @@ impl Cause {
         match self {
             Cause::KeysLost(_) => "keys_lost",
             Cause::Partition(_) => "partition",
+            Cause::CutLinks(_) => "cut_links",
+            Cause::SlowSyncs { .. } => "slow_syncs",
+            Cause::ClocksSplit => "clocks_split",
             Cause::ClockSkew { .. } => "clock_skew",
             Cause::NearlyFull { .. } => "nearly_full",
             Cause::Full { .. } => "full",
@@ -75,6 +88,26 @@ impl Cause {
                      partition puts no data at risk",
                     sides.collect::<Vec<_>>().join(" and ")
                 )
+            }
+            Cause::CutLinks(links) => {
+                let links = links.iter().map(|(first, second)| {
+                    format!("{} and {}", replicas.name(*first), replicas.name(*second))
+                });
+                format!(
+                    "there is no working link between replicas {}: check their addresses and \
+                     firewalls before you stop any replica",
+                    links.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Cause::SlowSyncs { replica, ms } => format!(
+                "replica {} takes {} to sync its log, which delays writes: check its disk",
+                replicas.name(*replica),
+                span(*ms)
+            ),
+            Cause::ClocksSplit => {
+                "no majority of the clocks agrees, so the named ones may be right: \
+                                   compare all clocks, also this host's, with a time source"
+                    .to_owned()
             }
             Cause::ClockSkew { replica, ms, tolerance_ms } => format!(
                 "the clock of replica {} is {} {} the median, and clocks must agree within {}: \
@@ -124,15 +157,27 @@ pub fn find_causes(
         causes.push(Cause::KeysLost(lost));
     }
     let sides = find_sides(rows);
+    let links: Vec<_> = sides.iter().flat_map(|side| find_cut_links(rows, side)).collect();
     if sides.len() > 1 {
         causes.push(Cause::Partition(sides));
     }
+    if !links.is_empty() {
+        causes.push(Cause::CutLinks(links));
+    }
+    causes.extend(rows.iter().filter_map(|row| {
+        let ms = row.sync_ms().filter(|ms| *ms >= SLOW_SYNC_MS)?;
+        Some(Cause::SlowSyncs { replica: row.id, ms })
+    }));
     let tolerance_ms = parameters.time_tolerance.0 / 1_000;
     causes.extend(rows.iter().filter_map(|row| {
         let ClockOffset { ms, error_ms } = row.clock?;
         let is_skewed = ms.unsigned_abs().saturating_sub(error_ms) > tolerance_ms / SKEW_DIVISOR;
         is_skewed.then_some(Cause::ClockSkew { replica: row.id, ms, tolerance_ms })
     }));
+    let skewed = causes.iter().filter(|cause| matches!(cause, Cause::ClockSkew { .. })).count();
+    if skewed > 0 && 2 * skewed >= rows.iter().filter(|row| row.clock.is_some()).count() {
+        causes.push(Cause::ClocksSplit);
+    }
     let limit = parameters.data_bytes;
     let is_large =
         |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
@@ -150,6 +195,20 @@ pub fn find_causes(
         Some(Cause::PastDivergence { replica, seq: status.diverged_at? })
     }));
     causes
+}
+
+/// The cut links within one side. A replica that hangs or does not vote is silent for another reason.
+fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, ReplicaId)> {
+    let is_running = |row: &&Row| match row.problem {
+        Some(Problem::NotReady(reason)) => {
+            matches!(reason, NotReady::CutOff { .. } | NotReady::NoProgress(_))
+        }
+        _ => true,
+    };
+    let ends = || rows.iter().filter(|row| side.contains(&row.id)).filter(is_running);
+    let pairs = ends().flat_map(|first| ends().map(move |second| (first, second)));
+    let cut = pairs.filter(|(first, second)| first.id < second.id && !first.is_linked_to(second));
+    cut.map(|(first, second)| (first.id, second.id)).collect()
 }
 
 /// Groups the replicas that respond by their connections. A connection counts unless one of its ends denies
@@ -170,8 +229,8 @@ fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     sides
 }
 
-/// Returns each clock's offset from the median, so that the local clock does not matter. Among `2f + 1` clocks,
-/// the median lies between two correct ones. With fewer, the result is empty.
+/// Returns each clock's offset from the median. The local clock only chooses between two middle ones. Among
+/// `2f + 1` clocks, the median lies between two correct ones. With fewer, the result is empty.
 pub fn offsets_from_median(
     clocks: &BTreeMap<ReplicaId, ClockOffset>,
     committee: Committee,
@@ -181,7 +240,8 @@ pub fn offsets_from_median(
     }
     let mut sorted: Vec<ClockOffset> = clocks.values().copied().collect();
     sorted.sort_by_key(|clock| clock.ms);
-    let median = sorted[(sorted.len() - 1) / 2];
+    let (lower, upper) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
+    let median = std::cmp::min_by_key(lower, upper, |clock| clock.ms.unsigned_abs());
     let from_median = |clock: &ClockOffset| ClockOffset {
         ms: clock.ms.saturating_sub(median.ms),
         error_ms: clock.error_ms.saturating_add(median.error_ms),

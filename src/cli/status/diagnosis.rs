@@ -137,7 +137,12 @@ mod tests {
     }
 
     fn unreachable(id: u16) -> Row {
-        let silence = NoResponse { why: "it is down".to_owned(), cause: None, is_refusal: false };
+        let silence = NoResponse {
+            why: "it is down".to_owned(),
+            cause: None,
+            is_refusal: false,
+            is_hung: false,
+        };
         let problem = Some(Problem::Unreachable);
         Row { answer: Err(silence), problem, ..row(id, json!({})) }
     }

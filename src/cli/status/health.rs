@@ -8,6 +8,7 @@ use super::diagnosis::diagnose;
 use super::problem::{Problem, advise};
 use super::replicas::Replicas;
 use super::row::Row;
+use super::tolerance::count_spare_replicas;
 use crate::cli::access::quote_truncated;
 use crate::cli::duration::span;
 use quorate_client::internal::{ClockOffset, NoResponse, Responses};
@@ -76,6 +77,9 @@ pub struct Observations {
     pub wrong_answers: WrongAnswers,
 }
 
+/// A quorum that has to wait this long for a replica exceeds the default view-change timeout.
+const MAX_BEHIND_MS: u64 = 2_000;
+
 /// Advice if a quorum participates, and the reports show no reason why nothing is executed.
 const STALLED_ADVICE: &str = "check the load, the disks and the logs of the replicas, and the network \
                               between them";
@@ -95,6 +99,7 @@ pub struct Health {
     pub committee: Committee,
     /// Number of participating replicas.
     pub participating: usize,
+    spare_replicas: usize,
     pub rows: Vec<Row>,
     /// The change of members or parameters in progress; empty if there is none.
     pub change: Vec<String>,
@@ -197,6 +202,7 @@ impl Health {
             causes,
             committee,
             participating,
+            spare_replicas: count_spare_replicas(&rows, committee, epoch.parameters.time_tolerance),
             rows,
             change,
             service,
@@ -213,10 +219,13 @@ impl Health {
         reports().find(|report| reports().filter(|other| other == report).count() >= needed)
     }
 
-    /// Number of further failures after which the cluster is still available.
+    /// Number of replicas that can be stopped now, whichever they are.
     pub fn failures_tolerated(&self) -> usize {
-        let spare = self.participating.saturating_sub(self.committee.quorum());
-        if self.verdict.is_available() || self.verdict == Verdict::Full { spare } else { 0 }
+        if self.verdict.is_available() || self.verdict == Verdict::Full {
+            self.spare_replicas
+        } else {
+            0
+        }
     }
 
     /// The health in one line.
@@ -264,7 +273,11 @@ fn cross_check(
         _ => true,
     });
     let witnesses = others().filter(|other| other.cannot_reach(row.id)).count();
-    problem.or((witnesses >= committee.weak_quorum()).then_some(Problem::UnreachableForPeers))
+    let delays = others().filter_map(|other| other.peer(row.id)?.behind_ms);
+    let delay = highest_credible(delays, committee.faults());
+    problem
+        .or((witnesses >= committee.weak_quorum()).then_some(Problem::UnreachableForPeers))
+        .or(delay.filter(|ms| *ms >= MAX_BEHIND_MS).map(Problem::Behind))
 }
 
 /// Describes the change in progress that enough replicas report for one of them to be correct.
@@ -362,9 +375,27 @@ mod tests {
 
     /// The report of a replica that has no connection to these peers.
     fn without(id: u16, lost: &[u16]) -> Value {
-        let peers = (0..4).filter(|peer| *peer != id);
-        let peers = peers.map(|peer| json!({ "id": peer, "connected": !lost.contains(&peer) }));
+        seeing(id, lost, "connected", json!(false))
+    }
+
+    /// The report of a replica in which one field of these peers differs from the default.
+    fn seeing(id: u16, affected: &[u16], field: &str, value: Value) -> Value {
+        let peers = (0..4).filter(|peer| *peer != id).map(|id| {
+            let mut peer = json!({ "id": id, "connected": true, "last_seen_ago_ms": 0 });
+            if affected.contains(&id) {
+                peer[field] = value.clone();
+            }
+            peer
+        });
         json!({ "peers": peers.collect::<Vec<_>>() })
+    }
+
+    #[track_caller]
+    fn assert_degraded(health: &Health, tolerated: usize, text: &str) {
+        let causes = health.causes.iter().map(|cause| cause.describe(&Replicas::default()));
+        let lines: Vec<String> = causes.chain(health.advice.clone()).collect();
+        assert!(lines.iter().any(|line| line.contains(text)), "{lines:?}");
+        assert_eq!((health.verdict, health.failures_tolerated()), (Verdict::Degraded, tolerated));
     }
 
     fn judge(observed: Observations) -> Health {
@@ -414,6 +445,49 @@ mod tests {
     }
 
     #[test]
+    fn cut_link_leaves_no_tolerance_even_if_one_end_denies_it() {
+        let silent = |ago_ms| seeing(1, &[2], "last_seen_ago_ms", ago_ms);
+        for report in [without(1, &[2]), silent(json!(6_000)), silent(Value::Null)] {
+            let health = health([json!({}), report, json!({}), json!({})]);
+            assert_degraded(&health, 0, "between replicas 1 and 2:");
+        }
+    }
+
+    #[test]
+    fn disjoint_cut_links_are_named() {
+        let reports = [without(0, &[3]), without(1, &[2]), without(2, &[1]), without(3, &[0])];
+        assert_degraded(&health(reports), 0, "between replicas 0 and 3, 1 and 2:");
+    }
+
+    #[test]
+    fn replica_is_behind_if_a_weak_quorum_says_so_whatever_it_claims() {
+        let late = |id| seeing(id, &[3], "behind_ms", json!(19_000));
+        let behind = health([late(0), late(1), json!({}), json!({ "executed": u64::MAX })]);
+        assert_degraded(&behind, 0, "replica 3 is 19.0 s behind");
+        assert_eq!(health([late(0), json!({}), json!({}), json!({})]).failures_tolerated(), 1);
+    }
+
+    #[test]
+    fn slow_syncs_are_named_and_very_slow_ones_leave_no_tolerance() {
+        let with = |ms: u64| health([json!({ "sync_ms": ms }), json!({}), json!({}), json!({})]);
+        assert_eq!(with(20).verdict, Verdict::Healthy);
+        assert_degraded(&with(300), 1, "replica 0 takes 300 ms");
+        assert_degraded(&with(2_000), 0, "replica 0 takes 2.0 s");
+    }
+
+    #[test]
+    fn local_clock_decides_between_two_halves() {
+        for ms in [-60_000, 60_000] {
+            let clocks = [ms, ms, 0, 0].map(|ms| ClockOffset { ms, error_ms: 1 });
+            let clocks = (0..).map(ReplicaId).zip(clocks).collect();
+            let health = judge(Observations { clocks, ..observe(true, all(json!({}))) });
+            let skew = |id| Cause::ClockSkew { replica: ReplicaId(id), ms, tolerance_ms: 10_000 };
+            assert_eq!(health.causes[..2], [skew(0), skew(1)]);
+            assert_degraded(&health, 0, "no majority of the clocks");
+        }
+    }
+
+    #[test]
     fn hand_over_is_healthy() {
         let changing = json!({ "view": 1, "active": false, "no_progress_ms": 200 });
         assert_eq!(health(all(changing)).verdict, Verdict::Healthy);
@@ -434,7 +508,8 @@ mod tests {
     fn replicas_that_are_down_are_no_partition() {
         let reports = [without(0, &[2, 3]), without(1, &[2, 3]), json!({}), json!({})];
         let mut observed = observe(false, reports);
-        let down = NoResponse { why: String::new(), cause: None, is_refusal: false };
+        let down =
+            NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
         observed.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
         let health = judge(observed);
         assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 2));
@@ -486,7 +561,8 @@ mod tests {
         let saw =
             |ms: u64| json!({ "peers": [{ "id": 3, "connected": false, "last_seen_ago_ms": ms }] });
         let mut observed = observe(true, [saw(0), saw(9_000), saw(9_100), json!({})]);
-        let down = NoResponse { why: String::new(), cause: None, is_refusal: false };
+        let down =
+            NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
         observed.answers.insert(ReplicaId(3), Err(down));
         assert_eq!(judge(observed).rows[3].last_seen_ago_ms, Some(9_000));
     }

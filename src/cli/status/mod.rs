@@ -7,6 +7,7 @@ pub(super) mod observer;
 mod problem;
 pub(super) mod replicas;
 pub(super) mod row;
+mod tolerance;
 
 use super::access::{
     CommonArgs, Output, Reader, display_bytes, json_in_ascii, on_runtime, print, print_to_reader,
@@ -26,7 +27,7 @@ use replicas::Replicas;
 use row::Row;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Default timeout for the answer of a replica.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -77,7 +78,10 @@ impl ShowStatus {
         on_runtime(async {
             let client = self.common.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
+                let began = Instant::now();
                 let is_probe_executed = probe(&client, probe_timeout).await;
+                let probe_ms =
+                    u64::try_from(began.elapsed().as_millis()).ok().filter(|_| is_probe_executed);
                 let (answers, clocks) = observer.survey.statuses_and_clocks().await;
                 if is_probe_executed {
                     // The probe may have been executed before a replica was connected.
@@ -96,7 +100,7 @@ impl ShowStatus {
                     answers,
                     clocks,
                 });
-                let reader = self.show(&health, &cluster.to_string(), &replicas)?;
+                let reader = self.show(&health, probe_ms, &cluster.to_string(), &replicas)?;
                 if !self.watch {
                     return exit_status(&health, is_refused);
                 }
@@ -108,15 +112,21 @@ impl ShowStatus {
         })
     }
 
-    fn show(&self, health: &Health, cluster: &str, replicas: &Replicas) -> Result<Reader, Failure> {
+    fn show(
+        &self,
+        health: &Health,
+        probe_ms: Option<u64>,
+        cluster: &str,
+        replicas: &Replicas,
+    ) -> Result<Reader, Failure> {
         if self.common.output() == Output::Json {
-            let value = health_json(health, cluster, replicas);
+            let value = health_json(health, probe_ms, cluster, replicas);
             return print_to_reader(format!("{}\n", json_in_ascii(&value)).as_bytes());
         }
         if self.watch && std::io::stdout().is_terminal() {
             print(b"\x1b[2J\x1b[H")?;
         }
-        print_to_reader(health_text(health, cluster, replicas).as_bytes())
+        print_to_reader(health_text(health, probe_ms, cluster, replicas).as_bytes())
     }
 }
 
@@ -137,7 +147,12 @@ fn exit_status(health: &Health, is_refused: bool) -> Result<(), Failure> {
     Err(Failure::new(exit, message).beside_answer())
 }
 
-fn health_text(health: &Health, cluster: &str, replicas: &Replicas) -> String {
+fn health_text(
+    health: &Health,
+    probe_ms: Option<u64>,
+    cluster: &str,
+    replicas: &Replicas,
+) -> String {
     let mut text = format!("Cluster {}: {}\n", &cluster[..8], health.headline());
     health.causes.iter().for_each(|cause| text += &format!("  - {}\n", cause.describe(replicas)));
     text += &format!("\n{}\n", table(health, replicas));
@@ -146,6 +161,9 @@ fn health_text(health: &Health, cluster: &str, replicas: &Replicas) -> String {
          CLOCK is relative to the median.\nThe other numbers are reported by the replicas.\n",
         health.committee.quorum()
     );
+    if let Some(ms) = probe_ms {
+        text += &format!("\nTest request: executed in {}\n", span(ms));
+    }
     if !health.service.is_empty() {
         let numbers = health.service.iter().map(|(name, value)| format!("{name} {value}"));
         text += &format!("\nService: {}\n", numbers.collect::<Vec<_>>().join(", "));
@@ -177,6 +195,7 @@ fn table(health: &Health, replicas: &Replicas) -> Table {
         "CHECKPOINT",
         "VERIFIED",
         "CLOCK",
+        "SYNC",
         "LAST SEEN",
         "VERSION",
         "LAST VIEW CHANGE",
@@ -198,7 +217,7 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         row.problem.map_or_else(|| "participating".to_owned(), |problem| problem.to_string());
     let view_change = row.view_change.clone().unwrap_or_else(none);
     let Ok(status) = &row.answer else {
-        let unknown = std::iter::repeat_with(none).take(7);
+        let unknown = std::iter::repeat_with(none).take(8);
         let first = [replicas.name(row.id), state];
         return first.into_iter().chain(unknown).chain([seen, none(), view_change]).collect();
     };
@@ -217,13 +236,19 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         status.stable.to_string(),
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
         row.clock.map_or_else(none, |clock| format!("{:+.1} s", (clock.ms / 100) as f64 / 10.0)),
+        status.sync_ms.map_or_else(none, span),
         seen,
         display_bytes(status.version.as_bytes()),
         view_change,
     ]
 }
 
-fn health_json(health: &Health, cluster: &str, replicas: &Replicas) -> Value {
+fn health_json(
+    health: &Health,
+    probe_ms: Option<u64>,
+    cluster: &str,
+    replicas: &Replicas,
+) -> Value {
     let row = |row: &Row| {
         json!({
             "id": row.id.0,
@@ -248,6 +273,7 @@ fn health_json(health: &Health, cluster: &str, replicas: &Replicas) -> Value {
         "cluster": cluster,
         "health": health.verdict.name(),
         "available": health.verdict.is_available(),
+        "test_request_ms": probe_ms,
         "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
         "failures_tolerated": health.failures_tolerated(),
         "participating": health.participating,

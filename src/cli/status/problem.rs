@@ -12,6 +12,8 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Problem {
     Unreachable,
+    /// Its host accepts connections, but the replica does not respond.
+    Unresponsive,
     /// The replica and this client refuse each other.
     Refused,
     /// There is valid evidence against it.
@@ -25,6 +27,8 @@ pub enum Problem {
     Impersonated,
     /// It is ready by its own report, but `W` peers report that they cannot connect to it.
     UnreachableForPeers,
+    /// `W` peers report that it is at least this many milliseconds behind them.
+    Behind(u64),
     /// The first reason that its `/readyz` gives.
     NotReady(NotReady),
 }
@@ -38,6 +42,7 @@ impl Problem {
     ) -> Option<Problem> {
         match answer {
             Err(NoResponse { is_refusal: true, .. }) => Some(Problem::Refused),
+            Err(NoResponse { is_hung: true, .. }) => Some(Problem::Unresponsive),
             Err(_) => Some(Problem::Unreachable),
             Ok(status) if status.id != id.0 => Some(Problem::WrongId),
             Ok(status) if status.foreign_key.is_some() => Some(Problem::Impersonated),
@@ -58,6 +63,8 @@ impl fmt::Display for Problem {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Problem::Unreachable => "unreachable",
+            Problem::Unresponsive => "unresponsive",
+            Problem::Behind(_) => "behind",
             Problem::Refused => "connection refused",
             Problem::ProvenFaulty => "proven faulty",
             Problem::WrongAnswers => "wrong answers",
@@ -91,6 +98,15 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
             let address = replicas.addresses.get(&row.id).map_or("its address", String::as_str);
             format!("start replica {name}, or restore the network to {address}: {error}")
         }
+        Problem::Unresponsive => format!(
+            "replica {name} accepts connections but does not respond: its disk hangs, or it is \
+             starting, paused or overloaded; check /readyz?verbose at its admin address"
+        ),
+        Problem::Behind(ms) => format!(
+            "replica {name} is {} behind the others: unless that shrinks, check its bandwidth, disk \
+             and CPU",
+            span(ms)
+        ),
         Problem::ProvenFaulty => format!(
             "replica {name} signed conflicting messages: run 'quorate evidence list', {inspect} or \
              its key is in use twice. After the repair, each party runs 'quorate evidence dismiss'"

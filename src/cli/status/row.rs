@@ -3,7 +3,8 @@
 use super::problem::Problem;
 use quorate_client::internal::{ClockOffset, NoResponse};
 use quorate_core::types::ReplicaId;
-use quorate_net::status::Status;
+use quorate_net::status::{MAX_REQUEST_WAIT, PeerStatus, Status};
+use std::time::Duration;
 
 /// One replica in the report.
 pub struct Row {
@@ -27,9 +28,31 @@ pub struct Row {
 }
 
 impl Row {
+    /// What this replica reports about a peer.
+    pub fn peer(&self, other: ReplicaId) -> Option<&PeerStatus> {
+        self.answer.as_ref().ok()?.peers.iter().find(|peer| peer.id == other.0)
+    }
+
+    /// Whether both replicas confirm the link between them, so that a faulty one cannot make it up.
+    pub fn is_linked_to(&self, other: &Row) -> bool {
+        self.confirms_link(other.id) && other.confirms_link(self.id)
+    }
+
+    /// A connection stays open for a while after a firewall drops its packets, so messages must arrive, too.
+    fn confirms_link(&self, other: ReplicaId) -> bool {
+        let seen =
+            self.peer(other).filter(|peer| peer.connected).and_then(|it| it.last_seen_ago_ms);
+        // The report says nothing about the time after it was made.
+        let age_ms = self.answer.as_ref().map_or(0, |status| status.age_ms);
+        seen.is_some_and(|ms| Duration::from_millis(ms.saturating_sub(age_ms)) < MAX_REQUEST_WAIT)
+    }
+
+    pub fn sync_ms(&self) -> Option<u64> {
+        self.answer.as_ref().ok()?.sync_ms
+    }
+
     /// Whether this replica reports that it has no connection to a peer.
     pub fn cannot_reach(&self, other: ReplicaId) -> bool {
-        let mut peers = self.answer.iter().flat_map(|status| &status.peers);
-        peers.any(|peer| peer.id == other.0 && !peer.connected)
+        self.peer(other).is_some_and(|peer| !peer.connected)
     }
 }
