@@ -531,18 +531,24 @@ fn text(bytes: &Blob) -> String {
     bytes.escape_ascii().to_string()
 }
 
+/// One line for each key that may sign for a client.
+fn describe_keys(record: &ClientRecord) -> String {
+    let lines = record.keys.iter().enumerate().map(|(index, keys)| match keys.until {
+        Some(end) => format!("{} until {}", keys.signing, view::date(end)),
+        None if index == 0 => keys.signing.to_string(),
+        // A restore has kept it (RS-5).
+        None => format!("{} until the next rotation", keys.signing),
+    });
+    if record.keys.is_empty() { "-".into() } else { lines.collect::<Vec<_>>().join("\n") }
+}
+
 fn table(clients: &[(ClientId, ClientRecord)]) -> Table {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["CLIENT", "NAME", "OWNER", "RIGHTS", "KEY"]);
+    table.load_style(NOTHING).set_header(["CLIENT", "NAME", "OWNER", "RIGHTS", "KEYS"]);
     for (id, record) in clients {
-        let key = record.keys.first().map_or_else(|| "-".into(), |keys| keys.signing.to_string());
-        // After a restore, previous keys stay valid until the next rotation (RS-5).
-        let key = match record.keys.iter().skip(1).filter(|keys| keys.until.is_none()).count() {
-            0 => key,
-            count => format!("{key} and {count} restored"),
-        };
+        let keys = describe_keys(record);
         let rights = if record.is_revoked { "revoked".into() } else { describe(&record.rights) };
-        table.add_row([id.to_string(), text(&record.name), record.owner.to_string(), rights, key]);
+        table.add_row([id.to_string(), text(&record.name), record.owner.to_string(), rights, keys]);
     }
     table
 }
@@ -572,6 +578,19 @@ fn to_json((id, record): &(ClientId, ClientRecord)) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn table_shows_every_key_with_its_end() {
+        let key = |seed| quorate_core::crypto::SecretKey::from_seed(&[seed; 32]).public();
+        let keys = [(0, None), (1, Some(Timestamp(4_102_444_800_000_000))), (2, None)].map(
+            |(seed, until)| quorate_state::ClientKeys { signing: key(seed), tls: key(9), until },
+        );
+        let record = ClientRecord { keys: keys.to_vec().into(), ..ClientRecord::default() };
+        let shown = table(&[(ClientId(0), record)]).to_string();
+        for (seed, end) in [(0, ""), (1, " until 2100-01-01"), (2, " until the next rotation")] {
+            assert!(shown.contains(&format!("{}{end}", key(seed))), "{shown}");
+        }
+    }
 
     #[test]
     fn range_is_not_shown_as_prefix() {
