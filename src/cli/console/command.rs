@@ -6,7 +6,7 @@ use crate::cli::signals::Stops;
 use crate::cli::{Failure, files};
 use axum::Router;
 use clap::Args;
-use quorate_config::regular;
+use quorate_config::{keys, regular};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -72,6 +72,7 @@ fn load_token(path: &Path) -> Result<String, Failure> {
         })?;
     }
     let token = String::from_utf8_lossy(&files::read(path)?).trim().to_owned();
+    keys::require_private(path, &path.metadata().map_err(Failure::local)?)?;
     let is_safe_in_url = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if token.len() < MIN_TOKEN_LENGTH || !token.bytes().all(is_safe_in_url) {
         return Err(Failure::local(format!(
@@ -81,4 +82,20 @@ fn load_token(path: &Path) -> Result<String, Failure> {
         )));
     }
     Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn token_that_other_users_can_read_is_refused() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("token");
+        assert!(load_token(&path).is_ok());
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("our own file");
+        assert!(load_token(&path).is_err());
+    }
 }
