@@ -224,6 +224,9 @@ pub struct Sign {
     /// Private admin key
     #[arg(long, value_name = "FILE")]
     admin_key: PathBuf,
+    /// The fingerprint that 'quorate party new' printed; without it, the command asks
+    #[arg(long)]
+    fingerprint: Option<String>,
 }
 
 #[derive(Args)]
@@ -335,10 +338,14 @@ impl Sign {
                  'quorate party new'"
             ))
         })?;
+        let fingerprint = file.founder().fingerprint();
+        let fields = file.founder().fields().into_iter();
+        let fields: Vec<String> =
+            fields.map(|(name, value)| format!("  {name} = {value}")).collect();
+        let shown = format!("{path}:\n{}\nFingerprint: {fingerprint}", fields.join("\n"));
+        exchange::confirm(&shown, fingerprint, "fingerprint", self.fingerprint.as_deref())?;
         files::replace(&self.file, file.to_text().as_bytes())?;
-        say!("Signed {path}:");
-        file.founder().fields().iter().for_each(|(field, value)| say!("  {field} = {value}"));
-        say!("\nSend it to the other parties.");
+        say!("Signed {path}. Send it to the other parties.");
         Ok(())
     }
 }
@@ -373,6 +380,12 @@ impl Join {
         let admitted = self.replica.zip(self.client);
         let base = self.load_base(&file)?;
         let restored = base.as_ref().map(|base| describe_base(&file, base, service)).transpose()?;
+        if admitted.is_some() {
+            say!(
+                "The cluster as it was founded. 'quorate member list' and 'quorate client list' show later changes."
+            );
+            say!("\n{}\n", describe(&file, None, None));
+        }
         let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref(), admitted)?;
         if admitted.is_some() {
             say!(
@@ -421,11 +434,18 @@ pub(super) fn describe(file: &ClusterFile, own: Option<&Name>, restored: Option<
     let (needed, faults) = (usize::from(file.admins.needed), committee.faults());
     let mut warnings = Vec::new();
 
-    let mut text = format!("Cluster {}: {count} parties, tolerates {faults} faulty.\n", file.name);
+    let mut text = format!(
+        "Cluster {}: {count} parties, tolerates {faults} faulty.\n",
+        file.name.escape_debug()
+    );
     text += "\nEach party has one replica and one admin key:\n";
     for (id, replica) in file.replicas.iter().enumerate() {
         let you = if Some(&replica.name) == own { " (you)" } else { "" };
-        text += &format!("  {}{you}: replica {id} at {}\n", replica.name, replica.address);
+        text += &format!(
+            "  {}{you}: replica {id} at {}\n",
+            replica.name,
+            replica.address.escape_debug()
+        );
     }
     text += &format!("\nChanges need the approval of {needed} of the {count} parties.\n");
     if needed < committee.quorum() {

@@ -34,7 +34,12 @@ impl Hosts {
         let refusal = hosts.run("mail", 4, &format!("{INIT} --dir out"));
         assert!(refusal.contains("the admin key of dune has not signed"), "{refusal}");
         hosts.run("vault", 2, "party sign ../mail/acme.party --admin-key admin.key");
-        hosts.run("vault", 0, "party sign ../mail/dune.party --admin-key admin.key");
+        let sign = "party sign ../mail/dune.party --admin-key admin.key";
+        let shown = hosts.run("vault", 2, sign);
+        assert!(shown.contains("rw:dune/"), "{shown}");
+        hosts.run("vault", 4, &format!("{sign} --fingerprint 00"));
+        assert_eq!(hosts.read("mail/dune.party"), hosts.read("dune/dune.party"));
+        hosts.run("vault", 0, &format!("{sign} --fingerprint {}", after(&shown, "Fingerprint: ")));
         hosts
     }
 
@@ -430,4 +435,15 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     }
     assert!(!shown.contains(&file.id().0.to_string()));
     assert!(join(7, text).contains("already joined another cluster"));
+}
+
+#[test]
+fn party_that_joins_later_sees_the_founders_and_their_rights() {
+    let hosts = Hosts::with_parties();
+    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    hosts.run("echo", 0, "party new echo --address 127.0.0.1:1 --dir etc");
+    let join = "party join ../mail/out/cluster.toml --replica 4 --client 4 --dir etc";
+    let output = hosts.run("echo", 0, join);
+    let (shown, _) = output.split_once("Wrote the configuration").expect("it has joined");
+    assert!(shown.contains("dune: replica 3 at") && shown.contains("\"dune/\""), "{shown}");
 }
