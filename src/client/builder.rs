@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
-use super::task::{Connections, Driver};
+use super::task::{Channels, Connections, Driver};
 use quorate_config::keys::Keys;
 use quorate_config::{ConfigError, FileFollower};
 use quorate_core::crypto::Ed25519;
@@ -141,16 +141,18 @@ impl ClientBuilder {
             Connections { peers: PeerConnections::default(), endpoint, frames: sender };
         connections.peers.update_from_directory(&connections.endpoint, Some(&connections.frames));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
+        let (data, data_receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
         let mut driver = Driver::new(session, connections, began, self.observer);
         driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
         let epoch = Arc::clone(&driver.epoch);
-        driver.spawn(receiver, frames);
+        driver.spawn(Channels { commands: receiver, data: data_receiver, frames });
         Ok(Client {
             id: self.client,
             commands,
+            data,
             began,
             timeout,
             service: self.service,

@@ -2,10 +2,11 @@
 
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
-use super::task::Command;
+use super::task::{Command, Submission};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
+use quorate_message::batch::Lane;
 use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 pub struct Client {
     pub(super) id: ClientId,
     pub(super) commands: mpsc::Sender<Command>,
+    pub(super) data: mpsc::Sender<Submission>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
     pub(super) service: Arc<dyn RawService>,
@@ -46,16 +48,18 @@ impl Client {
     }
 
     async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
-        self.send(|deadline, reply| Command::Call { call: call(reply), deadline }).await
+        self.send(&self.commands, |deadline, reply| Command::Call { call: call(reply), deadline })
+            .await
     }
 
-    async fn send<T>(
+    async fn send<M, T>(
         &self,
-        command: impl FnOnce(Instant, ReplyTo<T>) -> Command,
+        channel: &mpsc::Sender<M>,
+        message: impl FnOnce(Instant, ReplyTo<T>) -> M,
     ) -> Result<T, Error> {
         let (reply, receiver) = oneshot::channel();
         let deadline = Instant(Span::from(self.began.elapsed() + self.timeout).0);
-        self.commands.send(command(deadline, reply)).await.map_err(|_| Error::Closed)?;
+        channel.send(message(deadline, reply)).await.map_err(|_| Error::Closed)?;
         receiver.await.unwrap_or(Err(Error::Closed))
     }
 }
@@ -68,7 +72,15 @@ impl Client {
     /// The operations form one request with one signature. The cluster may execute it in parts if
     /// it has no room for all results (CL-7).
     pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
-        self.send(|deadline, reply| Command::Submit { operations, deadline, reply }).await
+        let lane = Lane::of(&operations);
+        let submission = |deadline, reply| Submission { operations, deadline, reply };
+        match lane {
+            Lane::Data => self.send(&self.data, submission).await,
+            Lane::Control => {
+                let command = |deadline, reply| Command::Submit(submission(deadline, reply));
+                self.send(&self.commands, command).await
+            }
+        }
     }
 
     /// Executes one operation.

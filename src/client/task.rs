@@ -47,10 +47,28 @@ fn clock_offset(began: tokio::time::Instant) -> i128 {
 /// Maximum commands or frames handled before other events get a turn.
 const MAX_AT_ONCE: usize = 256;
 
+/// Operations that may share a request with those of other callers.
+pub(super) struct Submission {
+    pub(super) operations: Vec<Blob>,
+    pub(super) deadline: Instant,
+    pub(super) reply: ReplyTo<Vec<Done>>,
+}
+
+/// What the driver receives. Data has its own channel, so that a backlog of it blocks nothing else (LI-6).
+pub(super) struct Channels {
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) data: mpsc::Receiver<Submission>,
+    pub(super) frames: mpsc::Receiver<Received>,
+}
+
 /// A message from a [`Client`](super::Client) to its driver.
 pub(super) enum Command {
-    Submit { operations: Vec<Blob>, deadline: Instant, reply: ReplyTo<Vec<Done>> },
-    Call { call: Call, deadline: Instant },
+    /// Operations of the control lane.
+    Submit(Submission),
+    Call {
+        call: Call,
+        deadline: Instant,
+    },
     Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
     AwaitLateAnswers(oneshot::Sender<()>),
     Close(oneshot::Sender<()>),
@@ -142,18 +160,14 @@ impl Driver {
     /// Starts the task. This is not `async` and never inlined, so the task is compiled with this crate's
     /// optimisation, and not with that of the caller.
     #[inline(never)]
-    pub(super) fn spawn(self, commands: mpsc::Receiver<Command>, frames: mpsc::Receiver<Received>) {
-        tokio::spawn(self.run(commands, frames));
+    pub(super) fn spawn(self, channels: Channels) {
+        tokio::spawn(self.run(channels));
     }
 
     /// Runs until the client is closed or its last handle is dropped.
-    async fn run(
-        mut self,
-        mut commands: mpsc::Receiver<Command>,
-        mut frames: mpsc::Receiver<Received>,
-    ) {
+    async fn run(mut self, Channels { mut commands, mut data, mut frames }: Channels) {
         let mut closed = None;
-        let mut taken = Vec::new();
+        let (mut taken, mut taken_data) = (Vec::new(), Vec::new());
         let mut alarm = Alarm::default();
         let first_check = tokio::time::Instant::now() + MEMBER_CHECK;
         let mut member_checks = tokio::time::interval_at(first_check, MEMBER_CHECK);
@@ -162,13 +176,13 @@ impl Driver {
             self.advance();
             let due = self.deadline().and_then(|due| self.moment(due));
             tokio::select! {
-                count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room() => {
+                1.. = data.recv_many(&mut taken_data, MAX_AT_ONCE), if self.has_room(Lane::Data) => {
+                    taken_data.drain(..).for_each(|submission| self.push(Lane::Data, submission));
+                }
+                count = commands.recv_many(&mut taken, MAX_AT_ONCE), if self.has_room(Lane::Control) => {
                     for command in taken.drain(..) {
                         match command {
-                            Command::Submit { operations, deadline, reply } => {
-                                let (lane, now) = (Lane::of(&operations), self.now());
-                                self.bundler(lane).push(now, operations, deadline, reply);
-                            }
+                            Command::Submit(submission) => self.push(Lane::Control, submission),
                             Command::Call { call, deadline } => {
                                 self.waiting.push_back(Waiting { call, deadline });
                             }
@@ -235,8 +249,13 @@ impl Driver {
     }
 
     /// Whether the driver accepts more requests.
-    fn has_room(&self) -> bool {
-        self.waiting.is_empty() && self.bundlers.iter().all(Bundler::has_room)
+    fn has_room(&self, lane: Lane) -> bool {
+        self.waiting.is_empty() && self.bundlers[lane as usize].has_room()
+    }
+
+    fn push(&mut self, lane: Lane, Submission { operations, deadline, reply }: Submission) {
+        let now = self.now();
+        self.bundler(lane).push(now, operations, deadline, reply);
     }
 
     fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
@@ -666,7 +685,7 @@ mod tests {
     use quorate_core::crypto::{PublicKey, SecretKey};
     use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
     use quorate_core::wire::List;
-    use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
+    use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, VerifiedGenesis};
     use quorate_net::{Directory, Identity, Limits, Party, PeerConnection};
     use quorate_session::{Settings, Setup};
@@ -861,22 +880,6 @@ mod tests {
             assert!(matches!(other.try_recv(), Ok(Ok(_))));
         });
         assert_eq!(driver.deadline(), None);
-    }
-
-    /// LI-6
-    #[tokio::test]
-    async fn lease_renewal_does_not_wait_for_data_that_is_held_back() {
-        let (mut driver, mut callers) = (connected_driver(), Vec::new());
-        let mut sent_after = |operation: Vec<u8>| {
-            let ((reply, caller), operations) = (oneshot::channel(), vec![Blob::from(operation)]);
-            driver.bundler(Lane::of(&operations)).push(LATER, operations, Instant(u64::MAX), reply);
-            callers.push(caller);
-            driver.advance();
-            sent_to_primary(&driver)
-        };
-        let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7)).to_bytes();
-        let put = KvOperation::put(b"key", b"value").to_bytes();
-        assert_eq!([put.clone(), put, renewal].map(&mut sent_after), [1, 1, 2]);
     }
 
     #[tokio::test]

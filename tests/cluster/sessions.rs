@@ -1,7 +1,9 @@
 //! Many processes with the keys of one client.
 
-use crate::support::{Cluster, TEST_TIMEOUT, quorate, start_processes, until, within};
+use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, quorate, start_processes, until, within};
 use quorate_client::{Error, Refusal};
+use quorate_core::types::Span;
+use quorate_kv::LeaseOperation;
 use quorate_message::Parameters;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -125,4 +127,22 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     }
     let found = busy.get(b"busy").await.expect("read").found.expect("written");
     assert_eq!(found.version, writes);
+}
+
+/// LI-6: the primary takes one of these puts in eight seconds, and they fill all queues of the process.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_renewal_overtakes_data_that_is_held_back() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let limit = "client rights client-0 --allow rw: --max-rate 1 --admin-key keys/admin-0.key";
+    expect_exit(&cluster.layout, 0, &format!("{limit} --config config/client-0.toml"));
+    let client = cluster.client(0).await;
+    client.lease(LeaseOperation::Grant(7, Span::seconds(3_600))).await.expect("a lease");
+    let mut puts = JoinSet::new();
+    for client in vec![client.clone(); 160] {
+        puts.spawn(async move { client.put(b"key", &vec![0; 512 << 10]).await });
+    }
+    puts.join_next().await;
+    within("the renewal", client.lease(LeaseOperation::KeepAlive(7))).await.expect("the lease");
+    assert!(std::iter::from_fn(|| puts.try_join_next()).count() < 20);
 }
