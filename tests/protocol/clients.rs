@@ -148,7 +148,7 @@ fn rejects_request_that_acknowledges_itself() {
     assert_eq!(solo.verify(PeerMessage::Relay(request)), None);
 }
 
-/// CL-5: it counts only at execution, but also if all operations were executed before.
+/// CL-5: it counts only at execution, and only with an open number.
 #[test]
 fn acknowledgement_takes_effect_at_execution() {
     let mut solo = Solo::new(1);
@@ -158,10 +158,12 @@ fn acknowledgement_takes_effect_at_execution() {
     ]);
     solo.decide(0, 1, &batch);
     let duplicate = solo.request(0, 2, 1, &[&put("a", "2")]);
-    solo.submit(&duplicate);
+    let next = solo.request(0, 3, 1, &[&put("a", "3")]);
+    solo.submit(&next);
+    let [duplicate, next] = [&duplicate, &next].map(|request| solo.batch_of(&[request]));
+    solo.decide(0, 2, &duplicate);
     assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(0));
-    let batch = solo.batch_of(&[&duplicate]);
-    solo.decide(0, 2, &batch);
+    solo.decide(0, 3, &next);
     assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(1));
     assert!(solo.replica().state().replies(ClientId(0), SESSION).get(RequestNumber(1)).is_none());
 }

@@ -1,13 +1,13 @@
 //! What a correct primary proposes for one client (LI-6).
 
-use crate::commands::{approved, party, revoke};
+use crate::commands::{administer, approved, order, party, revoke, set_rights};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
 use quorate_kv::{KvOperation, LeaseOperation};
 use quorate_message::{
     Batch, Change, ClientChange, Command, Item, Parameters, PeerMessage, Request, Signed,
 };
-use quorate_replica::{Notice, Settings};
+use quorate_replica::{Notice, Settings, ViewChangeReason};
 use quorate_state::Rights;
 use world::solo::Solo;
 use world::{Cluster, R0, R1, World, parameters, put};
@@ -141,4 +141,34 @@ fn silent_primary_is_replaced_although_the_only_client_is_held_back() {
     world.isolate(R0);
     world.pass(Span::seconds(6));
     assert_eq!(world.replica(1).view().0, 1);
+}
+
+/// VC-2: a faulty primary orders an old renewal again and again, but not the next one.
+#[test]
+fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
+    let mut solo = Solo::new(1);
+    let change = set_rights(&solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
+    administer(&mut solo, change).expect("allowed");
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7)).to_bytes();
+    let [old, next] = [1, 2].map(|number| solo.request(GUEST, number, 0, &[&renewal]));
+    order(&mut solo, &old);
+    solo.submit(&next);
+    let complaints = (0..10).flat_map(|_| {
+        order(&mut solo, &old);
+        solo.pass(Span::milliseconds(450)).complaints()
+    });
+    assert_eq!(Vec::from_iter(complaints), [(1, ViewChangeReason::Starvation)]);
+}
+
+/// A repeated request causes no pause. So the guest sends a small request with the same number just before each large one.
+#[test]
+fn client_cannot_pass_its_ledger_rate_by_requests_that_look_like_replays() {
+    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    let operation = put("x", &"x".repeat(256 << 10));
+    for process in 0..20 {
+        world.submit(&request(&world, process, &[b""]), R0);
+        world.submit(&request(&world, process, &[&operation]), R0);
+        world.pass(Span::milliseconds(100));
+    }
+    assert!(ledger_bytes(&world) < 3 << 19, "{}", ledger_bytes(&world));
 }

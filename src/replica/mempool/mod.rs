@@ -114,10 +114,12 @@ impl Mempool {
     }
 
     fn count_against_share(&mut self, request: &ExecutedItem, replica: &Observation<'_>) {
-        if request.outcome != ItemOutcome::Unsigned {
+        if request.outcome == ItemOutcome::Executed {
             let requester = requester_of(request.key);
-            self.shares.on_ordered(requester, request.bytes, replica);
+            self.shares.on_executed(requester, request.bytes, replica);
             self.pool.delay_timers(requester, self.shares.paused_until(requester));
+        }
+        if request.outcome != ItemOutcome::Unsigned {
             self.pool.count_ordered(request, share(replica), replica.now);
         }
     }
@@ -182,7 +184,7 @@ impl Mempool {
         agreement_time: impl FnOnce() -> Span,
         replica: &Observation<'_>,
     ) -> bool {
-        self.pool.release(|it, in_progress| self.shares.holds_back(it, in_progress, replica));
+        self.pool.review_holds(|pool, requester| self.shares.hold(requester, pool, replica));
         self.delay.should_delay(seq, &self.pool, agreement_time, replica)
     }
 
@@ -193,19 +195,19 @@ impl Mempool {
         agreement_time: impl FnOnce() -> Span,
         replica: &Observation<'_>,
     ) -> Option<Instant> {
-        let pauses = self.pool.paused().map(|requester| self.shares.paused_until(requester));
-        pauses.chain(self.delay.deadline(seq, &self.pool, agreement_time, replica)).min()
+        self.pool
+            .hold_deadlines()
+            .chain(self.delay.deadline(seq, &self.pool, agreement_time, replica))
+            .min()
     }
 
     /// Returns the items of the next batch, and marks them as proposed.
     pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<Item> {
         self.delay.end();
-        self.pool.pick(batch_limits(&replica.epoch.parameters), |requester, in_progress, bytes| {
-            let is_admitted = !self.shares.holds_back(requester, in_progress, replica);
-            if is_admitted {
-                self.shares.on_proposed(requester, bytes, replica);
-            }
-            is_admitted
+        self.pool.pick(batch_limits(&replica.epoch.parameters), |pool, requester, bytes| {
+            self.shares.hold(requester, pool, replica).map_or(Ok(()), Err)?;
+            self.shares.on_proposed(requester, bytes, replica);
+            Ok(())
         })
     }
 

@@ -6,6 +6,7 @@
 //! The requests of all sessions of a client share one queue for each lane, limited in count and in bytes (LI-6).
 //! Requests that find no room are dropped, and the client repeats them.
 
+use super::shares::Hold;
 use crate::serve::executor::{ExecutedItem, ItemOutcome};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId, Span};
@@ -47,6 +48,12 @@ pub enum Requester {
 }
 
 impl Requester {
+    /// The other queue of the same client.
+    pub(super) fn other_lane(self) -> Option<Requester> {
+        let client = self.client()?;
+        Lane::ALL.map(|lane| Requester::Client(client, lane)).into_iter().find(|it| *it != self)
+    }
+
     pub(super) fn client(self) -> Option<ClientId> {
         match self {
             Requester::Client(client, _) => Some(client),
@@ -114,7 +121,7 @@ pub struct Pool {
     /// Requesters with an unproposed item.
     ready: BTreeSet<Requester>,
     /// Those of them that this primary holds back.
-    held_back: BTreeSet<Requester>,
+    held_back: BTreeMap<Requester, Hold>,
     /// All items in order of arrival.
     arrived: BTreeMap<Arrival, ItemKey>,
     next: Arrival,
@@ -132,7 +139,7 @@ impl Pool {
         Pool {
             queues: BTreeMap::new(),
             ready: BTreeSet::new(),
-            held_back: BTreeSet::new(),
+            held_back: BTreeMap::new(),
             arrived: BTreeMap::new(),
             next: 0,
             bytes: 0,
@@ -203,7 +210,7 @@ impl Pool {
 
     /// Returns the number of items that may be proposed, and their bytes.
     pub(crate) fn backlog(&self) -> (usize, usize) {
-        let held_back = self.held_back.iter().map(|requester| &self.queues[requester]);
+        let held_back = self.held_back.keys().map(|requester| &self.queues[requester]);
         held_back.fold((self.unproposed, self.unproposed_bytes), |(items, bytes), queue| {
             (items - queue.unproposed.len(), bytes - queue.unproposed_bytes)
         })
@@ -211,12 +218,11 @@ impl Pool {
 
     /// Picks the items of a batch: one of each requester in turn, until the batch is full.
     ///
-    /// `admit` gets the requester, its operations in progress, and the bytes of its next item. A requester
-    /// that it refuses is held back until [`Pool::release`].
+    /// `admit` gets the requester and the bytes of its next item. A hold stays until [`Pool::review_holds`].
     pub(super) fn pick(
         &mut self,
         (max_items, max_bytes): (usize, usize),
-        mut admit: impl FnMut(Requester, u64, usize) -> bool,
+        mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
     ) -> Vec<Item> {
         let mut picked = Vec::new();
         let (mut bytes, mut operations) = (0, 0);
@@ -229,8 +235,8 @@ impl Pool {
             if bytes + size > max_bytes && !picked.is_empty() {
                 break;
             }
-            if !admit(requester, queue.proposed_operations, size) {
-                self.held_back.insert(requester);
+            if let Err(hold) = admit(self, requester, size) {
+                self.held_back.insert(requester, hold);
                 continue;
             }
             (bytes, operations) = (bytes + size, operations + item.operations());
@@ -243,17 +249,26 @@ impl Pool {
 
     fn next_requester(&self) -> Option<Requester> {
         let mut in_turn = self.ready.range((self.turn, Bound::Unbounded)).chain(&self.ready);
-        in_turn.find(|requester| !self.held_back.contains(requester)).copied()
+        in_turn.find(|requester| !self.held_back.contains_key(requester)).copied()
     }
 
-    /// Releases the requesters that need not be held back with their operations in progress.
-    pub(super) fn release(&mut self, holds_back: impl Fn(Requester, u64) -> bool) {
-        self.held_back.retain(|it| holds_back(*it, self.queues[it].proposed_operations));
+    /// Returns the operations of a requester in unexecuted batches.
+    pub(super) fn in_progress(&self, requester: Requester) -> u64 {
+        self.queues.get(&requester).map_or(0, |queue| queue.proposed_operations)
     }
 
-    /// Returns the requesters that are held back, although they have nothing in progress.
-    pub(super) fn paused(&self) -> impl Iterator<Item = Requester> {
-        self.held_back.iter().copied().filter(|it| self.queues[it].proposed_operations == 0)
+    /// Renews or ends each hold.
+    pub(super) fn review_holds(&mut self, hold: impl Fn(&Pool, Requester) -> Option<Hold>) {
+        self.held_back =
+            self.held_back.keys().filter_map(|it| Some((*it, hold(self, *it)?))).collect();
+    }
+
+    /// Returns the ends of the holds that only time ends.
+    pub(super) fn hold_deadlines(&self) -> impl Iterator<Item = Instant> {
+        self.held_back.values().filter_map(|hold| match hold {
+            Hold::Until(end) => Some(*end),
+            Hold::ForProgress => None,
+        })
     }
 
     /// Starts the timers of a requester's items no earlier than this.
@@ -739,7 +754,7 @@ mod tests {
         pool.remove(items[0].key());
         assert_eq!(pool.held(), 3);
         pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
-        assert_eq!(pool.pick((9, usize::MAX), |_, _, _| true), items[3..]);
+        assert_eq!(pool.pick((9, usize::MAX), |_, _, _| Ok(())), items[3..]);
     }
 
     #[test]
@@ -786,7 +801,7 @@ mod tests {
     }
 
     fn pick_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
-        pool.pick((100, usize::MAX), |_, _, _| true).iter().map(name).collect()
+        pool.pick((100, usize::MAX), |_, _, _| Ok(())).iter().map(name).collect()
     }
 
     fn forwarded(pool: &mut Pool, now: u64) -> Vec<(ClientId, u64)> {

@@ -4,7 +4,7 @@
 //! adds too much to the ledger. Backups must not blame it for either. So it holds a queue back only for
 //! reasons that they see in the executed batches, too.
 
-use super::pool::Requester;
+use super::pool::{Pool, Requester};
 use crate::observation::Observation;
 use quorate_core::types::{Instant, RateLimit, Span};
 use std::collections::BTreeMap;
@@ -41,21 +41,44 @@ struct LedgerUse {
 #[derive(Default)]
 pub(super) struct Shares(BTreeMap<Requester, LedgerUse>);
 
+/// Until when the primary proposes nothing from a queue.
+#[derive(Clone, Copy)]
+pub(super) enum Hold {
+    /// Until other requests of its client have been proposed or executed.
+    ForProgress,
+    Until(Instant),
+}
+
 impl Shares {
-    /// Whether the primary proposes nothing from a queue that has this many operations in progress.
+    /// Returns why the primary holds a queue back now, if it does.
     ///
-    /// After its burst, a queue gets one request at a time, and a pause after each.
-    pub(super) fn holds_back(
+    /// After its burst, a queue gets one request at a time, and a pause after each. That request goes
+    /// ahead of all others of its client. Else one of these could use up its numbers, and it would pass
+    /// as a replay, without a pause.
+    pub(super) fn hold(
         &self,
         requester: Requester,
-        in_progress: u64,
+        pool: &Pool,
         replica: &Observation<'_>,
-    ) -> bool {
-        let is_paced = |used: &LedgerUse| {
-            used.proposed.excess(replica.now, LEDGER_BURST) > Span::ZERO
-                && (in_progress > 0 || replica.now < used.paused_until)
+    ) -> Option<Hold> {
+        let (other, now) = (requester.other_lane()?, replica.now);
+        let must_wait = match self.pause_after_burst(requester, now) {
+            Some(end) if now < end => return Some(Hold::Until(end)),
+            Some(_) => pool.in_progress(requester) + pool.in_progress(other) > 0,
+            None => {
+                let is_other_due = self.pause_after_burst(other, now).is_some_and(|end| end <= now)
+                    && pool.has_item_of(other)
+                    && pool.in_progress(other) == 0;
+                is_other_due || pool.in_progress(requester) >= share(replica)
+            }
         };
-        in_progress >= share(replica) || self.0.get(&requester).is_some_and(is_paced)
+        must_wait.then_some(Hold::ForProgress)
+    }
+
+    /// Returns the end of a queue's last pause, if it has used up its burst.
+    fn pause_after_burst(&self, requester: Requester, now: Instant) -> Option<Instant> {
+        let used = self.0.get(&requester)?;
+        (used.proposed.excess(now, LEDGER_BURST) > Span::ZERO).then_some(used.paused_until)
     }
 
     /// Returns until when the primary may hold back a queue that has nothing in progress.
@@ -74,8 +97,8 @@ impl Shares {
         }
     }
 
-    /// Starts the pause after a request. Pauses do not add up, because a faulty primary can repeat requests.
-    pub(super) fn on_ordered(
+    /// Starts the pause after a new request. With pauses for replays, a faulty primary could stop the timers.
+    pub(super) fn on_executed(
         &mut self,
         requester: Requester,
         bytes: usize,

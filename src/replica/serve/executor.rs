@@ -80,7 +80,7 @@ impl ExecutedItem {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ItemOutcome {
     Executed,
-    /// All numbers of the request were executed before, or have expired.
+    /// All numbers of the request were executed before, or have expired. It has no effect (CL-5).
     Repeated,
     /// The request's key is not its client's (CM-2).
     Unsigned,
@@ -395,15 +395,16 @@ impl Executor {
     /// Executes a whole request, unless the batch has reached its cap. The work of one request is bounded
     /// by its client's debt (WK-2), and its results by the room in its session (CL-8).
     fn execute_request(&mut self, request: &Request, executed: &mut Executed) -> ItemOutcome {
-        let outcome = match self.require_open(request) {
-            Err(Reject::UnknownClient) => return ItemOutcome::Unsigned,
-            _ if executed.work >= BATCH_CAP => return ItemOutcome::Skipped,
-            Ok(()) => ItemOutcome::Executed,
+        match self.require_open(request) {
+            Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
             Err(_) => ItemOutcome::Repeated,
-        };
-        self.apply(request, executed);
-        executed.work = executed.work.plus(self.state.take_work());
-        outcome
+            Ok(()) if executed.work >= BATCH_CAP => ItemOutcome::Skipped,
+            Ok(()) => {
+                self.apply(request, executed);
+                executed.work = executed.work.plus(self.state.take_work());
+                ItemOutcome::Executed
+            }
+        }
     }
 
     fn apply(&mut self, request: &Request, executed: &mut Executed) {

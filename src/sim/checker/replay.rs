@@ -229,7 +229,9 @@ impl Replay {
             Ok(session) => session,
             Err(event) => return self.events.count(event),
         };
-        session.acknowledge(request.acknowledged.0);
+        if numbers(request).any(|number| session.is_open(number)) {
+            session.acknowledge(request.acknowledged.0);
+        }
         let mut is_used = false;
         for (number, operation) in numbers(request).zip(&request.operations) {
             is_used |= self.operation(&mut session, request, number, operation, time);
