@@ -124,8 +124,8 @@ pub enum CommandRefusal {
     )]
     WrongSerial { next: u64 },
     #[error(
-        "the proposal names other administrators than the current ones, so no vote was recorded: propose the \
-         change again"
+        "the proposal names other administrators than the current ones, or is from before a correction of the \
+         agreed time, so no vote was recorded: propose the change again"
     )]
     Superseded,
     #[error("the proposal has expired, or expires in more than 30 days: propose the change again")]

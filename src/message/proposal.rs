@@ -289,7 +289,7 @@ pub enum ProposalStatus {
     /// Its proposer has withdrawn it.
     Withdrawn,
     Expired,
-    /// The administrators have changed.
+    /// The administrators have changed, or the agreed time was set back (TM-6).
     Superseded,
 }
 

@@ -196,7 +196,7 @@ impl Monitor {
             Notice::TimeSetBack(step) => tracing::warn!(
                 step_ms = milliseconds(*step),
                 "set the agreed time back, because wrong clocks had moved it into the future: check \
-                 the time sources; previous client keys and proposals may have expired early"
+                 the time sources; all proposals are closed, and previous client keys may have expired early"
             ),
             Notice::Rejected(from, reject) => self.on_rejected(*from, *reject),
             Notice::Decided(seq, _, view) => {

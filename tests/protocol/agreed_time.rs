@@ -62,7 +62,6 @@ fn cluster_recovers_by_itself_after_wrong_clocks_are_corrected() {
     assert!(try_put(&mut world, 3, 1), "a previous key keeps the rest of its overlap");
     world.pass(Span::seconds(10));
     assert!(!try_put(&mut world, 3, 2), "and no more");
-    rotate(&mut world, 4, 1, Span::ZERO);
 }
 
 /// Otherwise, the correction of these clocks would make a year pass.

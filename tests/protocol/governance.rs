@@ -577,10 +577,11 @@ fn description_shows_each_bound_and_lets_no_bytes_pose_as_words() {
     );
 }
 
-/// TM-6: the first proposal expires by wrong clocks, and the second one is dated by them.
+/// TM-6: two proposals expire by wrong clocks, and the third one is dated by them.
 #[test]
 fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     let mut solo = consortium();
+    let never_opened = write(&mut solo, "cora", revoke_three());
     let proposals = [0, 365 * 86_400_000_000].map(|offset| {
         solo.wall_offset = offset;
         let proposal = write(&mut solo, "bolt", revoke_three());
@@ -595,8 +596,9 @@ fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     let correction = Batch::new(solo.wall(), reports);
     solo.decide(0, seq, &correction);
     assert_eq!(solo.replica().agreed().time, solo.wall());
+    assert_eq!(approve(&mut solo, &never_opened, &ALL), Err(CommandRefusal::Superseded));
     for proposal in &proposals {
-        assert_eq!(approve(&mut solo, proposal, &ALL), Ok(ProposalStatus::Expired));
+        assert_eq!(approve(&mut solo, proposal, &ALL), Ok(ProposalStatus::Superseded));
     }
     assert_eq!(pass(&mut solo, &ALL[1..], revoke_three()), Ok(()));
 

@@ -154,7 +154,7 @@ impl View {
             }
             Some(ProposalStatus::Superseded) => {
                 format!(
-                    "Proposal {id} is closed, because the administrators have changed: propose it again."
+                    "Proposal {id} is closed, because the administrators have changed or the agreed time was corrected: propose it again."
                 )
             }
         }

@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, Wire};
-use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
+use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
     Admins, ChangeRecord, CommandRefusal, ProposalId, ProposalStatus, SignedProposal,
 };
@@ -52,7 +52,7 @@ pub(crate) fn begin(state: &mut State, admins: &Admins) {
     admins.names.iter().for_each(|name| set(&author_entry(name), wire::encode(&Author::NEW)));
 }
 
-/// The administrators, and how often they have changed.
+/// The administrators, and their version, which each proposal names (GV-2).
 pub(super) fn admins(registry: &Registry<'_>) -> (Admins, u64) {
     load(registry, ADMINS).unwrap_or_default()
 }
@@ -136,8 +136,8 @@ impl StoredProposal {
 
 /// Follows a correction of the agreed time (TM-6).
 ///
-/// The expiry of a proposal is signed, and cannot move. So a proposal is closed if it had expired, or
-/// would now stay open for too long.
+/// The expiry of a proposal is signed, and cannot move. So all proposals so far are superseded, also
+/// those that were never opened.
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
     for prefix in ["governance/author/", "governance/manager/"] {
         registry.update_system(prefix.as_bytes(), |value| {
@@ -145,16 +145,8 @@ pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
             wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
         });
     }
-    let time = registry.moment().time;
-    registry.update_system(b"governance/proposal/", |value| {
-        let mut stored: StoredProposal = decode(value);
-        let expires = stored.signed.proposal.expires;
-        let is_over = expires.minus(step) <= time || expires.minus(MAX_LIFETIME) > time;
-        if stored.status.is_open() && is_over {
-            stored.status = ProposalStatus::Expired;
-        }
-        wire::encode(&stored).into()
-    });
+    let (admins, version) = admins(registry);
+    set_admins(registry, &admins, version + 1);
 }
 
 fn change_entry(index: u64) -> String {

@@ -133,15 +133,7 @@ impl Members {
         for time in times.chain(self.governance.paid.values_mut()) {
             *time = time.saturating_sub(from - to);
         }
-        for opened in self.governance.opened.values_mut().flatten() {
-            let is_timely =
-                (from + 1..=to + 30 * 86_400 * SECOND).contains(&opened.proposal.expires.0);
-            if matches!(opened.status, ProposalStatus::Open | ProposalStatus::Blocked(_))
-                && !is_timely
-            {
-                opened.status = ProposalStatus::Expired;
-            }
-        }
+        self.governance.version += 1;
     }
 
     fn overview(&self, time: u64) -> Overview {
