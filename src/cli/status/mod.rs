@@ -136,8 +136,8 @@ fn exit_status(health: &Health, is_refused: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let (exit, message) = if is_refused {
-        let message = "this client and the replicas belong to different clusters: use the \
-                       cluster.toml of the replicas";
+        let message = "the replicas refuse this client: see their reasons above, and check that it has \
+                       their cluster.toml";
         (Exit::NotAuthorised, message)
     } else if health.verdict == Verdict::Full {
         (Exit::NoQuorum, "the cluster is full")
