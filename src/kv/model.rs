@@ -237,7 +237,7 @@ impl Store {
                     self.leases.remove(&lease);
                     after.delete(|item| item.lease == lease);
                 }
-                Ok(outcome(ttl, ttl.saturating_sub(time - renewed), keys_of(lease)))
+                Ok(outcome(ttl, ttl.saturating_sub(time.saturating_sub(renewed)), keys_of(lease)))
             }
             LeaseOperation::List => {
                 let is_visible = |lease: &u64| self.require_lease(*lease, false).is_ok();
