@@ -379,6 +379,11 @@ pub struct SignatureChecks<'a> {
 pub trait Rules {
     /// Checks the body, and collects the signatures in it.
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
+
+    /// Checks what one correct replica may get wrong, but no quorum.
+    fn quorum_rules(&self, _: &ActiveEpoch) -> Verdict {
+        Ok(())
+    }
 }
 
 /// A certificate that can be verified on its own.
@@ -560,6 +565,12 @@ impl Rules for super::bodies::Checkpoint {
         require_place(View::FIRST, self.seq)?;
         ensure(checks.context.epoch.is_checkpoint(self.seq), Reject::OutOfRange)
     }
+
+    fn quorum_rules(&self, epoch: &ActiveEpoch) -> Verdict {
+        let end = epoch.genesis().proof_after(epoch.number()).map(|proof| &proof.certificate);
+        let agrees = end.is_none_or(|end| end.seq() != self.seq || end.digest() == self.digest);
+        ensure(agrees, Reject::ContradictsClusterFile)
+    }
 }
 
 impl Rules for ViewChange {
@@ -669,6 +680,7 @@ impl<C: Claim<Body: Rules>> CertificateRules for Certificate<C> {
         for member in self.endorsements() {
             let body = self.body_of(member);
             body.rules(checks)?;
+            body.quorum_rules(checks.context.epoch)?;
             checks.add(&body, member.signature)?;
         }
         Ok(())

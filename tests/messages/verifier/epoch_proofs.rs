@@ -4,7 +4,7 @@ use super::{clusters, refused};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
-use quorate_message::{Configuration, EpochProof, PeerMessage, Reject};
+use quorate_message::{Configuration, EpochProof, Evidence, PeerMessage, Reject, Verifier};
 use world::Cluster;
 use world::certificates::digest;
 
@@ -89,4 +89,19 @@ fn votes_and_next_keys_are_valid_in_one_epoch() {
         assert!(cluster.verifier.peer(next_key.clone()).is_ok());
         assert_eq!(refused(next.verifier.peer(next_key)), Reject::BadSignature);
     }
+}
+
+/// EP-9. Single votes stay valid: they are evidence, and the log of a diverged replica has one.
+#[test]
+fn rejects_certificate_of_another_state_at_the_proven_end() {
+    let cluster = Cluster::of(4);
+    let (_, proof) = cluster.next_epoch(40);
+    let digests = [proof.certificate.digest(), digest("other")];
+    let genesis = cluster.genesis.with_epoch_proofs(vec![proof], cluster.signatures.clone());
+    let verifier = Verifier::new(genesis.expect("a valid proof"), cluster.signatures.clone());
+    let verdicts = digests.map(|it| verifier.certificate(cluster.any_stable(40, it)).err());
+    assert_eq!(verdicts, [None, Some(Reject::ContradictsClusterFile)]);
+    let [one, other] = digests.map(|it| cluster.checkpoint(1, 40, it));
+    assert!(verifier.signed(other.clone()).is_ok());
+    assert!(verifier.evidence(Evidence::Checkpoint(one, other)).is_ok());
 }
