@@ -68,13 +68,12 @@ async fn stdin_closed(is_enabled: bool) {
 
 async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure> {
     let mut stops = Stops::new()?;
-    let mut node = node.start().await?;
+    let mut node = match node.start().await {
+        Ok(node) => node,
+        Err(error) => return fail_unless_removed(error),
+    };
     tokio::select! {
-        error = node.ended() => {
-            let NodeError::Removed(_) = &error else { return Err(error.into()) };
-            tracing::info!("stopped: {error}");
-            return Ok(());
-        }
+        error = node.ended() => return fail_unless_removed(error),
         () = stops.next() => {}
         () = stdin_closed(until_stdin_closes) => {}
     }
@@ -82,6 +81,13 @@ async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure>
     node.hand_over().await;
     node.stop().await?;
     tracing::info!("stopped");
+    Ok(())
+}
+
+/// A removed replica exits successfully, so that its supervisor does not start it again.
+fn fail_unless_removed(error: NodeError) -> Result<(), Failure> {
+    let NodeError::Removed(_) = &error else { return Err(error.into()) };
+    tracing::info!("stopped: {error}");
     Ok(())
 }
 
