@@ -151,12 +151,12 @@ fn describe_cluster(file: &ClusterFile) -> String {
     let committee = u16::try_from(file.replicas.len()).ok().and_then(Committee::new);
     let faults = committee.map_or(0, Committee::faults);
     format!(
-        "cluster {} ({}): {} replicas, tolerates {faults} faulty, {} clients at its founding; proves epoch {}",
+        "cluster {} ({}): {} replicas, tolerates {faults} faulty, {} clients at its founding; proves {}",
         file.id().0,
         file.name,
         file.replicas.len(),
         file.clients.len(),
-        file.epoch_proofs.len(),
+        file.describe_epoch(),
     )
 }
 

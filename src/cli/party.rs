@@ -9,7 +9,9 @@ use clap::{Args, Subcommand};
 use quorate_config::founding::{self, FoundingError, PartyOptions};
 use quorate_config::party::{PartyFile, default_grants};
 use quorate_config::paths::CONFIG;
-use quorate_config::{ClusterFile, ConfigError, Grant, base_file, keys};
+use quorate_config::{
+    ClusterFile, ConfigError, Grant, InstallError, base_file, install_epochs, keys,
+};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId};
@@ -294,6 +296,22 @@ pub(super) fn unusable(error: ConfigError) -> Failure {
     }
 }
 
+/// Adds the later epochs of a given cluster file to an installed one. Returns the installed one.
+pub(super) fn update_cluster_file(path: &Path, given: ClusterFile) -> Result<ClusterFile, Failure> {
+    install_epochs(path, given.id(), given.epoch_proofs).map_err(|error| {
+        let problem = format!("cannot update {} with the given cluster file ({error})", path.display());
+        match error {
+            InstallError::Fork => Failure::not_verified(format!(
+                "{problem}: run 'quorate config check' on both, compare the epoch's id with the other \
+                 parties, and replace the false file"
+            )),
+            InstallError::OtherCluster(_) => Failure::local(format!("{problem}: correct the given file, or use a new directory or volume")),
+            InstallError::Io(_) => Failure::local(format!("{problem}: check that it is intact, and writable for this user")),
+        }
+    })?;
+    Ok(ClusterFile::load(path)?)
+}
+
 impl New {
     fn run(&self) -> Result<(), Failure> {
         let New { name, address, dir, allow, max_rate, max_bytes, admin_public_key } = self;
@@ -387,27 +405,30 @@ impl Join {
             say!("\n{}\n", describe(&file, None, None));
         }
         let joined = founding::join(&self.dir, &file, self.admin_port, data.as_deref(), admitted)?;
+        // A repeated join keeps the installed file, whose addresses and epoch may differ.
+        let installed = joined.replica.with_file_name("cluster.toml");
+        let file = update_cluster_file(&installed, file)?;
         if admitted.is_some() {
             say!(
-                "Wrote the configuration of {} for cluster {}, epoch {}.",
+                "Wrote the configuration of {} for cluster {},\nin {}.",
                 joined.name,
                 file.id().0,
-                file.epoch_proofs.len()
+                file.describe_epoch()
             );
             say!(
-                "\nNext steps:\n  Compare this id and epoch with every other party. Only if all have the same:"
+                "\nNext steps:\n  Compare both ids with 'quorate config check cluster.toml' at every other party.\n  Only if all have the same:"
             );
             say!("    quorate node --config {}", joined.replica.display());
             say!("    quorate status --config {}", joined.client.display());
             return Ok(());
         }
-        // A repeated join keeps the installed file, whose addresses may differ.
-        let installed = joined.replica.with_file_name("cluster.toml");
-        let file = ClusterFile::load(&installed).map_err(unusable)?;
         if let Some(base) = &base {
             base_file::store(&installed, base, show_progress("copying")).map_err(Failure::local)?;
         }
         say!("{}", describe(&file, Some(&joined.name), restored.as_deref()));
+        if !file.epoch_proofs.is_empty() {
+            say!("\nThe cluster is in {}: compare that id, too.", file.describe_epoch());
+        }
         if joined.is_repeated {
             say!("\n{} has already joined this cluster: its files were kept.", joined.name);
             say!(

@@ -3,6 +3,7 @@
 //! A first voting key beside an empty data directory means a first start (EP-2). A mounted secret would bring that
 //! key back after a lost disk, and the replica could vote twice. So the key arrives once, through standard input.
 
+use super::party::update_cluster_file;
 use super::signals::Stops;
 use super::{Failure, files};
 use clap::{Args, Subcommand, ValueEnum};
@@ -28,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Command {
     /// Create the directories and the cluster file; if there is no data, wait for the first voting key
     Prepare {
-        /// Cluster file to copy, unless the volume's own is as recent
+        /// Cluster file to copy; a volume in use takes only its later epochs
         #[arg(long, value_name = "FILE")]
         cluster: PathBuf,
         /// Do not wait: the replica will start with --recover
@@ -105,25 +106,15 @@ impl Volume {
                 .map_err(|error| unusable(&directory, &error))?;
         }
         let (given, own) = (ClusterFile::load(source)?, self.cluster());
-        // The replica keeps its own copy current.
-        if own.exists() && (self.has_data()? || self.first_key().exists()) {
-            let found = ClusterFile::load(&own)?;
-            if found.id() != given.id() {
-                return Err(Failure::local(format!(
-                    "the volume belongs to cluster {}, but {} describes cluster {}: correct that file, \
-                     or use a new volume",
-                    found.id().0.short(),
-                    source.display(),
-                    given.id().0.short()
-                )));
-            }
-            if found.epoch_proofs.len() >= given.epoch_proofs.len() {
-                return Ok(());
-            }
+        let is_in_use = own.exists() && (self.has_data()? || self.first_key().exists());
+        if !is_in_use {
+            let text = files::read(source)?;
+            regular::replace_private(&own, |out| out.write_all(&text))
+                .map_err(|error| unusable(&own, &error))?;
         }
-        let text = files::read(source)?;
-        regular::replace_private(&own, |out| out.write_all(&text))
-            .map_err(|error| unusable(&own, &error))
+        let installed = update_cluster_file(&own, given)?;
+        say!("{} proves {}.", own.display(), installed.describe_epoch());
+        Ok(())
     }
 
     async fn wait(&self) -> Result<(), Failure> {

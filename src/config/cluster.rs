@@ -267,6 +267,13 @@ impl ClusterFile {
             .map_err(BadDirectory::EpochProofs)
     }
 
+    /// The number and id of the latest epoch of a loaded file. The id covers all epochs before it, so it tells
+    /// apart two histories of one cluster, which the number does not.
+    pub fn describe_epoch(&self) -> String {
+        let epoch = self.verified().expect("a loaded cluster file is valid").latest_epoch();
+        format!("epoch {} with the id {}", epoch.number(), epoch.id().0)
+    }
+
     /// The directory of replicas and clients, for connections.
     pub fn directory(&self) -> Result<Directory, BadDirectory> {
         let addresses = self.replicas.iter().map(|replica| replica.address.clone());

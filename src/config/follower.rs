@@ -1,6 +1,7 @@
 //! Saves verified epoch proofs in `cluster.toml`, so that the next process starts in the latest epoch (EP-9).
 
 use super::{ClusterFile, regular};
+use quorate_core::crypto::ClusterId;
 use quorate_message::{ActiveEpoch, EpochProof, Member};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -20,7 +21,18 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 )]
 pub struct FollowError {
     path: PathBuf,
-    error: io::Error,
+    error: InstallError,
+}
+
+/// Why a cluster file does not take epoch proofs.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    #[error("it belongs to cluster {}", .0.0.short())]
+    OtherCluster(ClusterId),
+    #[error("it proves other epochs, so a quorum of earlier replicas has signed two histories")]
+    Fork,
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// Writes the proofs of later epochs to a cluster file, which several processes may share.
@@ -50,34 +62,41 @@ impl FileFollower {
         }
         let [before, now] = [&self.known, epoch].map(|it| it.members.iter().map(Member::contact));
         let has_same_members = before.eq(now);
-        match self.write(epoch_proofs) {
-            Ok(()) => self.known = Arc::clone(epoch),
-            Err(_) if has_same_members => {}
+        match install_epochs(&self.path, epoch.cluster(), epoch_proofs) {
+            // An operator may have put another file there, for the next start.
+            Ok(()) | Err(InstallError::OtherCluster(_)) => self.known = Arc::clone(epoch),
+            Err(InstallError::Io(_)) if has_same_members => {}
             Err(error) => return Err(FollowError { path: self.path.clone(), error }),
         }
         Ok(())
     }
+}
 
-    fn write(&self, epoch_proofs: Vec<EpochProof>) -> io::Result<()> {
-        // A link must stay a link.
-        let path = self.path.canonicalize()?;
-        let _lock = lock(path.parent().unwrap_or(&path))?;
-        // Another process may have written a later epoch, or an operator another file.
-        let current = ClusterFile::load(&path).map_err(io::Error::other)?;
-        if current.id() != self.known.cluster() || current.epoch_proofs.len() >= epoch_proofs.len()
-        {
-            return Ok(());
-        }
-        // This process may have started from an older file, and followed replicas that had left.
-        let mut both = current.epoch_proofs.iter().zip(&epoch_proofs);
-        if !both.all(|(saved, own)| saved.has_checkpoint(&own.certificate)) {
-            return Err(io::Error::other("it proves other epochs than this process has followed"));
-        }
-        // A rename would ignore that the file is read-only.
-        OpenOptions::new().write(true).open(&path)?;
-        let text = ClusterFile { epoch_proofs, ..current }.to_text();
-        regular::replace(&path, text.as_bytes(), regular::OtherOwner::Refused)
+/// Adds verified epoch proofs, from epoch 1 on, to an existing cluster file. The file never loses or changes an
+/// epoch, and keeps its addresses.
+pub fn install_epochs(
+    path: &Path,
+    cluster: ClusterId,
+    epoch_proofs: Vec<EpochProof>,
+) -> Result<(), InstallError> {
+    // A link must stay a link.
+    let path = path.canonicalize()?;
+    let _lock = lock(path.parent().unwrap_or(&path))?;
+    let current = ClusterFile::load(&path).map_err(io::Error::other)?;
+    if current.id() != cluster {
+        return Err(InstallError::OtherCluster(current.id()));
     }
+    let mut both = current.epoch_proofs.iter().zip(&epoch_proofs);
+    if !both.all(|(saved, given)| saved.has_checkpoint(&given.certificate)) {
+        return Err(InstallError::Fork);
+    }
+    if current.epoch_proofs.len() >= epoch_proofs.len() {
+        return Ok(());
+    }
+    // A rename would ignore that the file is read-only.
+    OpenOptions::new().write(true).open(&path)?;
+    let text = ClusterFile { epoch_proofs, ..current }.to_text();
+    Ok(regular::replace(&path, text.as_bytes(), regular::OtherOwner::Refused)?)
 }
 
 /// Excludes other writers. It locks the directory, because the file itself is replaced.

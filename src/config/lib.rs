@@ -30,7 +30,7 @@ pub mod template;
 pub mod text;
 
 pub use cluster::ClusterFile;
-pub use follower::{FileFollower, FollowError};
+pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
 pub use grant::Grant;
 pub use init::{InitError, InitOptions, Layout, Ports, init, init_replica, init_with};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};

@@ -146,7 +146,7 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     waiting.current_dir(root).args(prepare.split(' ')).stdout(Stdio::piped());
     let mut waiting = waiting.spawn().expect("it starts");
     let mut lines = BufReader::new(waiting.stdout.take().expect("a pipe")).lines();
-    assert!(lines.next().expect("a line").expect("text").contains("Waiting"));
+    assert!(lines.nth(1).expect("a line").expect("text").contains("Waiting"));
     for wrong in ["config/cluster.toml", "keys/replica-1.key", "keys/admin-0.key"] {
         assert_eq!(receive(wrong), Some(2), "{wrong}");
     }

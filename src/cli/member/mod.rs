@@ -338,10 +338,10 @@ impl New {
         let made = config::init_replica(dir, cluster, *id, address, *admin_port);
         let (path, key) = made.map_err(Failure::local)?;
         let file = config::ClusterFile::load(&path.with_file_name("cluster.toml"))?;
-        let (cluster, epoch) = (file.id().0, file.epoch_proofs.len());
+        let (cluster, epoch) = (file.id().0, file.describe_epoch());
         let text = format!(
-            "Created the files of replica {id} for cluster {cluster}, epoch {epoch}.\n\nNext steps:\n  \
-             Compare both with 'quorate config check cluster.toml' at a running replica.\n  \
+            "Created the files of replica {id} for cluster {cluster},\nin {epoch}.\n\nNext steps:\n  \
+             Compare both ids with 'quorate config check cluster.toml' at a running replica.\n  \
              On a host with an admin key, \
              run 'quorate member add {id}' or 'quorate member replace OLD --by {id}' with\n    \
              --address {address} --tls-key {key}\n  Then start the replica here:\n    quorate node \
