@@ -163,7 +163,8 @@ impl Monitor {
                 | Record::Epoch(_)
                 | Record::VotingSecret(_)
                 | Record::Reserved(..)
-                | Record::Complaint(_) => {}
+                | Record::Complaint(_)
+                | Record::Retained(_) => {}
             }
         }
     }

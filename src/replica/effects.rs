@@ -89,7 +89,7 @@ pub enum Record {
     NewView(Signed<NewView>),
     /// Proof that a replica signed two conflicting messages (EV-1).
     Evidence(Evidence),
-    /// The epoch to which the log belongs. All other records are of this epoch.
+    /// The epoch to which the log belongs. All records but the retained ones are of this epoch.
     Epoch(Epoch),
     /// The secret of this replica's voting keys. Each epoch replaces it, and so erases the earlier
     /// one (EP-2).
@@ -98,6 +98,9 @@ pub enum Record {
     Reserved(View, Seq),
     /// This replica complained for this view. Peers may have left their views because of it (ST-3).
     Complaint(View),
+    /// A stable certificate or prepared batch of an earlier epoch, which only a restore uses. It stays
+    /// until the next stable checkpoint (EP-8).
+    Retained(LedgerRecord),
 }
 
 impl Record {
@@ -125,7 +128,8 @@ impl Record {
             | Record::Epoch(_)
             | Record::VotingSecret(_)
             | Record::Reserved(..)
-            | Record::Complaint(_) => None,
+            | Record::Complaint(_)
+            | Record::Retained(_) => None,
         }
     }
 
@@ -157,7 +161,7 @@ pub struct Save {
 /// same effects follow `head` and must be kept.
 #[derive(Clone, Debug)]
 pub struct Compaction {
-    /// The stable checkpoint; or the latest state on disk, if that is older.
+    /// The stable checkpoint; or the latest certified state on disk, if that is older.
     pub below: Seq,
     /// Whether the records begin an epoch. Then all older records must go, whatever their number, and
     /// the files that held them, because they hold an old voting secret (EP-2).
@@ -532,6 +536,8 @@ pub enum VerifiedRecord {
     VotingSecret(VotingSecret),
     Reserved(View, Seq),
     Complaint(View),
+    /// Not verified: the replica only copies it, and a restore verifies it.
+    Retained(LedgerRecord),
 }
 
 impl VerifiedRecord {
@@ -565,6 +571,7 @@ impl VerifiedRecord {
             Record::VotingSecret(secret) => VerifiedRecord::VotingSecret(secret),
             Record::Reserved(view, up_to) => VerifiedRecord::Reserved(view, up_to),
             Record::Complaint(view) => VerifiedRecord::Complaint(view),
+            Record::Retained(record) => VerifiedRecord::Retained(record),
         })
     }
 }

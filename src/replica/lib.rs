@@ -75,8 +75,8 @@ use mempool::Mempool;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_message::{
-    ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, PeerMessage, Reject, Verified,
-    VerifiedPeerMessage, Verifier,
+    ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, LedgerRecord, PeerMessage,
+    Reject, Verified, VerifiedPeerMessage, Verifier,
 };
 use serve::agreed_timers::AgreedTimers;
 use std::collections::BTreeSet;
@@ -141,6 +141,8 @@ pub struct Replica {
     now: Now,
     /// The checkpoint that became stable while handling the current input.
     compact_below: Option<Seq>,
+    /// The content of the log's [`Record::Retained`].
+    retained: Vec<LedgerRecord>,
     /// The effects of the current input.
     out: Effects,
 }

@@ -124,6 +124,7 @@ variants! {
         VotingSecret(_) => "voting-secret",
         Reserved(..) => "reserved",
         Complaint(_) => "complaint",
+        Retained(_) => "retained",
     }
     name_of_item, ITEM, Item, "item": {
         Request(_) => "request",
@@ -404,6 +405,7 @@ impl Samples {
             Record::VotingSecret(voting_secret(ReplicaId(3), 0)),
             Record::Reserved(View(2), Seq(64)),
             Record::Complaint(View(3)),
+            Record::Retained(LedgerRecord::Checkpoint(self.stable())),
         ]
     }
 

@@ -361,6 +361,7 @@ impl World {
             Record::Epoch(epoch) => format!("epoch {epoch}"),
             Record::VotingSecret(_) => "voting secret".to_string(),
             Record::Reserved(view, up_to) => format!("reserved in {view} up to {up_to}"),
+            Record::Retained(_) => "retained from an earlier epoch".into(),
             Record::Complaint(view) => format!("complaint for {view}"),
         }
     }

@@ -135,8 +135,14 @@ impl Checkpoints {
         self.highest_certified() == Seq::GENESIS || self.last_saved() > Seq::GENESIS
     }
 
+    /// Whether this replica's disk has the state of a certificate.
+    pub(crate) fn has_saved(&self, certificate: &CheckpointCertificate) -> bool {
+        let own = self.own.get(&certificate.seq());
+        own.is_some_and(|own| own.saved && own.digest == certificate.digest())
+    }
+
     /// The latest state that this replica can restore from its own disk.
-    pub(crate) fn last_saved(&self) -> Seq {
+    fn last_saved(&self) -> Seq {
         let mut own = self.own.iter().rev();
         own.find(|(_, own)| own.saved).map_or(Seq::GENESIS, |(seq, _)| *seq)
     }
@@ -492,6 +498,7 @@ impl Replica {
     /// This runs last, so that the new head of the log includes all changes.
     pub(crate) fn permit_compaction(&mut self) {
         if let Some(below) = self.compact_below.take() {
+            self.retained.clear();
             let head = self.compacted_head();
             self.out.compact(Compaction { below, begins_epoch: false, head });
         }

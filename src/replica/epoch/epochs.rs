@@ -263,6 +263,7 @@ impl Replica {
             self.out.add_epoch_proof(epoch.number(), Arc::clone(&epoch_proof));
             self.epoch_proofs.push(epoch_proof);
         }
+        let below = self.retain_for_restore();
         let (number, seq) = (epoch.number(), epoch.start());
         self.out.notice(Notice::BeganEpoch(number, seq));
         self.committee = epoch.committee();
@@ -288,7 +289,8 @@ impl Replica {
         self.checkers = Default::default();
         self.reads.reset_barrier(seq);
         self.compact_below = None;
-        let (below, head) = (seq.min(self.checkpoints.last_saved()), self.compacted_head());
+        let mut head = self.compacted_head();
+        head.extend(self.retained.iter().cloned().map(Record::Retained));
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
         self.mempool.on_new_epoch();
         self.agreed_timers.begin_epoch(self.executor.state());

@@ -245,6 +245,7 @@ impl Replica {
             reads: Reads::default(),
             now,
             compact_below: None,
+            retained: Vec::new(),
             out: Effects::in_epoch(disk.epoch.number()),
             epoch: disk.epoch,
         };
@@ -385,6 +386,7 @@ impl Replica {
             VerifiedRecord::Evidence(evidence) => self.watchdog.accusations.restore(evidence),
             VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
+            VerifiedRecord::Retained(record) => self.retained.push(record),
             VerifiedRecord::Complaint(view) => self.watchdog.complaints.add(self.id, view),
         }
     }

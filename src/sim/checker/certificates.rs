@@ -64,7 +64,8 @@ impl Checker {
             | Record::Epoch(_)
             | Record::VotingSecret(_)
             | Record::Reserved(..)
-            | Record::Complaint(_) => {}
+            | Record::Complaint(_)
+            | Record::Retained(_) => {}
         }
     }
 
