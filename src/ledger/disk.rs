@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 /// The part of a disk that a restore needs. It has no secret, and its signatures are not verified yet.
 pub struct DiskSnapshot {
     epoch_proofs: Vec<EpochProof>,
-    /// The stable checkpoint, unless it is the start of the epoch.
-    certificate: Option<CheckpointCertificate>,
-    /// None before the first checkpoint, while the first state of the epoch is being fetched, or if it is lost.
-    state: Option<Tree>,
-    stable: Seq,
+    /// The latest saved state that has a certificate.
+    state: Option<(CheckpointCertificate, Tree)>,
+    /// The latest checkpoint that has a certificate.
+    certified: Seq,
     /// The decided batch for each number, or else the prepared one.
     batches: BTreeMap<Seq, LedgerRecord>,
 }
@@ -32,45 +31,40 @@ pub enum DiskError {
 }
 
 impl DiskSnapshot {
-    /// Takes the stable state, and for each later number the decided batch, or else the prepared one of the
-    /// highest view (VC-5). `read_archive` returns the decided batches above a number.
+    /// Takes the latest state that the log, the archive or an epoch proof certifies, all decided batches, and for
+    /// each other number above that state the prepared batch of the highest view (VC-5).
     ///
-    /// `foreign_proofs` are the epoch proofs of another disk. If they lead to a later epoch, and this
-    /// disk has the first state of that epoch, the snapshot is that state.
+    /// `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
     pub fn new(
         log: Vec<Record>,
-        mut epoch_proofs: Vec<EpochProof>,
-        mut states: BTreeMap<Seq, Tree>,
+        epoch_proofs: Vec<EpochProof>,
+        states: BTreeMap<Seq, Tree>,
         foreign_proofs: Vec<EpochProof>,
-        read_archive: impl FnOnce(Seq) -> Vec<LedgerRecord>,
+        archive: Vec<LedgerRecord>,
     ) -> Result<DiskSnapshot, DiskError> {
-        let epoch = usize::try_from(Record::epoch_of(&log).0).unwrap_or(usize::MAX);
-        if let Some(last) = foreign_proofs.last().filter(|_| foreign_proofs.len() > epoch)
-            && let Some(tree) = take_state(&mut states, &last.certificate)
-        {
-            return Ok(DiskSnapshot {
-                stable: last.certificate.seq(),
-                epoch_proofs: foreign_proofs,
-                certificate: None,
-                state: Some(tree),
-                batches: BTreeMap::new(),
-            });
-        }
-        // A crash may have come between the last proof and the log of its epoch.
-        let end = epoch_proofs.get(epoch).map_or(Seq(u64::MAX), |proof| proof.certificate.seq());
-        epoch_proofs.truncate(epoch);
-        if epoch_proofs.len() < epoch {
+        let epoch_proofs = std::cmp::max_by_key(foreign_proofs, epoch_proofs, Vec::len);
+        if (epoch_proofs.len() as u64) < Record::epoch_of(&log).0 {
             return Err(DiskError::NoEpochProof);
         }
-        let (mut certificates, mut all_prepared) = (Vec::new(), Vec::new());
+        let mut certificates = Vec::from_iter(epoch_proofs.iter().map(|it| it.certificate.clone()));
+        let (mut records, mut all_prepared) = (BTreeMap::new(), Vec::new());
+        for record in archive {
+            match record {
+                LedgerRecord::Decided(ref it, _) => drop(records.insert(it.seq(), record)),
+                LedgerRecord::Checkpoint(certificate) => certificates.push(certificate),
+                _ => {}
+            }
+        }
         let mut batches: BTreeMap<Digest, Batch> = BTreeMap::new();
         for record in log {
             let batch = match record {
-                Record::Stable(certificate) => {
+                Record::Stable(certificate)
+                | Record::Retained(LedgerRecord::Checkpoint(certificate)) => {
                     certificates.push(certificate);
                     None
                 }
-                Record::Prepared(certificate, batch) => {
+                Record::Prepared(certificate, batch)
+                | Record::Retained(LedgerRecord::Prepared(certificate, batch)) => {
                     all_prepared.push(certificate);
                     batch
                 }
@@ -79,17 +73,13 @@ impl DiskSnapshot {
             };
             batches.extend(batch.map(|batch| (batch.digest(), batch)));
         }
-        let certificate = certificates.into_iter().max_by_key(CheckpointCertificate::seq);
-        let latest = certificate.as_ref().or(epoch_proofs.last().map(|proof| &proof.certificate));
-        let stable = latest.map_or(Seq::GENESIS, CheckpointCertificate::seq);
-        let state = latest.and_then(|latest| take_state(&mut states, latest));
-        // Without a state, the older batches may still continue a backup.
-        let archived = read_archive(if state.is_some() { stable } else { Seq::GENESIS });
-        let decided = archived.into_iter().filter_map(|record| match &record {
-            LedgerRecord::Decided(it, _) if it.seq() <= end => Some((it.seq(), record)),
-            _ => None,
+        certificates.sort_by_key(CheckpointCertificate::seq);
+        let certified = certificates.last().map_or(Seq::GENESIS, CheckpointCertificate::seq);
+        let state = certificates.into_iter().rev().find_map(|it| {
+            let tree = states.get(&it.seq()).filter(|tree| tree.digest() == it.digest())?;
+            Some((it, tree.clone()))
         });
-        let mut records: BTreeMap<Seq, LedgerRecord> = decided.collect();
+        let stable = state.as_ref().map_or(Seq::GENESIS, |(certificate, _)| certificate.seq());
         // Of the certificates for one number, the last one stays.
         all_prepared.sort_by_key(PreparedCertificate::view);
         let open = all_prepared
@@ -98,17 +88,18 @@ impl DiskSnapshot {
         let highest: BTreeMap<Seq, _> = open.map(|it| (it.seq(), it)).collect();
         for (seq, certificate) in highest {
             let batch = batches.get(&certificate.digest()).cloned();
-            if batch.is_none() && certificate.digest() != NULL {
+            if batch.is_some() || certificate.digest() == NULL {
+                records.insert(seq, LedgerRecord::Prepared(certificate, batch));
+            } else if seq > certified {
                 return Err(DiskError::NoBatch(seq));
             }
-            records.insert(seq, LedgerRecord::Prepared(certificate, batch));
         }
-        Ok(DiskSnapshot { epoch_proofs, certificate, state, stable, batches: records })
+        Ok(DiskSnapshot { epoch_proofs, state, certified, batches: records })
     }
 
-    /// The stable checkpoint.
+    /// The checkpoint of the state; 0 without one.
     pub fn stable(&self) -> Seq {
-        self.stable
+        self.state.as_ref().map_or(Seq::GENESIS, |(certificate, _)| certificate.seq())
     }
 
     /// The number of the epoch.
@@ -118,7 +109,7 @@ impl DiskSnapshot {
 
     /// Whether the stable state is lost, or the replica was still fetching it (EP-8).
     pub fn lacks_state(&self) -> bool {
-        self.state.is_none() && self.stable > Seq::GENESIS
+        self.stable() < self.certified
     }
 
     /// The number of batches with a commit certificate.
@@ -133,26 +124,23 @@ impl DiskSnapshot {
 
     /// The records of a file of the kind [`Disk`](crate::format::Kind::Disk).
     pub fn records(&self) -> impl Iterator<Item = LedgerRecord> {
-        let mut batches = self.batches.iter().peekable();
-        let mut earlier_epochs = Vec::new();
-        for proof in &self.epoch_proofs {
-            while let Some((_, batch)) =
-                batches.next_if(|(seq, _)| **seq <= proof.certificate.seq())
-            {
-                earlier_epochs.push(batch.clone());
-            }
-            earlier_epochs.push(LedgerRecord::Epoch(proof.clone()));
-        }
-        let state = self.state.iter().flat_map(|tree| {
-            std::iter::once(LedgerRecord::State(self.certificate.clone()))
-                .chain(state_records(tree))
+        let batches = self.batches.iter().map(|(seq, batch)| (*seq, batch.clone()));
+        let proofs = self
+            .epoch_proofs
+            .iter()
+            .map(|it| (it.certificate.seq(), LedgerRecord::Epoch(it.clone())));
+        let mut before: Vec<_> = batches.chain(proofs).collect();
+        // The sort is stable, so a proof follows the last batch of the epoch that it ends.
+        before.sort_by_key(|(seq, _)| *seq);
+        let after = before.split_off(before.partition_point(|(seq, _)| *seq <= self.stable()));
+        let state = self.state.iter().flat_map(|(certificate, tree)| {
+            let begins_epoch = self.epoch_proofs.iter().any(|it| it.has_checkpoint(certificate));
+            let header = LedgerRecord::State((!begins_epoch).then(|| certificate.clone()));
+            std::iter::once(header).chain(state_records(tree))
         });
-        earlier_epochs.into_iter().chain(state).chain(batches.map(|(_, batch)| batch.clone()))
+        let [before, after] = [before, after].map(|it| it.into_iter().map(|(_, record)| record));
+        before.chain(state).chain(after)
     }
-}
-
-fn take_state(states: &mut BTreeMap<Seq, Tree>, certified: &CheckpointCertificate) -> Option<Tree> {
-    states.remove(&certified.seq()).filter(|tree| tree.digest() == certified.digest())
 }
 
 /// Whether a log has the voting key of its epoch. Otherwise it has only the next one (EP-2, EP-5).

@@ -76,6 +76,8 @@ pub enum Condition {
     /// A start found that it is an old copy (ST-5).
     RolledBack = 1,
     Voting = 2,
+    /// Its prepared batches cannot be read.
+    DamagedLog = 3,
 }
 
 impl DiskLabel {
@@ -88,7 +90,12 @@ impl DiskLabel {
         let &[low, high, condition] = bytes else {
             return Err(FormatError::Truncated { offset: 0 });
         };
-        let conditions = [Condition::NoVotingKey, Condition::RolledBack, Condition::Voting];
+        let conditions = [
+            Condition::NoVotingKey,
+            Condition::RolledBack,
+            Condition::Voting,
+            Condition::DamagedLog,
+        ];
         let condition = *conditions.get(usize::from(condition)).ok_or(FormatError::NoHeader)?;
         Ok(DiskLabel { replica: ReplicaId(u16::from_le_bytes([low, high])), condition })
     }

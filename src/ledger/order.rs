@@ -33,11 +33,12 @@ impl RecordOrder {
                 return Err(Problem::Undecided);
             }
             LedgerRecord::Prepared(certificate, _) => self.add_batch(certificate.seq())?,
-            LedgerRecord::State(_) if self.kind != Kind::Ledger && !self.is_empty() => {
+            LedgerRecord::State(_) if self.kind == Kind::Snapshot && !self.is_empty() => {
                 return Err(Problem::Misplaced);
             }
             LedgerRecord::State(certificate) => {
-                self.reached = certificate.as_ref().map_or(self.epoch_start, |it| it.seq());
+                let seq = certificate.as_ref().map_or(self.epoch_start, |it| it.seq());
+                self.reached = self.reached.max(seq);
             }
             LedgerRecord::Decided(certificate, _) => self.add_batch(certificate.seq())?,
             LedgerRecord::Epoch(proof) => self.epoch_start = proof.certificate.seq(),

@@ -79,6 +79,8 @@ use std::time::{Duration, Instant};
 /// The empty file that marks a data directory as an old copy.
 const ROLLED_BACK: &str = "rolled-back";
 
+const STATES: &str = "states.redb";
+
 /// The owner of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
@@ -178,7 +180,7 @@ impl Storage {
     ) -> Result<(Storage, Found), StorageError> {
         let began = Instant::now();
         ensure_directory(&*files, directory)?;
-        let states_path = directory.join("states.redb");
+        let states_path = directory.join(STATES);
         let log_directory = directory.join("log");
         check_log_exists(&*files, &states_path, &log_directory)?;
         let (log, replayed) = Log::open(files.clone(), &log_directory, identity, &options)?;
@@ -258,7 +260,10 @@ impl Storage {
 /// The content of a stopped replica's data directory.
 pub struct Inspected {
     pub identity: Identity,
-    pub found: Found,
+    /// The records of the log, or its damage.
+    pub log: Result<Vec<Record>, StorageError>,
+    pub states: BTreeMap<Seq, Tree>,
+    pub epoch_proofs: Vec<EpochProof>,
     /// Whether a start has found that the directory is an old copy (ST-5).
     pub is_rolled_back: bool,
 }
@@ -272,8 +277,18 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     };
     let identity = manifest.name.identity;
     let options = Options { segment_bytes: 1 << 16, has_threads: false, ..Options::default() };
-    let (_, found) = Storage::open_on(files, directory, identity, options, Box::new(|_| ()))?;
-    Ok(Some(Inspected { identity, found, is_rolled_back: directory.join(ROLLED_BACK).exists() }))
+    let (log, below) = match Log::open(files.clone(), &directory.join("log"), identity, &options) {
+        Ok((_, replayed)) => (Ok(replayed.records), replayed.below),
+        Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {
+            (Err(damage), Seq::GENESIS)
+        }
+        Err(error) => return Err(error),
+    };
+    let (_, loaded) =
+        States::open(files.clone(), &directory.join(STATES), identity, options.cache_bytes, below)?;
+    let (_, epoch_proofs) = Chain::open(files, directory.join(chain::EPOCH_PROOFS))?;
+    let is_rolled_back = directory.join(ROLLED_BACK).exists();
+    Ok(Some(Inspected { identity, log, states: loaded.states, epoch_proofs, is_rolled_back }))
 }
 
 /// Creates a directory and its parents, durably.

@@ -100,7 +100,7 @@ fn replay(directory: &Path, name: &str) -> Value {
 fn stored_states(directory: &Path) -> Value {
     let states = |id| {
         let inspected = quorate_storage::inspect(&directory.join(format!("data/replica-{id}")));
-        let states = inspected.expect("readable").expect("a data directory").found.states;
+        let states = inspected.expect("readable").expect("a data directory").states;
         states.iter().map(|(seq, tree)| (seq.to_string(), tree.digest().to_string())).collect()
     };
     (0..4).map::<Value, _>(states).collect()

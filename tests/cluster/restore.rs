@@ -8,6 +8,8 @@ use quorate_client::{ClientBuilder, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::{KvRefusal, LeaseOperation};
+use quorate_message::LedgerRecord;
+use quorate_storage::Archive;
 use quorate_testkit::internal::Processes;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -362,4 +364,28 @@ async fn last_disk_restores_its_archive_even_without_its_state() {
     require_all_decided("intact");
     fs::remove_file(layout.directory.join("data/replica-1/states.redb")).expect("a database");
     require_all_decided("stateless");
+}
+
+/// RS-1
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
+    let files = Cluster::create_files(frequent_checkpoints());
+    let (mut old, layout) = (start_processes(&files, &[0, 1, 2]), &files.layout);
+    write(&files.client(0).await, 0..10).await;
+    until("the archive has the stable certificate", async || {
+        let stable = status_of(&old, 1).await.stable;
+        let archive = Archive::inspect(&layout.directory.join("data/replica-1"));
+        archive.iter().any(|it| matches!(it, LedgerRecord::Checkpoint(it) if it.seq().0 == stable))
+    })
+    .await;
+    old.ids().for_each(|id| old.kill(id));
+    let segment = layout.directory.join("data/replica-1/log/0000000000000001.log");
+    let mut bytes = fs::read(&segment).expect("a segment");
+    bytes[500] ^= 1;
+    fs::write(segment, bytes).expect("a writable disk");
+    let saved = expect_exit(layout, 0, "snapshot save a.snap --from-data data/replica-1");
+    assert!(saved.contains(", checkpoint "), "{saved}");
+    let report =
+        expect_exit(layout, 0, "init --dir new --restore a.snap --cluster config/cluster.toml");
+    assert!(report.contains("does not count: its log is damaged"), "{report}");
 }

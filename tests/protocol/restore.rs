@@ -2,7 +2,7 @@
 
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
-use quorate_core::types::{Seq, Timestamp};
+use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_kv::{KeyValue, Summary};
 use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
@@ -10,7 +10,9 @@ use quorate_ledger::restore::{Input, LeftOut, Options, RestoreError, Restored, U
 use quorate_ledger::{LedgerRecord, ReplayError};
 use quorate_message::batch::NULL;
 use quorate_message::origin::{ClientConflict, number_clients};
-use quorate_message::{ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, Reject};
+use quorate_message::{
+    ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, PeerMessage, Reject,
+};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
 use std::sync::Arc;
 use world::solo::Solo;
@@ -38,7 +40,7 @@ fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord
         epoch_proofs(disk),
         disk.states.clone(),
         foreign_proofs,
-        |_| Vec::new(),
+        Vec::new(),
     );
     saved.expect("an intact disk").records().collect()
 }
@@ -249,7 +251,7 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     let (ledger, disk) = (world.ledger(world::R0), &world.node(world::R0).disk);
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
-        let archive = |_| ledger[deleted..].to_vec();
+        let archive = ledger[deleted..].to_vec();
         let saved = DiskSnapshot::new(
             disk.log.clone(),
             epoch_proofs(disk),
@@ -262,6 +264,77 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
             combine_in(&first_epoch, None, &[&saved, &ledger[..3]], Until::Seq(whole.seq));
         let restored = restored.expect("valid inputs");
         assert_eq!((restored.decided, restored.base.digest()), (whole.seq, whole.base.digest()));
+    }
+}
+
+/// RS-1, EP-8: there is no archive, and the later of two saved states has no certificate.
+#[test]
+fn disk_loses_nothing_by_beginning_epochs_without_their_states() {
+    let mut solo = Solo::new(1);
+    solo.advance_to(8);
+    for seq in 9..=16 {
+        solo.prepare_batch(0, seq, &solo.batch(seq));
+        solo.decide_up_to(seq);
+    }
+    solo.prepare_batch(0, 17, &write(&solo, 1, "a"));
+    for (epoch, start) in [(1, 40), (2, 80)] {
+        let (_, proof) = solo.next_epoch(start);
+        solo.peer(0, PeerMessage::EpochProofs(List(vec![proof])));
+        let _ = solo.start();
+        assert_eq!(solo.disk.epoch().0, epoch);
+        let restored = combine(&[&disk(&solo)], Until::End).expect("a valid disk");
+        assert_eq!((keys(&restored), restored.seq), ("a".into(), Seq(17)));
+    }
+}
+
+/// RS-1, RS-2
+#[test]
+fn archive_below_the_latest_state_continues_a_backup() {
+    let mut world = world::World::new(4);
+    world.order(1..=20);
+    let (ledger, disk) = (world.ledger(world::R0), &world.node(world::R0).disk);
+    let archive = ledger[3..].to_vec();
+    let saved =
+        DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive);
+    let saved: Vec<_> = saved.expect("an intact disk").records().collect();
+    let stop = |inputs: &[&[LedgerRecord]]| {
+        combine_in(&world, None, inputs, Until::Seq(Seq(6))).expect("no gap").base.digest()
+    };
+    assert_eq!(stop(&[&saved, &ledger[..3]]), stop(&[&ledger]));
+    assert_eq!(stop(&[&ledger[..3], &saved]), stop(&[&ledger]));
+}
+
+/// RS-2
+#[test]
+fn fork_below_the_latest_state_is_found() {
+    let mut solo = Solo::new(1);
+    let batches = |key| Vec::from_iter((1..=8).map(|seq| decided(&solo, seq, key)));
+    let (one, other) = (batches("a"), batches("b"));
+    let refusal = combine(&[&one, &other[1..]], Until::End);
+    assert!(matches!(refusal, Err(RestoreError::Conflict { seq: Seq(2), .. })));
+    solo.advance_to(8);
+    let refusal = combine(&[&one[..1], &one[1..], &disk(&solo)], Until::End);
+    assert!(matches!(refusal, Err(RestoreError::Conflict { seq: Seq(8), .. })));
+}
+
+/// RS-2, TM-6
+#[test]
+fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
+    let mut world = world::World::new(4);
+    for (number, offset) in [(1, 0), (2, 86_400_000_000), (3, 0)] {
+        world.nodes.iter_mut().for_each(|node| node.wall_offset = offset);
+        world.pass(Span::seconds(5));
+        world.order(number..=number);
+    }
+    let time = world.replica(0).agreed().time;
+    world.pass(Span::seconds(1));
+    world.order(4..=20);
+    let ledger = world.ledger(world::R0);
+    let state = save(&world.node(world::R0).disk, Vec::new());
+    // In the second case, the correction is in a gap.
+    for inputs in [&[&ledger[..]][..], &[&state, &ledger[..2]]] {
+        let refusal = combine_in(&world, None, inputs, Until::Time(time)).map(|it| it.seq);
+        assert!(refusal.expect_err("two possible ends").to_string().contains("set back"));
     }
 }
 

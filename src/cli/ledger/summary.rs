@@ -6,7 +6,7 @@ use quorate_core::types::Seq;
 use quorate_ledger::format::Kind;
 use quorate_ledger::{Audit, Event, Status, Stretch};
 use quorate_session::fields;
-use quorate_session::statement::{Describe, Fields, Report, Value, or_else};
+use quorate_session::statement::{Describe, Fields, Report, Value, or_else, report_signed};
 use quorate_state::{RawService, Snapshot};
 
 /// What the records so far contained.
@@ -33,7 +33,8 @@ impl Totals {
 
     /// The first number without a batch, if later batches follow it.
     fn first_missing(&self, executed: Seq) -> Option<Seq> {
-        let mut expected = (1..).map(|offset| executed.plus(offset)).zip(&self.pending);
+        let later = self.pending.iter().filter(|seq| **seq > executed);
+        let mut expected = (1..).map(|offset| executed.plus(offset)).zip(later);
         expected.find(|(expected, found)| expected != *found).map(|(expected, _)| expected)
     }
 }
@@ -80,13 +81,14 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
     };
     let end = "Later batches may exist. A file or directory that was cut off and\n\
         rewritten cannot be detected offline.";
+    let epoch_end = replay.verifier().epoch().proven_end();
     Ok(match audit.kind() {
         Kind::Ledger => {
             let gaps = "Nothing is known about the operations in the missing batches.";
             let missing = fields! { missing_batches: stretches(audit, Status::Missing) };
             let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
             let not_proven = gaps.and(not_proven).and(fields! { end });
-            Report::new("ledger", proven.and(missing).and(computed), not_proven)
+            report_signed("ledger", epoch_end, proven.and(missing).and(computed), not_proven)
         }
         kind @ (Kind::Snapshot | Kind::Disk) => {
             let state = coverage.gaps().next_back().map(|gap| gap.last);
@@ -104,7 +106,7 @@ pub fn report(audit: &Audit, totals: &Totals, service: &dyn RawService) -> Resul
                     be decided, and other disks may have later ones.",
             };
             let not_proven = not_proven.and_if(kind == Kind::Disk, disk).and(fields! { end });
-            Report::new("snapshot", proven, not_proven)
+            report_signed("snapshot", epoch_end, proven, not_proven)
         }
     })
 }

@@ -26,7 +26,7 @@ pub struct RestoreArgs {
     /// Start with the keys, clients and leases of an old cluster: its snapshot files and ledger directories
     #[arg(long, value_name = "FILE", num_args = 1.., requires = "cluster")]
     restore: Vec<PathBuf>,
-    /// Any cluster.toml of the old cluster, to verify the inputs
+    /// The latest cluster.toml of the old cluster, to verify the inputs
     #[arg(long, value_name = "FILE", requires = "restore")]
     cluster: Option<PathBuf>,
     /// Stop after the batch with this sequence number, as 'quorate ledger show' prints it
@@ -67,7 +67,11 @@ impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Failure {
         use RestoreError as E;
         match error {
-            E::Gap(_) | E::BeyondEnd(_) | E::BeforeStart | E::Revision => Failure::usage(error),
+            E::Gap(_)
+            | E::BeyondEnd(_)
+            | E::BeforeStart
+            | E::AmbiguousTime { .. }
+            | E::Revision => Failure::usage(error),
             E::NoBase => Failure::local(error),
             E::Invalid { .. }
             | E::Conflict { .. }

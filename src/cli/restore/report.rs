@@ -95,16 +95,23 @@ impl Restore {
 
     fn describe_batches(&self) -> Vec<String> {
         let Restored { seq, decided, end, view_change_after, left_out, .. } = self.restored;
-        let mut lines = vec![if seq > decided {
-            format!(
+        let mut lines = Vec::new();
+        if seq > decided {
+            lines.push(format!(
                 "Batches {} to {seq} rest on prepared certificates: no input proves that all were decided.\n    \
                  They may have acknowledged writes, but also writes that the old cluster never executed there.\n    \
                  --until-seq {decided} restores the last state that provably existed.",
                 decided.next()
-            )
-        } else {
-            "All restored batches were decided.".into()
-        }];
+));
+        }
+        if self.restored.has_epoch_ended {
+            lines.push(format!(
+                "The epoch of number {seq} has ENDED. If a quorum of its replicas kept their voting keys, they\n    \
+                 could have made inputs later. A ledger that reaches into the last epoch without a gap rules that out."
+            ));
+        } else if seq <= decided {
+            lines.push("All restored batches were decided.".into());
+        }
         lines.extend(view_change_after.map(|after| {
             format!(
                 "WARNING: a view change may have replaced a batch up to number {after}. If so, the later\n    \
@@ -142,6 +149,7 @@ impl Restore {
             let (path, replica) = (disk.path.display(), disk.label.replica);
             let verdict = match disk.label.condition {
                 Condition::NoVotingKey => ", and does not count: the replica had no voting key",
+                Condition::DamagedLog => ", and does not count: its log is damaged",
                 Condition::RolledBack => ", and does not count: it is an old copy",
                 Condition::Voting if !self.restored.committee.has(replica) => {
                     ", and does not count: the replica is not a member"

@@ -9,7 +9,7 @@ use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
 use quorate_ledger::format::{Condition, DiskLabel, Writer};
 use quorate_ledger::restore::InputFile;
 use quorate_message::EpochProof;
-use quorate_storage::{Archive, Found, Inspected, StorageError};
+use quorate_storage::{Archive, Inspected, StorageError};
 use serde_json::json;
 use std::path::Path;
 
@@ -20,15 +20,15 @@ pub(super) fn save(
     output: Output,
 ) -> Result<(), Failure> {
     require_new_file(data, path)?;
-    let Inspected { identity, found, is_rolled_back } = inspect(data)?;
-    let Found { records, epoch_proofs, states, .. } = found;
-    let condition = match (is_rolled_back, has_voting_key(&records)) {
-        (true, _) => Condition::RolledBack,
-        (false, false) => Condition::NoVotingKey,
-        (false, true) => Condition::Voting,
+    let Inspected { identity, log, states, epoch_proofs, is_rolled_back } = inspect(data)?;
+    let condition = match &log {
+        _ if is_rolled_back => Condition::RolledBack,
+        Ok(records) if has_voting_key(records) => Condition::Voting,
+        Ok(_) => Condition::NoVotingKey,
+        Err(_) => Condition::DamagedLog,
     };
     let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
-    let archive = |after| Archive::inspect(data, after);
+    let (records, archive) = (log.unwrap_or_default(), Archive::inspect(data));
     let disk =
         DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive);
     let disk = disk.map_err(|error| unusable(data, &error))?;
@@ -108,12 +108,17 @@ fn warn(disk: &DiskSnapshot, condition: Condition) {
                 "WARNING: this replica was still recovering or joining, so it does not count as a surviving disk"
             );
         }
+        Condition::DamagedLog => {
+            note!(
+                "WARNING: the log is damaged, so the file has only the state and the archive, and does not count as a surviving disk"
+            );
+        }
         Condition::Voting => {}
     }
     if disk.lacks_state() {
         note!(
-            "WARNING: this replica had lost its stable state, or was still fetching it. 'quorate snapshot verify' \
-             may refuse the file, but the restore needs it, together with another disk or a backup"
+            "WARNING: this replica had lost its latest state, or was still fetching it. 'quorate snapshot verify' \
+             may refuse the file, but the restore needs it: add the other disks and a backup, too"
         );
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn history_digest(executor: &Executor) -> Digest {
     }
 }
 
-/// The history digests of one input, for consecutive numbers.
+/// The digests of one input, for consecutive numbers.
 struct Run {
     input: String,
     first: Seq,

@@ -3,11 +3,11 @@
 use super::forks::{ForkCheck, history_digest};
 use super::pending::{Pending, Tail};
 use super::stop::Stop;
-use super::{Input, Point, RestoreError, UnreachedEpoch, Until};
+use super::{CLUSTER_FILE, Input, Point, RestoreError, UnreachedEpoch, Until};
 use crate::{Event, LedgerRecord, Replay, ReplayError};
 use quorate_core::crypto::{PublicKey, Scheme};
-use quorate_core::types::{Committee, Epoch};
-use quorate_message::ActiveEpoch;
+use quorate_core::types::{Committee, Epoch, Seq};
+use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use quorate_replica::Executor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +20,7 @@ pub(super) struct History {
     pub(super) stop: Option<Point>,
     pub(super) tail: Tail,
     pub(super) unreached_epoch: Option<UnreachedEpoch>,
+    pub(super) last_epoch_start: Seq,
     pub(super) committee: Committee,
     pub(super) old_replicas: BTreeSet<PublicKey>,
 }
@@ -27,18 +28,38 @@ pub(super) struct History {
 pub(super) struct Merge {
     /// The latest state that an input has reached alone.
     latest: Option<Executor>,
+    /// The latest other one that is not beyond the stop. Further ones would each need the memory of a state.
+    earlier: Option<Executor>,
     stop: Stop,
+    /// The history digests.
     forks: ForkCheck,
+    /// The digests of the decided batches, executed or not.
+    batches: ForkCheck,
     pending: Pending,
     first_epoch: Arc<ActiveEpoch>,
-    /// The later epochs, each with an input that proves it.
-    epochs: BTreeMap<Epoch, (Arc<ActiveEpoch>, String)>,
+    /// The later epochs, each with an input that proves it, unless only the cluster file does.
+    epochs: BTreeMap<Epoch, (Arc<ActiveEpoch>, Option<String>)>,
 }
 
 impl Merge {
     pub(super) fn new(first_epoch: Arc<ActiveEpoch>, until: Until) -> Merge {
-        let (forks, pending, epochs) = Default::default();
-        Merge { latest: None, stop: Stop::new(until), forks, pending, first_epoch, epochs }
+        let (mut forks, mut epochs) = (ForkCheck::default(), BTreeMap::new());
+        for VerifiedEpochProof { epoch_proof, epoch } in first_epoch.genesis().proven_epochs() {
+            let added = forks.add(CLUSTER_FILE, epoch.start(), epoch_proof.certificate.digest());
+            added.expect("each epoch starts at a higher number");
+            epochs.insert(epoch.number(), (epoch, None));
+        }
+        let (latest, earlier, batches, pending) = Default::default();
+        Merge {
+            latest,
+            earlier,
+            stop: Stop::new(until),
+            forks,
+            batches,
+            pending,
+            first_epoch,
+            epochs,
+        }
     }
 
     /// Reads an input to its end. The replay is new, so no other input can cause its errors.
@@ -49,7 +70,7 @@ impl Merge {
     ) -> Result<(), E> {
         let mut replay = replay.for_disk(is_disk);
         for record in records {
-            self.apply(&name, &mut replay, record?, is_disk)?;
+            self.apply(&name, &mut replay, record?)?;
         }
         self.add_state(replay.take_executor().map_err(invalid(&name))?);
         Ok(())
@@ -60,7 +81,6 @@ impl Merge {
         input: &str,
         replay: &mut Replay<S>,
         record: LedgerRecord,
-        is_disk: bool,
     ) -> Result<(), RestoreError> {
         match (&record, replay.executor()) {
             (LedgerRecord::Decided(it, batch), Ok(executor))
@@ -68,10 +88,12 @@ impl Merge {
             {
                 self.stop.before_batch(executor, batch.as_ref());
             }
-            // The replay would drop its state, but a disk may have no later one.
-            (LedgerRecord::Epoch(it), Ok(_))
-                if is_disk && it.certificate.seq() > replay.reached() =>
-            {
+            // The replay would drop its state, but pending batches may continue it.
+            (
+                LedgerRecord::Epoch(EpochProof { certificate, .. })
+                | LedgerRecord::State(Some(certificate)),
+                Ok(_),
+            ) if certificate.seq() > replay.reached() => {
                 self.add_state(replay.take_executor().map_err(invalid(input))?);
             }
             (_, Ok(executor)) => self.stop.before_batch(executor, None),
@@ -79,6 +101,7 @@ impl Merge {
         }
         match replay.apply(record).map_err(invalid(input))? {
             Event::Batch(batch) => {
+                self.batches.add(input, batch.seq, batch.digest)?;
                 let executor = replay.executor().map_err(invalid(input))?;
                 self.forks.add(input, batch.seq, history_digest(executor))
             }
@@ -93,7 +116,11 @@ impl Merge {
                 self.add_epoch(input, epoch)
             }
             Event::Pending(batch) => {
-                self.pending.add(input, replay.verifier().epoch().number(), batch)
+                if batch.is_decided {
+                    self.batches.add(input, batch.seq, batch.digest)?;
+                }
+                self.pending.add(input, replay.verifier().epoch().number(), batch);
+                Ok(())
             }
             Event::Part | Event::Checkpoint(_) => Ok(()),
         }
@@ -101,7 +128,8 @@ impl Merge {
 
     fn add_epoch(&mut self, input: &str, epoch: Arc<ActiveEpoch>) -> Result<(), RestoreError> {
         let start = epoch.start();
-        let (known, other) = self.epochs.entry(epoch.number()).or_insert((epoch, input.into()));
+        let (known, other) = self.epochs.entry(epoch.number()).or_insert((epoch, None));
+        let other = other.get_or_insert_with(|| input.into());
         let conflict = || RestoreError::conflict(other, input, start.min(known.start()));
         (known.start() == start).then_some(()).ok_or_else(conflict)
     }
@@ -109,9 +137,13 @@ impl Merge {
     pub(super) fn add_state(&mut self, executor: Option<Executor>) {
         let Some(executor) = executor else { return };
         self.stop.before_batch(&executor, None);
-        if self.latest.as_ref().is_none_or(|latest| latest.executed() < executor.executed()) {
-            self.latest = Some(executor);
-        }
+        let other = match self.latest.as_ref().map(Executor::executed) {
+            Some(latest) if latest == executor.executed() => None,
+            Some(latest) if latest > executor.executed() => Some(executor),
+            _ => self.latest.replace(executor),
+        };
+        let other = other.filter(|other| !self.stop.is_beyond(other));
+        self.earlier = self.earlier.take().into_iter().chain(other).max_by_key(Executor::executed);
     }
 
     pub(super) fn has_state(&self) -> bool {
@@ -120,30 +152,37 @@ impl Merge {
 
     /// Executes the pending batches. Fails where only the operator can choose how far to go.
     pub(super) fn finish(self) -> Result<History, RestoreError> {
-        let Merge { latest, mut stop, forks, pending, first_epoch, epochs } = self;
-        let last_epoch = epochs
-            .values()
-            .next_back()
-            .map(|(epoch, input)| UnreachedEpoch { input: input.clone(), start: epoch.start() });
-        let Some(mut executor) = latest else {
-            return Err(last_epoch.map_or(RestoreError::NoBase, RestoreError::NoEpochState));
+        let Merge { latest, earlier, mut stop, mut forks, pending, first_epoch, epochs, .. } = self;
+        // An input is the better advice, because its proofs can certify the state of another disk.
+        let epoch_after = |seq: Seq| {
+            let later = epochs.values().filter(|(epoch, _)| seq < epoch.start());
+            let (epoch, input) = later.max_by_key(|(_, input)| input.is_some())?;
+            Some(UnreachedEpoch { input: input.clone(), start: epoch.start() })
         };
+        let Some(mut executor) = latest else {
+            let epoch = epoch_after(Seq::GENESIS).filter(|epoch| epoch.input.is_some());
+            return Err(epoch.map_or(RestoreError::NoBase, RestoreError::NoEpochState));
+        };
+        if let Some(earlier) = earlier {
+            pending.execute_decided(earlier, executor.executed(), &mut stop, &mut forks)?;
+        }
         let tail = pending.execute(&mut executor, &mut stop, &forks)?;
         let (last, until) = (Point::of(&executor), stop.until);
         let stop = stop.finish(last.seq)?;
         if tail.is_refuted && stop.as_ref().unwrap_or(&last).seq > tail.decided {
             return Err(RestoreError::Replaced { decided: tail.decided });
         }
-        let unreached_epoch = last_epoch.filter(|epoch| tail.decided < epoch.start);
+        let unreached_epoch = epoch_after(tail.decided);
         if let Some(after) = tail.view_change_after.filter(|_| !matches!(until, Until::Seq(_))) {
             let end = stop.as_ref().unwrap_or(&last).seq;
             return Err(RestoreError::ViewChange { after, end });
         }
         let later = epochs.values().map(|(epoch, _)| epoch);
-        let committee = later.clone().next_back().unwrap_or(&first_epoch).committee();
+        let last_epoch = later.clone().next_back().unwrap_or(&first_epoch);
+        let (last_epoch_start, committee) = (last_epoch.start(), last_epoch.committee());
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
         let old_replicas = members.map(|member| member.identity).collect();
-        Ok(History { last, stop, tail, unreached_epoch, committee, old_replicas })
+        Ok(History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas })
     }
 }
 

@@ -22,10 +22,14 @@ use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
 use quorate_replica::Executor;
 use quorate_state::{Base, ClientRecord, MAX_RESTORED_REVISION, RawService, Snapshot, Tree};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 /// The default for [`Options::revision_margin`].
 pub const REVISION_MARGIN: u64 = 1_000_000_000;
+
+/// The name of the cluster file among those of the inputs.
+const CLUSTER_FILE: &str = "the cluster file";
 
 /// A snapshot, a disk or a ledger.
 pub struct Input<'a, E> {
@@ -82,6 +86,11 @@ pub enum RestoreError {
     )]
     BeforeStart,
     #[error(
+        "that time is ambiguous: number {ahead} is after it, but number {corrected} has an earlier time, because \
+         the agreed time was set back after wrong clocks: find the batch with 'quorate ledger show', and pass --until-seq"
+    )]
+    AmbiguousTime { ahead: Seq, corrected: Seq },
+    #[error(
         "a view change follows batch {after}, and no input proves that it kept the prepared batches before \
          it, so going on may create a state that never existed: add more disks or a ledger; or pass \
          --until-seq {after}, which may lose acknowledged writes; or pass --until-seq {end} if you have \
@@ -108,15 +117,30 @@ impl RestoreError {
     }
 }
 
-/// An epoch that an input proves, but whose first state the inputs do not reach.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "{input} proves that an epoch began at number {start}, but no input has that state: save the other \
-     disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', and add these files"
-)]
+/// A proven epoch whose first state the inputs do not reach.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnreachedEpoch {
-    pub input: String,
+    /// The input that proves it. None if only the cluster file does.
+    pub input: Option<String>,
     pub start: Seq,
+}
+
+impl fmt::Display for UnreachedEpoch {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (source, start) = (self.input.as_deref().unwrap_or(CLUSTER_FILE), self.start);
+        write!(
+            out,
+            "{source} proves that an epoch began at number {start}, but no input has that state: "
+        )?;
+        match &self.input {
+            Some(input) => write!(
+                out,
+                "save the other disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', \
+                 and add these files"
+            ),
+            None => out.write_str("add a later snapshot, disk or ledger"),
+        }
+    }
 }
 
 /// The batches of disks that could not be executed.
@@ -148,6 +172,8 @@ pub struct Restored {
     /// The batches above `end`.
     pub left_out: Option<LeftOut>,
     pub unreached_epoch: Option<UnreachedEpoch>,
+    /// Whether an epoch began after `seq`, so that replicas that have left may have signed the inputs (EP-9).
+    pub has_epoch_ended: bool,
     /// The members of the last epoch.
     pub committee: Committee,
     /// The highest revision in any input, and that of the base. None for a service without revisions.
@@ -181,7 +207,7 @@ impl Point {
 
 /// Verifies and combines the inputs. The result depends neither on their order nor on the machine.
 ///
-/// `load_base` is called if the old cluster was restored, too, and no input has a later state. It checks the digest.
+/// `load_base` is called if the old cluster was restored, too, and its base may be needed. It checks the digest.
 pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     genesis: Arc<VerifiedGenesis>,
     service: &Arc<dyn RawService>,
@@ -195,12 +221,15 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         merge
             .read(input, Replay::new(Arc::clone(&genesis), Arc::clone(service), scheme.clone()))?;
     }
-    if let Some(origin) = genesis.origin.as_ref().filter(|_| !merge.has_state()) {
+    if let Some(origin) =
+        genesis.origin.as_ref().filter(|_| !merge.has_state() || until != Until::End)
+    {
         let first =
             load_base(origin)?.map(|it| Executor::on_base(&genesis, Arc::clone(service), it));
         merge.add_state(first.transpose().map_err(RestoreError::Base)?);
     }
-    let History { last, stop, tail, unreached_epoch, committee, old_replicas } = merge.finish()?;
+    let History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =
+        merge.finish()?;
     let end = last.seq;
     let raise = |highest: u64| {
         let raised =
@@ -222,6 +251,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         view_change_after: tail.view_change_after,
         left_out: tail.left_out,
         unreached_epoch,
+        has_epoch_ended: seq < last_epoch_start,
         committee,
         revisions,
         later_changes,

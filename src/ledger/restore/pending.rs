@@ -1,4 +1,4 @@
-//! Continues the latest state with the batches that no disk could execute alone (RS-2).
+//! Continues states with the batches that no disk could execute alone (RS-2).
 
 use super::forks::{ForkCheck, history_digest};
 use super::stop::Stop;
@@ -29,24 +29,33 @@ pub(super) struct Tail {
 }
 
 impl Pending {
-    pub(super) fn add(
-        &mut self,
-        input: &str,
-        epoch: Epoch,
-        new: PendingBatch,
-    ) -> Result<(), RestoreError> {
+    pub(super) fn add(&mut self, input: &str, epoch: Epoch, new: PendingBatch) {
         let first_view = self.first_views.entry((new.seq, new.digest)).or_insert(new.view);
         *first_view = new.view.min(*first_view);
         let rank = |it: &PendingBatch| (it.is_decided, it.view, it.digest);
         match self.chosen.get(&(new.seq, epoch)) {
-            Some((known, other))
-                if known.is_decided && new.is_decided && known.digest != new.digest =>
-            {
-                return Err(RestoreError::conflict(other, input, new.seq));
-            }
             Some((known, _)) if rank(known) >= rank(&new) => {}
             _ => drop(self.chosen.insert((new.seq, epoch), (new, input.into()))),
         }
+    }
+
+    /// Executes decided batches up to the number of a later state, as far as they continue this one.
+    pub(super) fn execute_decided(
+        &self,
+        mut executor: Executor,
+        end: Seq,
+        stop: &mut Stop,
+        forks: &mut ForkCheck,
+    ) -> Result<(), RestoreError> {
+        while let Some((next, input)) = self.next_for(&executor)
+            && next.is_decided
+            && next.seq <= end
+        {
+            stop.before_batch(&executor, next.batch.as_ref());
+            executor.execute(next.digest, next.batch.as_ref());
+            forks.add(input, next.seq, history_digest(&executor))?;
+        }
+        stop.before_batch(&executor, None);
         Ok(())
     }
 

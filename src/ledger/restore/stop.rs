@@ -1,9 +1,10 @@
 //! Keeps the state at which a restore is told to stop, whichever input passes it.
 
 use super::{Point, RestoreError, Until};
-use quorate_core::types::Seq;
+use quorate_core::types::{Seq, Timestamp};
 use quorate_message::Batch;
 use quorate_replica::Executor;
+use std::collections::BTreeMap;
 
 pub(super) struct Stop {
     pub(super) until: Until,
@@ -11,11 +12,13 @@ pub(super) struct Stop {
     point: Option<Point>,
     /// The earliest certified state that is too late itself.
     beyond: Option<Seq>,
+    /// For [`Until::Time`], the agreed time of each state.
+    times: BTreeMap<Seq, Timestamp>,
 }
 
 impl Stop {
     pub(super) fn new(until: Until) -> Stop {
-        Stop { until, point: None, beyond: None }
+        Stop { until, point: None, beyond: None, times: BTreeMap::new() }
     }
 
     /// Call this for each state, with the next batch if there is one.
@@ -23,7 +26,10 @@ impl Stop {
         let is_last = match self.until {
             Until::End => false,
             Until::Seq(last) => executor.executed() == last,
-            Until::Time(last) => batch.is_some_and(|batch| batch.time() > last),
+            Until::Time(last) => {
+                self.times.insert(executor.executed(), executor.agreed().time);
+                batch.is_some_and(|batch| batch.time() > last)
+            }
         };
         if is_last && self.point.as_ref().is_none_or(|point| executor.executed() < point.seq) {
             self.point = Some(Point::of(executor));
@@ -32,13 +38,29 @@ impl Stop {
 
     /// Call this for each state that was loaded instead of executed.
     pub(super) fn after_gap(&mut self, executor: &Executor) {
-        let is_beyond = match self.until {
+        if self.is_beyond(executor) {
+            self.beyond = self.beyond.into_iter().chain([executor.executed()]).min();
+        }
+    }
+
+    pub(super) fn is_beyond(&self, executor: &Executor) -> bool {
+        match self.until {
             Until::End => false,
             Until::Seq(last) => executor.executed() > last,
             Until::Time(last) => executor.agreed().time > last,
-        };
-        if is_beyond {
-            self.beyond = self.beyond.into_iter().chain([executor.executed()]).min();
+        }
+    }
+
+    /// Fails if a later state shows that the first time after the limit was wrong (TM-6). That state may be after
+    /// the limit, too, if the inputs have a gap.
+    fn require_unambiguous_time(&self) -> Result<(), RestoreError> {
+        let Until::Time(limit) = self.until else { return Ok(()) };
+        let mut states = self.times.iter().skip_while(|(_, time)| **time <= limit);
+        let Some((&ahead, wrong)) = states.next() else { return Ok(()) };
+        let last_within = states.clone().filter(|(_, time)| **time <= limit).last();
+        match last_within.or_else(|| states.find(|(_, time)| *time < wrong)) {
+            Some((&corrected, _)) => Err(RestoreError::AmbiguousTime { ahead, corrected }),
+            None => Ok(()),
         }
     }
 
@@ -48,6 +70,7 @@ impl Stop {
 
     /// The state at which to stop. None for the one at `end`, the last executed number.
     pub(super) fn finish(self, end: Seq) -> Result<Option<Point>, RestoreError> {
+        self.require_unambiguous_time()?;
         match (self.point.as_ref().map(|point| point.seq), self.beyond, self.until) {
             (seq, Some(next), _) if seq.is_none_or(|seq| seq >= next) => {
                 Err(RestoreError::Gap(next))

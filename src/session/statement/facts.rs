@@ -96,7 +96,7 @@ fn report_proof(proof: &ProvedKeys) -> Report {
 }
 
 /// The report of a statement that a quorum has signed. It says if that quorum's epoch has ended (EP-9).
-fn report_signed(
+pub fn report_signed(
     kind: &'static str,
     epoch_end: Option<Seq>,
     proven: Fields,

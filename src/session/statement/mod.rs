@@ -30,6 +30,7 @@ mod report;
 mod verification;
 
 pub use executed::Encoding;
+pub use facts::report_signed;
 pub use report::{Describe, Fields, Report, Value, or_else};
 pub use verification::{
     ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,

@@ -72,22 +72,23 @@ impl Archive {
         Ok(Archive { shared, thread })
     }
 
-    /// Reads the batches above a number from the data directory of a stopped replica, without changing it.
-    pub fn inspect(data: &Path, after: Seq) -> Vec<LedgerRecord> {
+    /// Reads all records from the data directory of a stopped replica, without changing it.
+    pub fn inspect(data: &Path) -> Vec<LedgerRecord> {
         let directory = data.join(DIRECTORY);
         let segments = segment::list(&directory).into_keys();
-        segments.flat_map(|first| segment::batches(&directory, first, after)).collect()
+        segments.flat_map(|first| segment::records(&directory, first)).collect()
     }
 
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon
-    /// be deleted.
+    /// be deleted. So is its certificate: without it, a damaged log would make the state useless (RS-1).
     pub fn append(&self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
         if self.thread.is_none() || records.is_empty() && !is_checkpoint {
             return;
         }
+        let has_certificate = records.iter().any(|it| matches!(it, LedgerRecord::Checkpoint(_)));
         let mut state = self.shared.state.lock();
         records.into_iter().for_each(|record| state.push(record));
-        if is_checkpoint || state.queued_bytes >= WRITE_BYTES {
+        if is_checkpoint || has_certificate || state.queued_bytes >= WRITE_BYTES {
             state.is_due = true;
             self.shared.due.notify_one();
         }

@@ -83,14 +83,16 @@ fn read_into(path: &Path, range: ArchiveRange, records: &mut Vec<LedgerRecord>) 
     }
 }
 
-/// The batches above `after` in the segment that begins with `first`, up to the first damage.
-pub(super) fn batches(directory: &Path, first: Seq, after: Seq) -> Vec<LedgerRecord> {
-    let (after, last) = (after.max(Seq(first.0.saturating_sub(1))), Seq(u64::MAX));
-    read(&path(directory, first), ArchiveRange { after, last, certified: last, bytes: usize::MAX })
+/// The records of the segment that begins with `first`, up to the first damage.
+pub(super) fn records(directory: &Path, first: Seq) -> Vec<LedgerRecord> {
+    let (after, last) = (Seq(first.0.saturating_sub(1)), Seq(u64::MAX));
+    let range = ArchiveRange { after, last, certified: Seq::GENESIS, bytes: usize::MAX };
+    read(&path(directory, first), range)
 }
 
 /// The last intact batch of the segment that begins with `first`.
 pub(super) fn last_batch(directory: &Path, first: Seq) -> Seq {
-    let before = Seq(first.0.saturating_sub(1));
-    before.plus(batches(directory, first, before).len() as u64)
+    let records = records(directory, first);
+    let batches = records.iter().filter(|record| matches!(record, LedgerRecord::Decided(..)));
+    Seq(first.0.saturating_sub(1)).plus(batches.count() as u64)
 }

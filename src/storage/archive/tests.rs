@@ -38,10 +38,7 @@ fn restart_repeats_no_batch_and_a_state_transfer_leaves_a_gap() {
     let reader = write(data.path(), 1 << 20, 41..=50);
     assert_eq!([0, 18, 35, 40].map(|after| reach(&reader, after, 99)), [30, 30, 35, 50]);
     assert_eq!(reach(&reader, 0, 25), 25, "nothing above the executed number is served");
-    assert_eq!(
-        Archive::inspect(data.path(), Seq(18)),
-        Vec::from_iter((19..=30).chain(41..=50).map(batch))
-    );
+    assert_eq!(Archive::inspect(data.path()), Vec::from_iter((1..=30).chain(41..=50).map(batch)));
 }
 
 #[test]
