@@ -120,25 +120,6 @@ async fn removed_founders_cannot_pose_as_the_cluster() {
 }
 
 #[test]
-fn volume_keeps_the_cluster_file_with_the_later_epoch() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let volume = cluster.layout.directory.join("volume");
-    let first = Chain::of(&cluster);
-    for (given, kept) in [(first.clone(), 0), (first.extend(&cluster, replace_all), 1), (first, 1)]
-    {
-        given.save(&cluster);
-        expect_exit(
-            &cluster.layout,
-            0,
-            "volume prepare --dir volume --cluster config/cluster.toml --recover",
-        );
-        fs::write(volume.join("data/log"), "").expect("a writable disk");
-        let file = ClusterFile::load(&volume.join("config/cluster.toml")).expect("a valid file");
-        assert_eq!(file.epoch_proofs.len(), kept);
-    }
-}
-
-#[test]
 fn shared_cluster_file_only_gains_epochs() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let moved = |chain: &Chain, address: &str| {
@@ -187,4 +168,80 @@ async fn binary_need_not_support_the_version_of_the_founding() {
         with_first_file.epoch().number() == Epoch(1)
     })
     .await;
+}
+
+/// Two chains of the same length, as former founders can sign them.
+fn forked_chains(cluster: &Cluster) -> [Chain; 2] {
+    [(); 2].map(|()| Chain::of(cluster).extend(cluster, replace_all))
+}
+
+#[test]
+fn commands_print_the_id_that_tells_forks_apart() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    for (id, chain) in (8..).zip(forked_chains(&cluster)) {
+        let epoch = chain.latest.id().0.to_string();
+        chain.save(&cluster);
+        let new = format!("member new --dir new-{id} --id {id} --address host:1 --cluster");
+        for command in ["config check", &new] {
+            let shown = expect_exit(&cluster.layout, 0, &format!("{command} config/cluster.toml"));
+            assert!(shown.contains(&epoch), "{shown}");
+        }
+    }
+}
+
+#[test]
+fn join_and_volume_install_later_epochs_but_no_fork() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let (layout, first, [real, fork]) =
+        (&cluster.layout, Chain::of(&cluster), forked_chains(&cluster));
+    expect_exit(layout, 0, "party new hugo --address host:1 --dir hugo");
+    for (directory, command) in [
+        ("hugo", "party join --replica 9 --client 9"),
+        ("volume", "volume prepare --recover --cluster"),
+    ] {
+        let install = |chain: &Chain, code| {
+            chain.clone().save(&cluster);
+            expect_exit(layout, code, &format!("{command} config/cluster.toml --dir {directory}"))
+        };
+        install(&first, 0);
+        let directory = layout.directory.join(directory);
+        fs::create_dir_all(directory.join("data/log")).expect("a writable disk");
+        for given in [&real, &first] {
+            let shown = install(given, 0);
+            let file =
+                ClusterFile::load(&directory.join("config/cluster.toml")).expect("a valid file");
+            assert!(file.epoch_proofs == real.proofs, "{command}");
+            assert!(shown.contains(&real.latest.id().0.to_string()), "{shown}");
+        }
+        assert!(install(&fork, 4).contains("two histories"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_of_an_ended_epoch_are_marked() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let (founders, layout) = (start_processes(&cluster, &[0, 1, 2]), &cluster.layout);
+    cluster.client(0).await.put(b"debt", b"0").await.expect("written");
+    founders.expect(0, "ledger follow ledger --once");
+    founders.expect(0, "snapshot save snapshot");
+    Chain::of(&cluster).extend(&cluster, replace_all).save(&cluster);
+    let run = |line| expect_exit(layout, 0, &format!("{line} --cluster config/cluster.toml"));
+    let restored = run("init --dir new --restore snapshot");
+    assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
+    for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
+        assert!(shown.contains("ENDED") && !shown.contains("were decided"), "{shown}");
+    }
+}
+
+/// EP-13: a supervisor must not start it again.
+#[test]
+fn replica_that_was_removed_in_an_earlier_epoch_exits_successfully() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let replace = |next: &mut Configuration| {
+        let last = &mut next.members.0[3];
+        (last.id, last.identity, last.address) =
+            (ReplicaId(4), new_key().public(), "host:1".into());
+    };
+    Chain::of(&cluster).extend(&cluster, replace).extend(&cluster, |_| ()).save(&cluster);
+    expect_exit(&cluster.layout, 0, "node --config config/replica-3.toml");
 }
