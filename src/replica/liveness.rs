@@ -24,7 +24,7 @@ impl Replica {
         if self.complaint_due().is_none_or(|due| due > now) {
             return;
         }
-        // The keys of some requests may have expired since they arrived.
+        // The keys or sessions of some requests may have expired since they arrived.
         self.mempool.remove_invalid_items(observe!(self));
         let complaint = self.watchdog.complaint_due(self.mempool.pool(), observe!(self));
         let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };

@@ -172,3 +172,18 @@ fn client_cannot_pass_its_ledger_rate_by_requests_that_look_like_replays() {
     }
     assert!(ledger_bytes(&world) < 3 << 19, "{}", ledger_bytes(&world));
 }
+
+/// CL-14: the small request creates a later session of the same process, so the large ones expire while they wait.
+#[test]
+fn requests_that_expire_while_they_are_held_back_are_dropped() {
+    let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });
+    flood(&mut world, Seq(1));
+    for process in 0..20 {
+        let mut body = request(&world, process, &[b""]).body;
+        body.session.born = Seq(2);
+        world.submit(&world.sign(body), R0);
+    }
+    world.pass(Span::seconds(10));
+    assert!(ledger_bytes(&world) < 1 << 20, "{}", ledger_bytes(&world));
+    assert!(!has_complaints(&world));
+}

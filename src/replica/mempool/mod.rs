@@ -165,14 +165,9 @@ impl Mempool {
         self.pool.remove_void_of_replicas(|_| true);
     }
 
-    /// Removes stale announcements and timer reports, and the requests of revoked clients.
+    /// Removes all items that can no longer have an effect.
     pub(crate) fn remove_invalid_items(&mut self, replica: &Observation<'_>) {
-        let executor = replica.executor;
-        self.pool.remove_void(|item| match item {
-            Item::Request(request) => !executor.is_signed(&request.body),
-            Item::NextKey(next) => !executor.accepts_next_key(&next.body, replica.wall_clock),
-            Item::TimerReport(report) => !executor.accepts_report(&report.body),
-        });
+        self.pool.remove_void(|item| !replica.executor.is_open(item, replica.wall_clock));
     }
 
     // Batching, as the primary (NC-3).
@@ -204,11 +199,17 @@ impl Mempool {
     /// Returns the items of the next batch, and marks them as proposed.
     pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<Item> {
         self.delay.end();
-        self.pool.pick(batch_limits(&replica.epoch.parameters), |pool, requester, bytes| {
-            self.shares.hold(requester, pool, replica).map_or(Ok(()), Err)?;
-            self.shares.on_proposed(requester, bytes, replica);
-            Ok(())
-        })
+        // A request that has expired while it waited would fill the ledger without a pause (LI-6).
+        let is_stale = |item: &Item| matches!(item, Item::Request(it) if replica.executor.require_open(&it.body).is_err());
+        self.pool.pick(
+            batch_limits(&replica.epoch.parameters),
+            is_stale,
+            |pool, requester, bytes| {
+                self.shares.hold(requester, pool, replica).map_or(Ok(()), Err)?;
+                self.shares.on_proposed(requester, bytes, replica);
+                Ok(())
+            },
+        )
     }
 
     // Forwarding, as a backup (NC-2).

@@ -216,12 +216,13 @@ impl Pool {
         })
     }
 
-    /// Picks the items of a batch: one of each requester in turn, until the batch is full.
+    /// Picks the items of a batch: one of each requester in turn, until the batch is full. Drops stale items.
     ///
     /// `admit` gets the requester and the bytes of its next item. A hold stays until [`Pool::review_holds`].
     pub(super) fn pick(
         &mut self,
         (max_items, max_bytes): (usize, usize),
+        is_stale: impl Fn(&Item) -> bool,
         mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
     ) -> Vec<Item> {
         let mut picked = Vec::new();
@@ -231,6 +232,10 @@ impl Pool {
             let queue = &self.queues[&requester];
             let key = *queue.unproposed.values().next().expect("a ready requester has an item");
             let item = &queue.items[&key].item;
+            if is_stale(item) {
+                self.remove(key);
+                continue;
+            }
             let size = wire::size(item);
             if bytes + size > max_bytes && !picked.is_empty() {
                 break;
@@ -754,7 +759,7 @@ mod tests {
         pool.remove(items[0].key());
         assert_eq!(pool.held(), 3);
         pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
-        assert_eq!(pool.pick((9, usize::MAX), |_, _, _| Ok(())), items[3..]);
+        assert_eq!(pool.pick((9, usize::MAX), |_| false, |_, _, _| Ok(())), items[3..]);
     }
 
     #[test]
@@ -801,7 +806,7 @@ mod tests {
     }
 
     fn pick_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
-        pool.pick((100, usize::MAX), |_, _, _| Ok(())).iter().map(name).collect()
+        pool.pick((100, usize::MAX), |_| false, |_, _, _| Ok(())).iter().map(name).collect()
     }
 
     fn forwarded(pool: &mut Pool, now: u64) -> Vec<(ClientId, u64)> {
