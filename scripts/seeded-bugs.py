@@ -163,7 +163,7 @@ def apply_patches(names):
             files[path].path.write_text(files[path].text())
     for file in files.values():
         file.write()
-    with open(SOURCE / "src/core/lib.rs", "a") as library:
+    with open(SOURCE / "src/protocol/core/lib.rs", "a") as library:
         library.write(SWITCH)
     return numbers, errors
 

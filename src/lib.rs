@@ -11,7 +11,6 @@
 //! | `quorate-testkit` | test against real clusters with byzantine replicas |
 
 #![warn(missing_docs)]
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::disallowed_macros)]
 
 mod cli;
 

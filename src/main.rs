@@ -22,7 +22,6 @@ fn disable_huge_pages() {
 
 /// Lets one binary play the current and the next release, for the test of upgrades.
 #[cfg(feature = "testing")]
-#[allow(clippy::disallowed_methods)]
 fn enable_test_protocol() {
     use quorate_message::version::testing;
     if std::env::var_os(testing::VARIABLE).is_some_and(|value| value == "1") {

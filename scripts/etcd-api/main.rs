@@ -1,10 +1,10 @@
-//! Writes `src/gateway/generated` from `src/gateway/proto`.
+//! Writes `src/etcd/gateway/generated` from `src/etcd/gateway/proto`.
 
 use std::error::Error;
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src/gateway").canonicalize()?;
+    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src/etcd/gateway").canonicalize()?;
     let out = gateway.join("generated");
     let mut compiler = protox::Compiler::new([gateway.join("proto")])?;
     compiler.include_imports(true).include_source_info(false);

@@ -4,7 +4,7 @@
 //! it when started under the name `bank`. It has no harness, which would reject the example's arguments.
 
 #[allow(unused, reason = "the example's own tests are not built here")]
-#[path = "../../src/service/examples/bank.rs"]
+#[path = "../../src/protocol/service/examples/bank.rs"]
 mod bank;
 
 use quorate_client::ClientBuilder;

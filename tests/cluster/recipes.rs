@@ -4,7 +4,7 @@ mod configuration;
 mod discovery;
 mod election;
 #[expect(dead_code, reason = "the test replaces `main`")]
-#[path = "../../src/client/examples/job_queue.rs"]
+#[path = "../../src/runtime/client/examples/job_queue.rs"]
 mod job_queue;
 
 use crate::support::{Cluster, frequent_checkpoints, within};

@@ -1,0 +1,339 @@
+//! `quorate import`: copies the keys and leases of an etcd cluster into the store.
+//!
+//! Planning, copying and comparing are the same pass: it walks through both stores in the order of their keys, with
+//! etcd at one revision, and finds the differences. So an import keeps no state, and a repeated one writes only what
+//! is still missing. `docs/etcd.md` has the procedure. `scripts/etcd-import.sh` tests it with a real etcd.
+//!
+//! | file | contains |
+//! | --- | --- |
+//! | `connection`, `etcd` | TLS and authentication; the calls to etcd, with retries |
+//! | `identity` | the check that etcd was not replaced |
+//! | `changes` | the watch of etcd |
+//! | `guard` | the search for writes of other clients, which the import must not undo |
+//! | `pairs` | the walk through both stores |
+//! | `plan` | the checks before the first write |
+//! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
+
+mod changes;
+mod connection;
+mod error;
+mod etcd;
+mod guard;
+mod identity;
+mod leases;
+mod pairs;
+mod plan;
+mod writer;
+
+pub use connection::{Source, TlsFiles};
+pub use error::{ImportError, SourceError};
+pub use pairs::{Comparison, Difference};
+pub use plan::{Plan, Problem};
+
+use changes::Changes;
+use etcd::Etcd;
+use guard::Guard;
+use leases::{Leases, for_each_lease};
+use pairs::{Pair, Pairs};
+use quorate_client::{Error, KeyRange, KeyValueClient};
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::ClientId;
+use quorate_kv::{KvOperation, KvOutcome};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
+use writer::{Writer, execute};
+
+/// Time between two comparisons of the leases while following. A watch does not report them.
+const LEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What an import is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Checking,
+    Copying,
+    Following,
+    Comparing,
+}
+
+/// Shows the progress of an import.
+pub trait Progress {
+    /// A stage begins that passes this many of etcd's keys. Following has no end, and counts changes.
+    fn begin(&self, stage: Stage, keys: Option<u64>);
+    /// So many more keys or changes are done.
+    fn advance(&self, count: u64);
+}
+
+/// An import from one etcd cluster. Dropping it or any of its futures is safe.
+pub struct Import<'a> {
+    etcd: Etcd,
+    client: KeyValueClient,
+    keys: KeyRange,
+    leases: Leases,
+    guard: Guard,
+    progress: &'a dyn Progress,
+    written: u64,
+    deleted: u64,
+}
+
+/// The result of a complete import.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    /// Puts and deletions in the store.
+    pub written: u64,
+    pub deleted: u64,
+    /// Leases that were imported, and still exist.
+    pub leases: u64,
+    /// The latest revision of the store.
+    pub revision: u64,
+    /// The latest revision of etcd. Changes after the compared revision were not imported.
+    pub etcd_revision: u64,
+}
+
+impl<'a> Import<'a> {
+    /// Connects to etcd, to import the keys with a prefix.
+    pub async fn connect(
+        source: Source,
+        prefix: &[u8],
+        client: KeyValueClient,
+        cluster: ClusterId,
+        progress: &'a dyn Progress,
+    ) -> Result<Import<'a>, ImportError> {
+        let keys = KeyRange::prefix(prefix);
+        let etcd = Etcd::connect(source, &keys, cluster).await?;
+        let leases = Leases::new(etcd.clone(), client.clone(), keys.clone());
+        let guard = Guard::new(client.clone(), keys.clone());
+        Ok(Import { etcd, client, keys, leases, guard, progress, written: 0, deleted: 0 })
+    }
+
+    /// Reads both stores, and checks etcd's data against the limits of this client. Writes nothing.
+    pub async fn plan(&mut self, id: ClientId) -> Result<Plan, ImportError> {
+        let limits = plan::Limits::of(&self.client, id).await?;
+        self.guard.start().await?;
+        let revision = self.etcd.revision().await?;
+        let mut survey = plan::Survey::new(revision, limits);
+        let mut pairs = self.begin_pass(Stage::Checking, revision).await?;
+        while let Some(pair) = self.next_pair(&mut pairs).await? {
+            survey.add(&pair);
+        }
+        let listed = if self.has_all_keys() { self.etcd.leases().await? } else { None };
+        survey.finish(listed.unwrap_or_default(), &self.leases).await
+    }
+
+    /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the plan's revision.
+    pub async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
+        self.remove_leases(&plan.changed_leases).await?;
+        self.raise_above(plan.comparison.revision, margin).await?;
+        self.leases.hold(&plan.leases).await?;
+        self.write_differences(Stage::Copying, plan.comparison.revision).await.map(drop)
+    }
+
+    /// Copies etcd's changes after a revision, until `stop` completes.
+    pub async fn follow(
+        &mut self,
+        after: u64,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ImportError> {
+        let (mut changes, mut stop) = (Changes::after(&self.etcd, after), std::pin::pin!(stop));
+        let mut ticks = interval(LEASE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.progress.begin(Stage::Following, None);
+        loop {
+            let next = tokio::select! {
+                () = &mut stop => return Ok(()),
+                _ = ticks.tick() => None,
+                next = changes.next() => Some(next),
+            };
+            match next {
+                None => self.follow_leases().await?,
+                Some(Err(ImportError::Compacted)) => {
+                    let latest = self.etcd.revision().await?;
+                    self.guard.check().await?;
+                    self.write_differences(Stage::Copying, latest).await?;
+                    changes = Changes::after(&self.etcd, latest);
+                    self.progress.begin(Stage::Following, None);
+                }
+                Some(changed) => {
+                    self.guard.check().await?;
+                    let (changed, mut writer) = (changed?, self.writer());
+                    self.progress.advance(changed.len() as u64);
+                    for (key, entry) in changed {
+                        self.write(&mut writer, &key, entry).await?;
+                    }
+                    self.guard.own.extend(writer.finish().await?);
+                }
+            }
+        }
+    }
+
+    /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
+    pub async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
+        self.settle_leases().await?;
+        let latest = self.etcd.revision().await?;
+        self.guard.check().await?;
+        let found = self.write_differences(Stage::Comparing, latest).await?;
+        if found.is_equal() { Ok(found) } else { self.compare(latest).await }
+    }
+
+    /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
+    pub async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
+        self.compare_without(revision, &BTreeSet::new()).await
+    }
+
+    /// Leaves out etcd's keys whose leases have ended since the revision.
+    async fn compare_without(
+        &mut self,
+        revision: u64,
+        ended: &BTreeSet<u64>,
+    ) -> Result<Comparison, ImportError> {
+        self.guard.check().await?;
+        let mut comparison = Comparison::at(revision);
+        let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
+        while let Some(mut pair) = self.next_pair(&mut pairs).await? {
+            pair.etcd.take_if(|entry| ended.contains(&entry.lease));
+            comparison.add(&pair);
+        }
+        Ok(comparison)
+    }
+
+    /// Requires that neither store has changed since the last comparison began, and returns the final comparison.
+    ///
+    /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
+    pub async fn finish(
+        mut self,
+        mut comparison: Comparison,
+        margin: u64,
+    ) -> Result<(Comparison, Summary), ImportError> {
+        if comparison.is_equal() {
+            // Leases expire in etcd even after its clients have stopped. No other change is copied any more.
+            // The revision is read first, so that no lease stays that has ended before it.
+            let latest = self.etcd.revision().await?;
+            let ended = self.settle_leases().await?;
+            if latest > comparison.revision {
+                comparison = self.compare_without(latest, &ended).await?;
+            }
+        }
+        let leases = self.leases.release().await?;
+        if self.guard.check().await? && comparison.is_equal() {
+            return Err(ImportError::Expired);
+        }
+        let etcd_revision = self.etcd.revision().await?;
+        let revision = self.raise_above(etcd_revision, margin).await?;
+        let Import { written, deleted, .. } = self;
+        Ok((comparison, Summary { written, deleted, leases, revision, etcd_revision }))
+    }
+
+    /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the import renews them.
+    async fn follow_leases(&mut self) -> Result<(), ImportError> {
+        self.guard.check().await?;
+        let Some(listed) = self.etcd.leases().await? else { return Ok(()) };
+        let mut ended = self.leases.held();
+        ended.retain(|lease| !listed.contains(lease));
+        self.remove_leases(&ended).await?;
+        self.adopt_leases(listed).await
+    }
+
+    /// Like `follow_leases`, but also compares each TTL. Returns the removed leases that etcd has not granted again.
+    async fn settle_leases(&mut self) -> Result<BTreeSet<u64>, ImportError> {
+        let ended = self.leases.find_ended().await?;
+        self.remove_leases(&Vec::from_iter(ended.keys().copied())).await?;
+        self.adopt_leases(self.etcd.leases().await?.unwrap_or_default()).await?;
+        Ok(ended.into_iter().filter(|(_, ttl)| ttl.is_none()).map(|(lease, _)| lease).collect())
+    }
+
+    async fn adopt_leases(&self, listed: BTreeSet<u64>) -> Result<(), ImportError> {
+        if self.has_all_keys() {
+            for_each_lease(&Vec::from_iter(listed), |lease| self.leases.require(lease)).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_leases(&mut self, leases: &[u64]) -> Result<(), ImportError> {
+        if leases.is_empty() {
+            return Ok(());
+        }
+        // In a replaced etcd, all leases seem to have ended.
+        self.etcd.revision().await?;
+        // A revocation would delete the keys that another client has attached to the lease.
+        self.guard.check().await?;
+        let revisions = for_each_lease(leases, |id| self.leases.remove(id, self.writer())).await?;
+        self.guard.own.extend(revisions.into_values().flatten());
+        Ok(())
+    }
+
+    fn writer(&self) -> Writer {
+        Writer::new(&self.client, self.guard.checked)
+    }
+
+    /// Leases without keys belong to no prefix, so they are imported only with all keys.
+    fn has_all_keys(&self) -> bool {
+        self.keys == KeyRange::all()
+    }
+
+    /// Makes the store refuse each watch that continues from etcd. Returns the store's revision.
+    async fn raise_above(&mut self, etcd_revision: u64, margin: u64) -> Result<u64, ImportError> {
+        let (at, KvOutcome::Size { first, .. }) = execute(&self.client, KvOperation::Size).await?
+        else {
+            return Err(Error::Unreadable.into());
+        };
+        // Such a watch starts at `etcd_revision + 1`, which is refused only if it is below `first`.
+        let lowest = etcd_revision.saturating_add(2);
+        if first >= lowest {
+            return Ok(at.revision);
+        }
+        let raised = etcd_revision.saturating_add(margin).max(lowest).max(at.revision + 1);
+        let (at, _) = execute(&self.client, KvOperation::RaiseRevision(raised)).await?;
+        self.guard.raised = raised;
+        Ok(at.revision)
+    }
+
+    async fn begin_pass(&self, stage: Stage, revision: u64) -> Result<Pairs, ImportError> {
+        self.progress.begin(stage, Some(self.etcd.count(revision).await?));
+        Ok(Pairs::new(&self.etcd, revision, &self.client, &self.keys))
+    }
+
+    async fn next_pair(&self, pairs: &mut Pairs) -> Result<Option<Pair>, ImportError> {
+        let pair = pairs.next().await?;
+        self.progress.advance(u64::from(pair.as_ref().is_some_and(|pair| pair.etcd.is_some())));
+        Ok(pair)
+    }
+
+    /// Makes the store equal to etcd at a revision. Returns the differences that it found.
+    async fn write_differences(
+        &mut self,
+        stage: Stage,
+        revision: u64,
+    ) -> Result<Comparison, ImportError> {
+        let (mut found, mut writer) = (Comparison::at(revision), self.writer());
+        let mut pairs = self.begin_pass(stage, revision).await?;
+        while let Some(pair) = self.next_pair(&mut pairs).await? {
+            if found.add(&pair).is_some() {
+                self.write(&mut writer, &pair.key, pair.etcd).await?;
+            }
+        }
+        self.guard.own.extend(writer.finish().await?);
+        Ok(found)
+    }
+
+    /// Writes a key, or deletes it if there is no entry.
+    async fn write(
+        &mut self,
+        writer: &mut Writer,
+        key: &[u8],
+        entry: Option<pairs::Entry>,
+    ) -> Result<(), ImportError> {
+        let Some(entry) = entry else {
+            self.deleted += 1;
+            return writer.delete(key).await;
+        };
+        // etcd may have changed since the plan.
+        if let Some(problem) = Problem::of_entry(key, &entry) {
+            return Err(ImportError::Limit(problem));
+        }
+        if entry.lease != 0 {
+            self.leases.require(entry.lease).await?;
+        }
+        self.written += 1;
+        writer.put(key, entry).await
+    }
+}

@@ -1,0 +1,114 @@
+//! The client of a Quorate cluster. An application needs only this crate and Tokio.
+//!
+//! The client signs each request, and accepts a result only if enough replicas agree on it. So a
+//! faulty replica cannot make it return a wrong value.
+//!
+//! ```no_run
+//! use quorate_client::{Action, ClientBuilder, Compare, KeyValueClient};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // `quorate demo` starts a local cluster, and writes this file.
+//!     let builder = ClientBuilder::from_file("quorate-demo/config/client-0.toml")?;
+//!     let client = KeyValueClient::new(builder.connect().await?);
+//!
+//!     client.put(b"greeting", b"hello").await?;
+//!     let item = client.get(b"greeting").await?.found;
+//!     assert_eq!(item.map(|item| item.value), Some("hello".into()));
+//!
+//!     let unchanged = Compare::value(b"greeting", b"hello");
+//!     let result = client.txn().when(unchanged).then(Action::delete(b"greeting")).commit().await?;
+//!     assert!(result.has_matched);
+//!
+//!     client.close().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! `examples/job_queue.rs` is a complete application.
+//!
+//! | to | use |
+//! | --- | --- |
+//! | connect | [`ClientBuilder`] |
+//! | read and write keys | [`KeyValueClient`], [`Items`] |
+//! | change several keys atomically | [`Txn`] |
+//! | follow changes | [`Watch`] |
+//! | consume every executed operation, verified and in order | [`Ledger`] |
+//! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
+//! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
+//! | call another service than the key-value store | [`TypedClient`] |
+//!
+//! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
+//! a future ends the wait, not the request: the operation may still be executed.
+//!
+//! Any number of processes may use one configuration at the same time. A client writes only `cluster.toml`, when
+//! the replicas change, and also works if that file is read-only.
+//!
+//! # Unknown outcomes
+//!
+//! [`Error::Unknown`] means that an operation may have been executed, or may still be. No later
+//! answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
+//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never will be.
+//! No earlier request of this client may still be in progress, because a client never acknowledges past one.
+//! A quorum read does not settle it: the operation may be executed afterwards.
+//!
+//! Nothing that another process sends settles it either. If a process exits with an operation in progress, a
+//! faulty replica can have that operation executed much later. Where that matters, write with a [`Txn`] that
+//! compares the key's revision, or replace the client's keys.
+
+#![warn(missing_docs, unreachable_pub)]
+
+mod builder;
+mod bundling;
+mod callers;
+mod client;
+mod config;
+mod election;
+mod error;
+mod health;
+mod items;
+mod key_value;
+mod lease;
+mod ledger;
+mod pacing;
+mod survey;
+mod task;
+mod typed;
+mod watch;
+
+pub use builder::ClientBuilder;
+pub use client::Client;
+pub use election::{Election, Leaders};
+pub use error::{ConnectError, DisconnectedReplicas, Error};
+pub use items::Items;
+pub use key_value::{
+    CasResult, KeyValueClient, ListResult, ReadMode, ReadResult, Receipted, Txn, TxnResult, Written,
+};
+pub use lease::{Lease, Lock};
+pub use ledger::{Ledger, LedgerError, LedgerEvent};
+pub use quorate_config::ConfigError;
+pub use quorate_core::types::{Seq, Timestamp};
+pub use quorate_core::wire::Blob;
+pub use quorate_kv::{
+    Action, Compare, Content, Delete, Event, Field, Filter, Item, KvOutcome, KvRefusal, Put, Range,
+    Relation, Sort, Target,
+};
+pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
+pub use quorate_session::{
+    Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
+    SubmitError,
+};
+pub use quorate_state::{Cause, Denial, KeyRange, KeyWrite, Refusal};
+pub use typed::{CallError, TypedClient};
+pub use watch::Watch;
+
+/// For Quorate's own command line, gateway and tests. Like all hidden items, it may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::config::ClientConfig;
+    pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
+    pub use crate::lease::Entry;
+    pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
+    pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};
+    pub use quorate_message::ActiveEpoch;
+}

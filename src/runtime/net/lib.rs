@@ -1,0 +1,60 @@
+//! Connections between listed members, by mutual TLS, and message frames over them.
+//!
+//! Peers must show a TLS key that the [`Directory`] lists. A refusal has a reason, which goes to the
+//! log, to a counter and, if possible, to the peer. A [`Connection`] exists only after both sides
+//! have verified the other's key and compared their cluster files.
+//!
+//! | module | task |
+//! | --- | --- |
+//! | [`directory`] | the listed members |
+//! | [`identity`] | the local TLS key |
+//! | [`verifier`] | verification of a peer's key |
+//! | [`hello`] | the first message of each side |
+//! | [`frame`] | reading and writing frames |
+//! | [`admission`] | limits on the number and rate of connections |
+//! | [`acceptor`], [`endpoint`] | incoming and outgoing connections |
+//! | [`refusal`] | reasons to refuse a connection |
+//! | [`peer_connection`] | a permanent connection to one replica |
+//! | [`PeerConnections`] | the connections to all replicas |
+//! | [`outbox`] | the queue of frames to send |
+//! | [`alarm`] | a timer for deadlines that move often |
+//!
+//! This module does not interpret frames and reads no files.
+
+pub mod acceptor;
+pub mod admission;
+pub mod alarm;
+pub mod client_query;
+pub mod directory;
+mod disconnection;
+pub mod endpoint;
+pub mod frame;
+pub mod hello;
+pub mod host;
+pub mod identity;
+pub mod limits;
+pub mod outbox;
+pub mod peer_connection;
+mod peer_connections;
+
+pub mod refusal;
+pub mod status;
+mod tls;
+pub mod trace;
+pub mod verifier;
+
+#[cfg(test)]
+mod tests;
+
+pub use acceptor::Acceptor;
+pub use alarm::Alarm;
+pub use directory::{Directory, Listed, Party};
+pub use disconnection::{DisconnectCause, Disconnection};
+pub use endpoint::{Connection, DialError, Endpoint};
+pub use frame::{FrameError, FrameReader, FrameWriter};
+pub use identity::Identity;
+pub use limits::Limits;
+pub use outbox::{Outbox, Room};
+pub use peer_connection::{ConnectionState, PeerConnection, Received};
+pub use peer_connections::PeerConnections;
+pub use refusal::Refusal;

@@ -1,0 +1,106 @@
+//! A Quorate replica as a server inside your own process: its storage, its connections and its admin
+//! address.
+//!
+//! For a complete binary with logging, signals and admin commands, use `quorate::run` instead.
+//!
+//! ```
+//! use quorate_node::NodeBuilder;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # use quorate_config::{InitOptions, Ports, init, ports};
+//! # let temporary = tempfile::tempdir()?;
+//! # let directory = temporary.path().join("demo");
+//! # let ports = Ports::Given(ports::free(4));
+//! # init(&InitOptions { directory: directory.clone(), ports, ..Default::default() })?;
+//! // `quorate init` has written the configuration and keys to this directory.
+//! let node = NodeBuilder::load(directory.join("config/replica-0.toml"))?.start().await?;
+//! println!("listening on {}, in view {}", node.address(), node.status().view);
+//! node.stop().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Threads
+//!
+//! The event loop and the connections to the peers share one thread. So a message passes from a
+//! socket to the replica, and its answer back to a socket, without waking another thread. On a busy
+//! machine, that would take longer than all other steps. A disk sync blocks this thread; messages
+//! that arrive meanwhile share the next step.
+//!
+//! Other threads check large messages, write checkpoints and answer operators. If the machine has
+//! more than two cores, incoming connections run on the caller's runtime.
+//!
+//! A node has no global state, so several nodes can share a process.
+
+#![warn(missing_docs, unreachable_pub)]
+
+// | module | purpose |
+// | --- | --- |
+// | `builder`, `start`, `running` | assembles a node, and runs its thread |
+// | `event_loop` | owns the replica and its storage, and handles all events |
+// | `event`, `inbox` | waiting events, in a bounded queue for each source |
+// | `connections` | reads and checks the messages of replicas and clients |
+// | `budget` | limits the CPU time that each sender may cause |
+// | `check_worker`, `answer_worker` | threads for work that would block the event loop |
+// | `outboxes` | encodes and queues outgoing messages |
+// | `interceptor` | an extension point: sees and may change all messages |
+// | `admin`, `admin_listener` | HTTP interface for operators |
+// | `report`, `metrics`, `causes` | data for operators |
+// | `incidents` | keeps evidence and divergences until an operator dismisses them |
+// | `monitor` | derives metrics and log lines from the events |
+// | `progress` | measures how far each peer is behind |
+// | `recorder` | records protocol steps while a console asks for them |
+// | `current_verifier` | verifies messages of the current epoch |
+// | `file_limit` | keeps connections from using up the file descriptors |
+// | `first_key` | the file of the first voting key |
+// | `clock` | monotonic clock and wall clock |
+
+mod admin;
+mod admin_listener;
+mod answer_worker;
+mod budget;
+mod builder;
+mod causes;
+mod check_worker;
+mod clock;
+mod config;
+mod connections;
+mod current_verifier;
+mod error;
+mod event;
+mod event_loop;
+mod file_limit;
+mod first_key;
+mod inbox;
+mod incidents;
+mod interceptor;
+mod metrics;
+mod monitor;
+mod outboxes;
+mod progress;
+mod recorder;
+mod report;
+mod running;
+mod start;
+
+#[cfg(test)]
+mod tests;
+
+pub use builder::NodeBuilder;
+pub use error::NodeError;
+pub use quorate_config::ConfigError;
+pub use quorate_net::status::{DiskProblem, Participation, Role, RunState, Status};
+pub use running::Node;
+
+/// For Quorate's own binary and tests. Not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::builder::ConnectionRuntime;
+    pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
+    pub use crate::incidents::{DismissError, Dismissal, dismiss};
+    pub use crate::interceptor::Interceptor;
+    pub use quorate_storage::StorageError;
+}
+
+use running::Published;

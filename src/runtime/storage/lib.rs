@@ -1,0 +1,351 @@
+//! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-5).
+//!
+//! One process at a time uses a data directory. It holds four stores:
+//!
+//! - `log/`: the **write-ahead log**. [`Storage::append`] collects records. [`Storage::sync`] makes
+//!   them durable with one write and one sync, and returns the [`Durable`] that the messages
+//!   depending on them need.
+//! - `states.redb`: the **states** at the stable checkpoint and later ones. A background thread
+//!   writes them, as differences to the previous state.
+//! - `links/`: the **epoch proofs**.
+//! - `ledger/`: the [`Archive`] of executed batches. Only clients need it, so it may lose data.
+//!
+//! Damaged data is refused with an error that names the file, the position and the fix. Only a
+//! record torn by a crash is cut off.
+//!
+//! This module must not interpret records beyond their number, decide which data is obsolete, retry
+//! a failed sync, or delete data that an operator may need.
+//!
+//! | file | content |
+//! | --- | --- |
+//! | `frame`, `entry` | the format of the log |
+//! | `replay` | reading the log; tells a torn end from damage |
+//! | `log`, `preallocation`, `manifest` | segments: writing, allocation ahead of need, the list of them |
+//! | `synced` | the position up to which the log was synced |
+//! | `chain` | the epoch proofs |
+//! | `states`, `state_writer` | the states, and the thread that writes them |
+//! | `backlog` | the bounded queue of that thread |
+//! | `store` | the database file that holds the states |
+//! | `file_system` | the file operations that log and states need |
+//! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
+
+mod archive;
+mod backlog;
+mod chain;
+mod entry;
+mod error;
+pub mod file_system;
+#[cfg(any(test, feature = "testing"))]
+pub mod files;
+mod frame;
+mod lock;
+pub mod log;
+mod manifest;
+mod preallocation;
+mod read_only;
+mod replay;
+mod state_writer;
+mod states;
+mod store;
+mod synced;
+
+#[cfg(test)]
+mod tests;
+
+pub use archive::{Archive, ArchiveReader};
+pub use chain::has_epoch_ended;
+pub use error::StorageError;
+
+use chain::Chain;
+use file_system::{FileSystem, OsFileSystem};
+use lock::Lock;
+use log::Log;
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, Epoch, ReplicaId, Seq};
+use quorate_message::EpochProof;
+use quorate_replica::Durable;
+use quorate_replica::{Compaction, Record, Save};
+use quorate_state::Tree;
+use state_writer::{OnSaved, StateWriter};
+use states::{Job, States};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The empty file that marks a data directory as an old copy.
+const ROLLED_BACK: &str = "rolled-back";
+
+const STATES: &str = "states.redb";
+
+/// The owner of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Identity {
+    pub cluster: ClusterId,
+    /// The replica in it.
+    pub replica: ReplicaId,
+}
+
+/// Settings of the storage.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Bytes of a log segment. At most two segments more than needed are on disk.
+    pub segment_bytes: u64,
+    /// Frames of the log with at least this many bytes take no further record.
+    pub frame_bytes: usize,
+    /// Maximum bytes of the state database's cache.
+    pub cache_bytes: usize,
+    /// Whether background threads write states and allocate segments. If not, the caller writes
+    /// states by [`Storage::work`], and waits for new segments.
+    pub has_threads: bool,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            segment_bytes: 16 << 20,
+            frame_bytes: 64 << 20,
+            cache_bytes: 8 << 20,
+            has_threads: true,
+        }
+    }
+}
+
+/// Content of a data directory at start.
+pub struct Found {
+    /// Records of the log from its last compaction on, in order.
+    pub records: Vec<Record>,
+    /// States from the stable checkpoint on, each with its original digest.
+    pub states: BTreeMap<Seq, Tree>,
+    /// Epoch proofs, from the first on.
+    pub epoch_proofs: Vec<EpochProof>,
+    /// Whether the directory was empty: the replica is new, or its data was lost.
+    pub is_new: bool,
+    /// Bytes cut off the log, of a record that a crash interrupted.
+    pub cut_bytes: usize,
+    /// Number of log segments.
+    pub segments: usize,
+    /// States that were damaged, while another intact one can be used.
+    pub damaged: Vec<Seq>,
+    /// Duration of opening.
+    pub took: Duration,
+}
+
+/// An open data directory of a replica.
+pub struct Storage {
+    log: Log,
+    state_writer: StateWriter,
+    chain: Chain,
+    /// Only for a directory of the real file system.
+    _lock: Option<Lock>,
+}
+
+impl Storage {
+    /// Opens or creates the directory, and reads log and states.
+    ///
+    /// A background thread calls `on_saved` for each state that was saved, and for errors. It
+    /// reports a full disk once and retries until there is room; other errors are final.
+    pub fn open(
+        directory: &Path,
+        identity: Identity,
+        options: Options,
+        on_saved: impl Fn(Result<(Seq, Digest), StorageError>) + Send + 'static,
+    ) -> Result<(Storage, Found), StorageError> {
+        if directory.exists() && !directory.is_dir() {
+            return Err(StorageError::NotADirectory { path: directory.to_owned() });
+        }
+        ensure_directory(&OsFileSystem, directory)?;
+        lock::require_private(directory)?;
+        let lock = Lock::take(directory)?;
+        let rolled_back = directory.join(ROLLED_BACK);
+        if rolled_back.exists() {
+            return Err(StorageError::RolledBack { path: directory.to_owned() });
+        }
+        let files = Arc::new(OsFileSystem);
+        let opened = Storage::open_on(files, directory, identity, options, Box::new(on_saved));
+        let (storage, found) = opened?;
+        Ok((Storage { _lock: Some(lock), ..storage }, found))
+    }
+
+    /// Opens a directory of any file system. The caller excludes use by other processes.
+    pub fn open_on(
+        files: Arc<dyn FileSystem>,
+        directory: &Path,
+        identity: Identity,
+        options: Options,
+        on_saved: OnSaved,
+    ) -> Result<(Storage, Found), StorageError> {
+        let began = Instant::now();
+        ensure_directory(&*files, directory)?;
+        let states_path = directory.join(STATES);
+        let log_directory = directory.join("log");
+        check_log_exists(&*files, &states_path, &log_directory)?;
+        let (log, replayed) = Log::open(files.clone(), &log_directory, identity, &options)?;
+        let (stable, cache_bytes) = (replayed.below, options.cache_bytes);
+        let opened = States::open(files.clone(), &states_path, identity, cache_bytes, stable);
+        let (states, loaded) = opened?;
+        let (chain, epoch_proofs) =
+            Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
+        let named = files.sync_directory(directory);
+        named.map_err(|error| StorageError::fatal("syncing", directory, error))?;
+        let found = Found {
+            records: replayed.records,
+            states: loaded.states,
+            epoch_proofs,
+            is_new: replayed.is_new,
+            cut_bytes: replayed.cut_bytes,
+            segments: replayed.segments,
+            damaged: loaded.damaged,
+            took: began.elapsed(),
+        };
+        let state_writer = StateWriter::new(states, on_saved, options.has_threads);
+        Ok((Storage { log, state_writer, chain, _lock: None }, found))
+    }
+
+    /// Queues a compaction and then records for the next [`Storage::sync`].
+    pub fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        self.log.append(compaction.as_ref(), records)
+    }
+
+    /// Makes all queued records durable, usually with one write and one sync.
+    ///
+    /// After [`StorageError::Full`] the records stay queued for the next call. No message that
+    /// depends on them may be sent before a call succeeds. After any other error, nothing is
+    /// written again.
+    pub fn sync(&mut self) -> Result<Durable, StorageError> {
+        let (durable, forgotten) = self.log.sync()?;
+        if let Some(below) = forgotten {
+            self.state_writer.push(Job::Forget(below));
+        }
+        Ok(durable)
+    }
+
+    /// Writes the epoch proof with which an epoch begins, durably.
+    pub fn add_epoch_proof(
+        &self,
+        epoch: Epoch,
+        epoch_proof: &EpochProof,
+    ) -> Result<(), StorageError> {
+        self.chain.write(epoch, epoch_proof)
+    }
+
+    /// Whether records are queued for a sync.
+    pub fn has_waiting(&self) -> bool {
+        self.log.has_waiting()
+    }
+
+    /// Queues a state for writing.
+    pub fn save(&mut self, save: Save) {
+        self.state_writer.push(Job::Save(save));
+    }
+
+    /// Writes some queued states, if no thread does. Returns whether any are left.
+    pub fn work(&mut self) -> bool {
+        self.state_writer.work()
+    }
+
+    /// Number of states that are queued for writing.
+    pub fn states_waiting(&self) -> usize {
+        self.state_writer.waiting()
+    }
+}
+
+/// The content of a stopped replica's data directory.
+pub struct Inspected {
+    pub identity: Identity,
+    /// The records of the log, or its damage.
+    pub log: Result<Vec<Record>, StorageError>,
+    pub states: BTreeMap<Seq, Tree>,
+    pub epoch_proofs: Vec<EpochProof>,
+    /// Whether a start has found that the directory is an old copy (ST-5).
+    pub is_rolled_back: bool,
+}
+
+/// Reads the data directory of a stopped replica without changing it. None if it has no log.
+pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
+    let _lock = Lock::share(directory)?;
+    let files = Arc::new(read_only::ReadOnly);
+    let Some(manifest) = manifest::Manifest::read(&*files, &directory.join("log"))? else {
+        return Ok(None);
+    };
+    let identity = manifest.name.identity;
+    let options = Options { segment_bytes: 1 << 16, has_threads: false, ..Options::default() };
+    let (log, below) = match Log::open(files.clone(), &directory.join("log"), identity, &options) {
+        Ok((_, replayed)) => (Ok(replayed.records), replayed.below),
+        Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {
+            (Err(damage), Seq::GENESIS)
+        }
+        Err(error) => return Err(error),
+    };
+    let (_, loaded) =
+        States::open(files.clone(), &directory.join(STATES), identity, options.cache_bytes, below)?;
+    let (_, epoch_proofs) = Chain::open(files, directory.join(chain::EPOCH_PROOFS))?;
+    let is_rolled_back = directory.join(ROLLED_BACK).exists();
+    Ok(Some(Inspected { identity, log, states: loaded.states, epoch_proofs, is_rolled_back }))
+}
+
+/// Creates a directory and its parents, durably.
+fn ensure_directory(files: &dyn FileSystem, directory: &Path) -> Result<(), StorageError> {
+    let parent = match directory.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    };
+    if matches!(files.exists(directory), Ok(true)) {
+        // The process that created it may have ended before syncing its name.
+        return match files.sync_directory(parent) {
+            // The parent belongs to another user, who created this directory too.
+            Err(error) if cannot_sync(&error) => Ok(()),
+            named => named.map_err(|error| StorageError::fatal("syncing", parent, error)),
+        };
+    }
+    ensure_directory(files, parent)?;
+    let is_new = match files.create_directory(directory) {
+        Ok(()) => true,
+        // Another process may have created it in the meantime.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => false,
+        // The parents exist, so this place cannot hold files, like /proc.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Err(StorageError::NoPlace { path: directory.to_owned(), error });
+        }
+        Err(error) => return Err(StorageError::from_io("creating", directory, error)),
+    };
+    files.sync_directory(parent).map_err(|error| {
+        if is_new && !cannot_sync(&error) {
+            // After a failed sync, a later one may succeed without storing the name.
+            drop(files.remove_directory(directory));
+        }
+        StorageError::fatal("syncing", parent, error)
+    })
+}
+
+/// Whether this process or file system cannot sync a directory.
+fn cannot_sync(error: &io::Error) -> bool {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported)
+}
+
+/// Refuses states without a log: the log is created first.
+fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result<(), StorageError> {
+    let manifest = log.join("manifest");
+    let exists = |path: &Path| {
+        let found = files.exists(path);
+        found.map_err(|error| StorageError::fatal("checking for", path, error))
+    };
+    if exists(states)? && !exists(&manifest)? {
+        let why = format!("{} exists, and was created after it", states.display());
+        return Err(StorageError::Missing { path: manifest, why });
+    }
+    Ok(())
+}
+
+/// Marks a data directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
+pub fn mark_rolled_back(directory: &Path) -> Result<(), StorageError> {
+    let path = directory.join(ROLLED_BACK);
+    let marked = OsFileSystem.create(&path).and_then(|_| OsFileSystem.sync_directory(directory));
+    marked.map_err(|error| StorageError::from_io("creating", &path, error))
+}
