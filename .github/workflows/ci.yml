@@ -37,6 +37,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/micromamba
-      - run: scripts/test-packages.sh install
+      - run: tests/external/packages/run.sh install
       - run: PATH="$PWD/target/tools/packaging/bin:$PATH" cargo xtask dist --profile dev
-      - run: sudo env "PATH=$PATH" scripts/test-packages.sh
+      - run: sudo env "PATH=$PATH" tests/external/packages/run.sh

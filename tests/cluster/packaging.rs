@@ -1,4 +1,4 @@
-//! The commands and files on which the packages rely. `scripts/test-packages.sh` runs the packages themselves.
+//! The commands and files on which the packages rely. `tests/external/packages/run.sh` runs the packages themselves.
 
 use crate::support::{Cluster, expect_exit, quorate};
 use quorate_message::Parameters;

@@ -53,9 +53,9 @@ fn run(options: &Options) -> Result {
 
 /// Checks each patch on its own, because several of them change the same lines.
 fn check_seeded_bugs() -> Result {
-    let patches = Command::new("git").words("ls-files tests/seeded-bugs/*.patch").read()?;
+    let patches = Command::new("git").words("ls-files tests/search/seeded-bugs/*.patch").read()?;
     if patches.is_empty() {
-        return Err("git lists no patches in tests/seeded-bugs; restore them".into());
+        return Err("git lists no patches in tests/search/seeded-bugs; restore them".into());
     }
     let applies = |patch: &str| Command::new("git").words("apply --check").arg(patch).run().is_ok();
     let stale: Vec<_> = patches.lines().filter(|patch| !applies(patch)).collect();
@@ -63,6 +63,8 @@ fn check_seeded_bugs() -> Result {
         return Ok(());
     }
     let stale = stale.join("\n  ");
-    Err(format!("these patches no longer apply; see tests/seeded-bugs/README.md:\n  {stale}")
-        .into())
+    Err(format!(
+        "these patches no longer apply; see tests/search/seeded-bugs/README.md:\n  {stale}"
+    )
+    .into())
 }

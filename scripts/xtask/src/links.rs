@@ -70,7 +70,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     targets.filter(|target| !target.contains("://"))
 }
 
-/// Skips patterns such as `tests/scenarios/NAME.scenario`, and files directly in `config`, because a
+/// Skips patterns such as `tests/protocol/scenarios/NAME.scenario`, and files directly in `config`, because a
 /// party's directory has such files, too.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     let is_in_repository = |word: &&str| {

@@ -34,7 +34,7 @@ pub const FUZZ: Task = Task {
     about: "Fuzz decoders, frames, configuration files, the log, ledgers and running replicas",
     flags: &[
         Flag("seconds", "1800", "duration per target"),
-        Flag("targets", "decode,frames,config,log,ledger,live", "targets in tests/fuzz"),
+        Flag("targets", "decode,frames,config,log,ledger,live", "targets in tests/search/fuzz"),
     ],
     run: fuzz,
 };
@@ -85,9 +85,9 @@ fn fuzz(options: &Options) -> Result {
     for target in options.list::<String>("targets")? {
         let corpus = directory.join("corpus").join(&target);
         std::fs::create_dir_all(&corpus)?;
-        cargo(&format!("fuzz run --fuzz-dir tests/fuzz --sanitizer none {target}"))
+        cargo(&format!("fuzz run --fuzz-dir tests/search/fuzz --sanitizer none {target}"))
             .arg(corpus)
-            .arg(format!("tests/fuzz/corpus/{target}"))
+            .arg(format!("tests/search/fuzz/corpus/{target}"))
             .words(&format!("-- -max_total_time={seconds} -max_len=16384 -print_final_stats=1"))
             // The fuzzer's instrumentation needs unstable compiler flags.
             .env("RUSTC_BOOTSTRAP", "1")

@@ -2,7 +2,7 @@
 //!
 //! Planning, copying and comparing are the same pass: it walks through both stores in the order of their keys, with
 //! etcd at one revision, and finds the differences. So an import keeps no state, and a repeated one writes only what
-//! is still missing. `docs/etcd.md` has the procedure. `scripts/etcd-import.sh` tests it with a real etcd.
+//! is still missing. `docs/etcd.md` has the procedure. `tests/external/etcd/import.sh` tests it with a real etcd.
 //!
 //! | file | contains |
 //! | --- | --- |

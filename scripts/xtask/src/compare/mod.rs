@@ -1,5 +1,5 @@
 //! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under the
-//! same closed-loop load. `tests/compare/load` generates the load, and `tests/compare/delay`
+//! same closed-loop load. `tests/benches/load` generates the load, and `tests/benches/delay`
 //! simulates distances.
 
 mod chart;

@@ -145,7 +145,7 @@ impl System {
 pub struct Operation {
     name: &'static str,
     label: &'static str,
-    /// The `-operation` of `tests/compare/load`.
+    /// The `-operation` of `tests/benches/load`.
     pub kind: &'static str,
     pub value_bytes: u32,
     keys: u32,

@@ -88,7 +88,7 @@ fn build_go(name: &str, directory: &Path) -> Result<PathBuf> {
     Command::new("go")
         .words("build -o")
         .arg(&binary)
-        .current_dir(Path::new("tests/compare").join(name))
+        .current_dir(Path::new("tests/benches").join(name))
         .envs([("GO111MODULE", "off"), ("GOPATH", GOPATH)])
         .run()?;
     Ok(binary)

@@ -1,4 +1,4 @@
-//! Builds the files of a release. `scripts/test-packages.sh` tests them, and docs/install.md describes them.
+//! Builds the files of a release. `tests/external/packages/run.sh` tests them, and docs/install.md describes them.
 
 mod debian;
 mod licenses;
@@ -48,8 +48,7 @@ fn run(options: &Options) -> Result {
         );
     }
     if let Some(tool) = TOOLS.iter().find(|tool| !is_installed(tool)) {
-        let fix =
-            "run `scripts/test-packages.sh install`, and add target/tools/packaging/bin to PATH";
+        let fix = "run `tests/external/packages/run.sh install`, and add target/tools/packaging/bin to PATH";
         return Err(format!("{tool} is missing; {fix}").into());
     }
     let binary = match options.optional("binary")? {

@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Compares a gateway in front of a new cluster with a real etcd: etcdctl, random requests, and programs with
+# the clients for Go, Node.js and Python must have the same answers, errors and events.
+#
+# Then sends the gateway malformed and excessive requests, and tests the import with etcd-import.sh.
+#
+# Usage: tests/external/etcd/run.sh [requests [seed]]
+#        tests/external/etcd/run.sh --install      only installs etcd, and builds the clients
+#
+# By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100), KEYS (20000)
+# that a client tries to delete at once, RUST_CLIENT=0.21.1 to run the tests of this version of the crate
+# etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
+#
+# Installs etcd and a Go compiler from the distribution where they are missing, which takes root, and the
+# other clients into a temporary folder. Ends only what it started.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+
+requests=${1:-5000}
+seed=${2:-$RANDOM}
+folder=$(mktemp -d)
+clients=${ETCD_CLIENTS:-$folder}
+. tests/external/local-cluster.sh
+trap 'end_all; rm -rf "$folder"' EXIT
+trap 'exit 130' INT TERM
+
+install() {
+    local packages=(golang-go golang-etcd-server-dev etcd-client openssl curl) missing=() package
+    [[ -n ${ETCD:-} ]] || packages+=(etcd-server)
+    for package in "${packages[@]}"; do
+        dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
+    done
+    if ((${#missing[@]} > 0)); then
+        apt-get update -qq &&
+            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null ||
+            return
+    fi
+    mkdir -p "$clients/js" && cp tests/external/etcd/clients/client.mjs "$clients/js" || return
+    [[ ! -e $clients/installed ]] || return 0
+    (cd "$clients/js" && npm install --prefix . --silent --no-audit --no-fund etcd3 >/dev/null) &&
+        pip install --quiet --root-user-action ignore --upgrade --target "$clients/py" etcd3gw &&
+        touch "$clients/installed"
+}
+install || { echo "cannot install etcd, Go or the other clients" >&2; exit 1; }
+for program in same clients/go; do
+    (cd "tests/external/etcd/$program" && GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$clients/cache \
+        go build -o "$clients/${program#*/}" .)
+done
+[[ $requests != --install ]] || exit 0
+if [[ -z ${QUORATE:-} ]]; then
+    cargo build --quiet --bin quorate
+    QUORATE=${CARGO_TARGET_DIR:-target}/debug/quorate
+fi
+provide_quorate
+
+etcd="127.0.0.1:$((base_port + 10))"
+gateway="127.0.0.1:$((base_port + 12))"
+start_etcd "http://$etcd"
+
+make_cluster 1
+for id in 0 1 2 3; do start "$id"; done
+"$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" --listen "$gateway" --json \
+    >"$folder/gateway.log" 2>&1 &
+pids[11]=$!
+await "etcd serves" 30 etcdctl --endpoints "$etcd" endpoint health
+await "the gateway serves" 30 etcdctl --endpoints "$gateway" endpoint health
+
+# Runs a program against both servers, and requires the same output: its name, the program.
+compare() {
+    local name=$1 server
+    shift
+    for server in etcd gateway; do
+        mkdir -p "$folder/$name-$server"
+        timeout 120 "$@" "${!server}" "$folder/$name-$server" >"$folder/$name-$server.txt" 2>&1 ||
+            { cat "$folder/$name-$server.txt" >&2; fail "$name failed with $server"; }
+    done
+    diff "$folder/$name-etcd.txt" "$folder/$name-gateway.txt" || fail "$name: different output"
+    say "$name: the same output ($(wc -l <"$folder/$name-etcd.txt") lines)"
+}
+
+compare etcdctl tests/external/etcd/clients/etcdctl.sh
+say "random requests with seed $seed"
+"$clients/same" -etcd "$etcd" -gateway "$gateway" -seed "$seed" -requests "$requests"
+compare go "$clients/go"
+compare node node "$clients/js/client.mjs"
+PYTHONPATH=$clients/py compare python python3 tests/external/etcd/clients/client.py
+
+python3 tests/external/etcd/clients/hostile.py "$gateway" "${pids[11]}" "${KEYS:-20000}"
+
+QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh
+
+# test_cluster needs several etcd servers. The gateway does not offer the calls of the other skipped tests.
+if [[ -n ${RUST_CLIENT:-} ]]; then
+    cargo new --quiet --vcs none "$folder/rust"
+    (cd "$folder/rust" && cargo add --quiet "etcd-client@=$RUST_CLIENT" && cargo fetch --quiet)
+    cp -r "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"etcd-client-$RUST_CLIENT" "$folder/etcd-client"
+    cd "$folder/etcd-client"
+    sed -i "s/localhost:2379/$gateway/" tests/*.rs
+    skipped=(test_cluster auth hash move_leader role snapshot user)
+    cargo test --tests -- --test-threads 1 --include-ignored "${skipped[@]/#/--skip=}"
+fi

@@ -1,0 +1,104 @@
+# shellcheck shell=bash
+. tests/external/packages/common.sh
+
+lintian --fail-on error "$packages"/*.deb
+
+say "booting systemd on a throwaway copy of this host's programs"
+root=$folder/root
+for directory in usr etc var/lib/dpkg; do
+    mkdir -p "$root/$directory" "$folder/upper/$directory" "$folder/staging/$directory"
+    mount -t overlay overlay "$root/$directory" \
+        -o "lowerdir=/$directory,upperdir=$folder/upper/$directory,workdir=$folder/staging/$directory"
+done
+for link in /bin /sbin /lib /lib64; do [[ ! -L $link ]] || cp -P "$link" "$root"; done
+mkdir -p "$root"/{srv,root,var/log} && mkdir -m 1777 "$root/var/tmp"
+# None of the host's services may start, and no rule for building images may stop ours.
+rm -rf "$root"/etc/systemd/system/* "$root"/etc/{fstab,quorate} "$root/usr/sbin/policy-rc.d"
+cp "$packages"/*.deb "$root/srv/quorate.deb"
+podman run --detach --name host --network host --systemd always --cap-add SYS_ADMIN,SYS_PTRACE \
+    --security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt unmask=ALL \
+    --rootfs "$root" /lib/systemd/systemd --unit=basic.target >/dev/null
+as_root() { podman exec host "$@"; }
+as_quorate() { podman exec --workdir /etc/quorate host runuser -u quorate -- sh -ec "$1"; }
+show_logs() { as_root journalctl --no-pager --lines 30; }
+property() { as_root systemctl show --value --property "$1" "$2"; }
+await "systemd has booted" 60 as_root systemctl is-active basic.target
+
+say "installing the package, and founding a cluster as docs/operations.md says"
+as_root dpkg --install /srv/quorate.deb
+as_root systemd-analyze verify --man=no quorate.service quorate-gateway.service
+as_quorate "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
+# The other parties run outside the container.
+others=(bolt cora dune)
+for id in 1 2 3; do
+    party=${others[id - 1]}
+    (cd "$folder" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
+    install -m 644 "$folder/$party.party" "$root/etc/quorate"
+done
+as_quorate "quorate init --name trade --party *.party --dir out
+    quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
+for id in 1 2 3; do
+    party=$folder/${others[id - 1]}
+    "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
+    "$QUORATE" node --config "$party/config/replica.toml" >"$folder/log-$id" 2>&1 &
+    pids[id]=$!
+done
+as_root systemctl enable --now quorate quorate-gateway
+is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
+await "the replica serves" 120 is_ready
+prints "written" as_quorate "quorate put acme/greeting hello --config config/client.toml"
+await "the gateway serves" 60 etcdctl put acme/etcd works
+[[ ! -e $root/etc/quorate/keys/replica.key ]] || fail "the first voting key must be deleted"
+
+say "the sandbox hides the keys that a service does not need"
+sees() { as_root nsenter --mount --target "$(property MainPID "$1")" test -s "$2"; }
+sees quorate /etc/quorate/keys/replica-tls.key
+! sees quorate /etc/quorate/keys/admin.key || fail "the replica can read the admin key"
+sees quorate-gateway /etc/quorate/keys/client.key
+! sees quorate-gateway /etc/quorate/keys/replica-tls.key || fail "the gateway can read the replica's key"
+! sees quorate-gateway /var/lib/quorate/states.redb || fail "the gateway can read the replica's data"
+
+say "the replica keeps cluster.toml current, and restarts after a crash"
+as_root systemctl stop quorate-gateway
+as_party() { "$QUORATE" "${@:2}" --config "$folder/$1/config/client.toml"; }
+as_party dune member move 3 --address localhost:7113 --admin-key "$folder/dune/keys/admin.key" >/dev/null
+digest=$(as_party dune proposal show dune/1 -o json | jq -r .digest)
+for party in bolt cora; do
+    as_party "$party" proposal approve dune/1 --digest "$digest" --admin-key "$folder/$party/keys/admin.key" >/dev/null
+done
+await "cluster.toml has the new address" 120 grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml"
+as_root systemctl kill --signal KILL quorate
+await "systemd restarts the replica" 60 prints 1 property NRestarts quorate
+await "the replica serves again" 120 is_ready
+
+say "the gateway runs with a client of its own, as docs/etcd.md and docs/install.md say"
+fingerprint=$(as_quorate "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
+    sed -n 's/^Fingerprint: //p')
+as_quorate "quorate client add app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
+    --config config/client.toml" >/dev/null
+digest=$(as_party bolt proposal show acme/1 -o json | jq -r .digest)
+for party in bolt cora; do
+    as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$folder/$party/keys/admin.key" >/dev/null
+done
+as_quorate "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
+sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/install.md |
+    install -D /dev/stdin "$root/etc/systemd/system/quorate-gateway.service.d/override.conf"
+as_root systemctl daemon-reload
+as_root systemctl start quorate-gateway
+await "the gateway writes any key" 60 etcdctl --endpoints 127.0.0.1:12379 put any key
+
+say "an upgrade restarts nothing, and unusable files cause no restart"
+before=$(property MainPID quorate)
+prints "one replica at a time" as_root dpkg --install /srv/quorate.deb
+prints "$before" property MainPID quorate
+chmod 644 "$root/etc/quorate/keys/replica-tls.key"
+as_root systemctl restart quorate
+await "the unit fails" 60 prints failed property SubState quorate
+prints 7 property ExecMainStatus quorate
+chmod 600 "$root/etc/quorate/keys/replica-tls.key"
+as_root systemctl start quorate
+
+say "a purge stops the replica, and keeps keys and data"
+prints "Kept /var/lib/quorate" as_root dpkg --purge quorate
+prints inactive property ActiveState quorate
+[[ -s $root/etc/quorate/keys/admin.key && -s $root/var/lib/quorate/states.redb ]] || fail "keys or data are gone"

@@ -1,0 +1,113 @@
+#!/usr/bin/env bash
+# Tests the packages by running them.
+#
+# Usage: tests/external/packages/run.sh install     installs the missing tools for `cargo xtask dist` and for the tests
+#        tests/external/packages/run.sh lint        checks alerts, chart, units and workflows; needs no packages
+#        tests/external/packages/run.sh [TEST...]   tests what `cargo xtask dist` has built; needs root
+#
+# Tests: tarball   checksums, man pages, completions, and host names without the host's libraries
+#        debian    lintian; founds a cluster with the package under a real systemd; upgrades and purges it
+#        compose   starts the Compose file; checks the alerts and the dashboard with a real Prometheus
+#        helm      installs the chart in a real API server, and runs the containers of its pods with podman
+#
+# The tests run in their own network and mount namespaces, with their own container storage.
+# Tools come from Debian and conda-forge.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+packages=$target/packages
+export PATH=$target/tools/packaging/bin:$PATH:/usr/sbin
+
+# Each argument is PROGRAM:PACKAGE.
+missing() {
+    local tool
+    for tool in "$@"; do command -v "${tool%:*}" >/dev/null || echo "${tool#*:}"; done
+}
+
+from_debian() {
+    local names
+    mapfile -t names < <(missing "$@")
+    ((${#names[@]} > 0)) || return 0
+    # Another script may be installing, too.
+    local apt=(apt-get -qq -o DPkg::Lock::Timeout=300)
+    ((EUID == 0)) || apt=(sudo "${apt[@]}")
+    "${apt[@]}" update || true
+    DEBIAN_FRONTEND=noninteractive "${apt[@]}" install -y --no-install-recommends "${names[@]}" >/dev/null
+}
+
+from_conda() {
+    local names action=create prefix=$target/tools/packaging
+    mapfile -t names < <(missing "$@")
+    ((${#names[@]} > 0)) || return 0
+    [[ ! -d $prefix/conda-meta ]] || action=install
+    micromamba "$action" --quiet --yes --prefix "$prefix" --channel conda-forge "${names[@]}"
+}
+
+# Debian's packages of these tools would install and start services, so they are only unpacked.
+unpack_from_debian() {
+    local package=$1 program=$2 directory=$target/tools/packaging
+    ! command -v "$program" >/dev/null || return 0
+    mkdir -p "$directory/bin" "$directory/$package"
+    (cd "$directory/$package" &&
+        { apt-get -qq download "$package" || { apt-get -qq update && apt-get -qq download "$package"; }; } &&
+        dpkg-deb --extract ./*.deb . && ln -s "$PWD/usr/bin/$program" ../bin/)
+}
+
+install_for_lint() {
+    from_conda helm:kubernetes-helm actionlint:actionlint shellcheck:shellcheck &&
+        unpack_from_debian prometheus promtool && from_debian systemd-analyze:systemd
+}
+
+install_all() {
+    install_for_lint && unpack_from_debian prometheus prometheus &&
+        from_conda docker-compose:docker-compose kube-apiserver:kubernetes-server=1.34.3 kubectl:kubernetes-client=1.34.3 &&
+        from_debian podman:podman runc:runc /usr/lib/podman/netavark:netavark /usr/lib/podman/aardvark-dns:aardvark-dns \
+            iptables:iptables ip:iproute2 lintian:lintian man:man-db jq:jq curl:curl openssl:openssl \
+            etcdctl:etcd-client strip:binutils
+}
+
+unavailable() {
+    echo "cannot install the tools for the packages" >&2
+    exit 1
+}
+
+lint() {
+    local unit version chart=(config/helm/quorate --set-file cluster=config/cluster.toml
+        --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' config/replica-0.toml)"
+        --set "image.repository=quorate,replica.id=0,replica.secret=keys")
+    promtool check config config/prometheus/prometheus.yml
+    promtool test rules config/prometheus/alerts.test.yml
+    helm lint --strict --quiet "${chart[@]}"
+    helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true \
+        --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls
+    for unit in config/systemd/*.service; do
+        systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
+    done
+    actionlint .github/workflows/*.yml
+    shellcheck --external-sources tests/external/packages/*.sh config/debian/{postinst,prerm,postrm}
+    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+    if grep -E 'localhost/quorate:|^(appV|v)ersion:' config/container/compose.yaml config/helm/sidecar.yaml \
+        config/helm/quorate/Chart.yaml | grep -vF "$version"; then
+        echo "these lines must name version $version, as Cargo.toml does" >&2
+        exit 1
+    fi
+}
+
+case ${1:-} in
+    install) install_all || unavailable; exit ;;
+    lint) install_for_lint || unavailable; lint; exit ;;
+    tarball | debian | compose | helm) ;;
+    '') set -- tarball debian compose helm ;;
+    *) sed -n '/^# Usage/,/^set/{/^#/s/^# \{0,1\}//p}' "$0" >&2; exit 2 ;;
+esac
+
+if [[ -z ${QUORATE_IS_ISOLATED:-} ]]; then
+    [[ -e $packages/SHA256SUMS ]] || { echo "no packages: run 'cargo xtask dist' first" >&2; exit 1; }
+    ((EUID == 0)) || { echo "the tests need root, for namespaces and containers" >&2; exit 1; }
+    install_all || unavailable
+    for test in "$@"; do QUORATE_IS_ISOLATED=1 unshare --net --mount tests/external/packages/run.sh "$test"; done
+    exit
+fi
+# shellcheck source=/dev/null
+. "tests/external/packages/$1.sh"
+say "$1: passed"

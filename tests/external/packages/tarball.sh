@@ -1,0 +1,21 @@
+# shellcheck shell=bash
+. tests/external/packages/common.sh
+
+(cd "$packages" && sha256sum --check --quiet SHA256SUMS)
+prints "quorate " "$QUORATE" --version
+
+say "each command has a man page"
+for command in $("$QUORATE" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\) .*/\1/p' | grep -vx help); do
+    prints "quorate-$command" man --manpath "$folder/tarball/share/man" "quorate-$command"
+done
+prints "-F _quorate" bash -c ". '$folder/tarball/share/bash-completion/completions/quorate' && complete -p quorate"
+
+say "host names resolve without the sources in nsswitch.conf"
+echo "hosts: other" >"$folder/nsswitch.conf"
+echo "127.0.0.1 replica.test" >"$folder/hosts"
+mount --bind "$folder/nsswitch.conf" /etc/nsswitch.conf
+mount --bind "$folder/hosts" /etc/hosts
+"$QUORATE" init --dir "$folder/cluster" --host replica.test --base-port "$base_port" >/dev/null
+start_all
+umount /etc/nsswitch.conf
+prints "written" "$QUORATE" put --config "$folder/cluster/config/client-0.toml" greeting hello

@@ -1,0 +1,184 @@
+//! Compares the encoding of each message with its fixture in `tests/fixtures`, so that it cannot change.
+//!
+//! Each file has one value, in lines of 32 bytes.
+
+use crate::samples::{self, Samples};
+use quorate_core::types::Span;
+use quorate_core::types::{Epoch, Timestamp};
+use quorate_core::wire::{self, Wire};
+use quorate_message::{Batch, Body, version};
+use quorate_state::{Denial, KeyRange};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::fs;
+use std::path::{Path, PathBuf};
+use world::certificates::digest;
+
+fn directory(version: u16) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../fixtures/v{version}/wire"))
+}
+
+#[derive(Default)]
+struct Vectors(BTreeMap<String, Vec<u8>>);
+
+impl Vectors {
+    /// Adds a value, and checks that it can be decoded again.
+    fn add<T: Wire + PartialEq + Debug>(&mut self, name: &str, value: &T) {
+        let bytes = wire::encode(value);
+        let again: T = wire::decode(&bytes, wire::MAX_BYTES).expect(name);
+        assert_eq!(again, *value, "{name}");
+        assert_eq!(self.0.insert(name.to_owned(), bytes), None, "{name} is defined twice");
+    }
+
+    /// Adds one value for each variant of an enum.
+    fn add_all<T: Wire + PartialEq + Debug>(
+        &mut self,
+        names: &[&str],
+        name_of: fn(&T) -> &'static str,
+        values: Vec<T>,
+    ) {
+        let named: Vec<&str> = values.iter().map(name_of).collect();
+        assert_eq!(named, names, "one value for each variant, in order");
+        for value in values {
+            self.add(name_of(&value), &value);
+        }
+    }
+}
+
+fn vectors() -> BTreeMap<String, Vec<u8>> {
+    use samples::*;
+    let samples = Samples::new();
+    let mut vectors = Vectors::default();
+    vectors.add_all(PEER, name_of_peer, samples.peer_messages());
+    vectors.add_all(CLIENT, name_of_client, samples.client_messages());
+    vectors.add_all(TO_CLIENT, name_of_to_client, samples.to_client());
+    vectors.add_all(FETCH, name_of_fetch, samples.fetches());
+    vectors.add_all(HELD, name_of_held, samples.held());
+    vectors.add_all(SLOT, name_of_slot, samples.slots());
+    vectors.add_all(OUTCOME, name_of_outcome, samples.outcomes());
+    vectors.add_all(REFUSAL, name_of_refusal, samples.refusals());
+    vectors.add_all(RECORD, name_of_record, samples.records());
+    vectors.add_all(ITEM, name_of_item, samples.items());
+    vectors.add_all(EVIDENCE, name_of_evidence, samples.evidence());
+    let keys = KeyRange::prefix(b"a");
+    for (name, denial) in [
+        ("unlisted", Denial::Unlisted),
+        ("forbidden", Denial::Forbidden { keys, is_write: true }),
+        ("rate-limited", Denial::RateLimited { retry_after: Span(250) }),
+        ("query-too-large", Denial::QueryTooLarge { bytes: 2, limit: 1 }),
+        ("too-much-work", Denial::TooMuchWork),
+        ("result-too-large", Denial::ResultTooLarge { bytes: 2, limit: 1 }),
+    ] {
+        vectors.add(&format!("denial-{name}"), &denial);
+    }
+    vectors.add("genesis", &samples.genesis());
+    vectors.add("cluster-id", &samples.genesis().cluster());
+    vectors.add("batch", &samples.batch());
+    vectors.add("batch-digest", &samples.batch().digest());
+    vectors.add("batch-empty", &Batch::new(Timestamp(77), vec![]));
+    vectors.add("certificate-prepared", &samples.prepared());
+    vectors.add("certificate-commit", &samples.cluster.any_committed(2, 9, digest("batch")));
+    vectors.add("certificate-checkpoint", &samples.stable());
+    vectors.add("certificate-receipt", &samples.cluster.any_receipted(9, digest("done")));
+    vectors.add("part", &samples.part());
+    vectors.add("proof", &samples.proof());
+    vectors.add("small", &samples.small());
+    vectors.0
+}
+
+fn to_text(bytes: &[u8]) -> String {
+    let line = |chunk: &[u8]| -> String {
+        chunk.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect()
+    };
+    bytes.chunks(32).map(line).collect()
+}
+
+/// D2, S17
+#[test]
+fn encodings_match_the_fixtures_of_each_version() {
+    let vectors = vectors();
+    let latest = directory(version::DEFAULT);
+    if std::env::var_os("QUORATE_CREATE_FIXTURES").is_some() && !latest.exists() {
+        create(&latest, &vectors);
+    }
+    for version in version::RELEASED {
+        let differences = differences(&directory(version), &vectors);
+        assert!(
+            differences.is_empty(),
+            "{}\nThe wire format of protocol version {version} has changed, which breaks existing logs and peers. \
+             Undo the change, or add a version: see docs/compatibility.md. Never edit a fixture.",
+            differences.join("\n")
+        );
+    }
+}
+
+fn differences(directory: &Path, vectors: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
+    let mut differences = Vec::new();
+    for (name, bytes) in vectors {
+        match fs::read_to_string(directory.join(format!("{name}.hex"))) {
+            Err(error) => differences.push(format!("{name}.hex: {error}")),
+            Ok(text) if text != to_text(bytes) => differences.push(format!("{name}.hex differs")),
+            Ok(_) => {}
+        }
+    }
+    for entry in fs::read_dir(directory).into_iter().flatten() {
+        let file = entry.expect("a readable directory").file_name().to_string_lossy().into_owned();
+        if !file.strip_suffix(".hex").is_some_and(|name| vectors.contains_key(name)) {
+            differences.push(format!("{file} has no message"));
+        }
+    }
+    differences
+}
+
+fn create(directory: &Path, vectors: &BTreeMap<String, Vec<u8>>) {
+    fs::create_dir_all(directory).expect("a writable directory");
+    for (name, bytes) in vectors {
+        fs::write(directory.join(format!("{name}.hex")), to_text(bytes)).expect("a new file");
+    }
+}
+
+#[test]
+fn verifier_accepts_all_golden_messages() {
+    let samples = Samples::new();
+    let verifier = &samples.cluster.verifier;
+    for message in samples.peer_messages() {
+        let name = samples::name_of_peer(&message);
+        if let Err(reject) = verifier.peer_frame(&message.to_frame(Epoch::FIRST)) {
+            panic!("{name}: {reject:?}");
+        }
+    }
+    for message in samples.client_messages() {
+        let name = samples::name_of_client(&message);
+        if let Err(reject) = verifier.client_bytes(&wire::encode(&message)) {
+            panic!("{name}: {reject:?}");
+        }
+    }
+    for evidence in samples.evidence() {
+        let name = samples::name_of_evidence(&evidence);
+        assert!(verifier.evidence(evidence).is_ok(), "{name}");
+    }
+    for record in samples.records() {
+        let name = samples::name_of_record(&record);
+        let recalled = quorate_replica::VerifiedRecord::verify(verifier, record);
+        assert!(recalled.is_ok(), "{name}: {recalled:?}");
+    }
+}
+
+/// The tags are part of each signed statement.
+#[test]
+fn domain_tags_are_unchanged() {
+    use quorate_message::{
+        Checkpoint, Commit, NewView, NextKey, PrePrepare, Prepare, Receipt, Request, TimerReport,
+        ViewChange,
+    };
+    assert_eq!(&Request::TAG, b"quorate1 request");
+    assert_eq!(&NextKey::TAG, b"quorate1 new key");
+    assert_eq!(&TimerReport::TAG, b"quorate1 timers_");
+    assert_eq!(&PrePrepare::TAG, b"quorate1 propose");
+    assert_eq!(&Prepare::TAG, b"quorate1 prepare");
+    assert_eq!(&Commit::TAG, b"quorate1 commit_");
+    assert_eq!(&Checkpoint::TAG, b"quorate1 checkpt");
+    assert_eq!(&ViewChange::TAG, b"quorate1 viewchg");
+    assert_eq!(&NewView::TAG, b"quorate1 newview");
+    assert_eq!(&Receipt::TAG, b"quorate1 receipt");
+}
