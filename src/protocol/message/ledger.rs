@@ -6,7 +6,7 @@ use super::epoch::EpochProof;
 use bincode::{Decode, Encode};
 use quorate_core::types::{Epoch, Seq};
 use quorate_core::wire::List;
-use quorate_state::tree::{Part, Path};
+use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 
 /// One record of a snapshot or ledger, not verified yet. The null batch has no body.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -56,4 +56,19 @@ pub enum LedgerResponse {
     Gone,
     /// The client may not read all keys.
     Forbidden,
+}
+
+/// Approximate bytes of one part of a state in a file.
+const FILE_PART_BYTES: usize = 1 << 20;
+
+/// The records that follow [`LedgerRecord::State`] for this state.
+pub fn state_records(tree: &Tree) -> impl Iterator<Item = LedgerRecord> {
+    // A download names the subtrees that the parts so far have left out.
+    let mut download = TreeDownload::new(tree.digest(), Tree::new());
+    std::iter::from_fn(move || {
+        let (path, _) = download.wanted(1).pop()?;
+        let part = tree.part(&path, FILE_PART_BYTES).expect("the tree has the subtree");
+        download.accept(&path, part.clone()).expect("the part is of this tree");
+        Some(LedgerRecord::Part(path, part))
+    })
 }

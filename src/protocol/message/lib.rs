@@ -54,7 +54,7 @@ pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, Verifie
 pub use evidence::SavedEvidence;
 pub use executed::ExecutedOperation;
 pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
-pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse};
+pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, state_records};
 pub use origin::Origin;
 pub use proposal::{
     AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,

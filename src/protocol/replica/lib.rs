@@ -16,16 +16,17 @@
 //! | --- | --- | --- |
 //! | `agreement/` | ordering batches, view changes, checkpoints | a fork |
 //! | `epoch/` | restarts, voting keys, membership changes | a fork |
-//! | `serve/` | execution, reads, receipts | a wrong answer |
+//! | `serve/` | requests, reads, receipts | a wrong answer |
 //! | `sync/` | retransmission, fetches, state transfer | a slow replica |
 //! | `watchdog/` | when to leave a view | a slow cluster |
 //! | `mempool/` | waiting requests, batching, forwarding | a slow client |
 //!
 //! - **To follow a write**, read `on_request` in `serve/clients.rs`, then `agreement/normal_case.rs`
 //!   from top to bottom.
-//! - **To audit safety**, read `agreement/` and `epoch/`, and `effects.rs` for the order of writes
-//!   and sends. The rules that need no state are in [`quorate_message`]: a replica receives only
-//!   [`Verified`] votes and certificates.
+//! - **To audit safety**, read `agreement/`, `epoch/` and `serve/`, and `effects.rs` for the order of
+//!   writes and sends. The rules that need no state are in [`quorate_message`]: a replica receives only
+//!   [`Verified`] votes and certificates. [`quorate_execution`] counts approvals and admits members.
+//!   `docs/architecture.md` has the complete list, including the code outside the protocol.
 //! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only events
 //!   and the read-only view in `observation.rs`, and they return decisions. `liveness.rs` shows what
 //!   these can cause. Safety only needs the mempool to return items unchanged.
@@ -40,7 +41,6 @@ compile_error!(
 mod agreement;
 mod effects;
 mod epoch;
-mod governance;
 mod liveness;
 mod mempool;
 mod observation;
@@ -56,12 +56,11 @@ pub use effects::{
     Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Outputs, Parts, Record, Save, To,
     Unsynced, VerifiedRecord, ViewChangeReason,
 };
+pub use epoch::disk_snapshot::{DiskError, DiskSnapshot, has_voting_key};
 pub use epoch::epochs::RandomBytes;
-pub use epoch::next_epoch::NextEpoch;
 pub use epoch::start::{DiskContents, StartError, StartOptions};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
-pub use serve::executor::{Agreed, Executed, Executor, NotAState, OperationReply};
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
 pub use settings::Settings;
 pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
@@ -74,6 +73,7 @@ use epoch::epochs::VotingKeys;
 use mempool::Mempool;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
+use quorate_execution::{Agreed, Executor};
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, LedgerRecord, PeerMessage,
     Reject, Verified, VerifiedPeerMessage, Verifier,

@@ -3,10 +3,10 @@
 //! They can make the replica complain, ask for a later view, propose or forward items that it has
 //! received, and keep evidence. Each of these is safe at any time.
 
-use crate::epoch::next_epoch::NextEpoch;
 use crate::observation::observe;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Instant, ReplicaId, Seq, View};
+use quorate_execution::NextEpoch;
 use quorate_message::{Evidence, Item, PeerMessage, Reject, Verified};
 
 impl Replica {

@@ -4,10 +4,10 @@ use crate::Settings;
 use crate::agreement::checkpoints::Checkpoints;
 use crate::agreement::entries::Entries;
 use crate::agreement::views::Views;
-use crate::serve::executor::Executor;
 use crate::serve::reads::Reads;
 use crate::sync::peers::Peers;
 use quorate_core::types::{Instant, ReplicaId, Seq, Timestamp};
+use quorate_execution::Executor;
 use quorate_message::ActiveEpoch;
 
 /// A read-only view of a replica. It includes neither the signing keys nor the effects.

@@ -3,12 +3,12 @@
 use quorate_core::crypto::Scheme;
 use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp, View};
+use quorate_execution::{Executed, Executor};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
     Proposed, Reject, Verified, VerifiedGenesis, Verifier, version,
 };
-use quorate_replica::{Executed, Executor};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;

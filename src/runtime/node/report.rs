@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_core::hex::hex;
 use quorate_core::types::Epoch;
 use quorate_core::wire::{self, List};
+use quorate_execution::NextEpoch;
 use quorate_message::version;
 use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
@@ -13,7 +14,7 @@ use quorate_net::status::{
     self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
     Role, RunState, Status,
 };
-use quorate_replica::{NextEpoch, Now, Participation, Replica};
+use quorate_replica::{Now, Participation, Replica};
 use quorate_storage::StorageError;
 
 /// Makes this node's response.

@@ -2,7 +2,7 @@
 # Compares a gateway in front of a new cluster with a real etcd: etcdctl, random requests, and programs with
 # the clients for Go, Node.js and Python must have the same answers, errors and events.
 #
-# Then sends the gateway malformed and excessive requests, and tests the import with etcd-import.sh.
+# Then sends the gateway malformed and excessive requests, and tests the import with import.sh.
 #
 # Usage: tests/external/etcd/run.sh [requests [seed]]
 #        tests/external/etcd/run.sh --install      only installs etcd, and builds the clients

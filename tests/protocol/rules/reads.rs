@@ -2,10 +2,10 @@
 
 use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
 use quorate_core::wire::{self, Blob, List};
+use quorate_execution::Agreed;
 use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
-use quorate_replica::Agreed;
 use quorate_replica::{Notice, Participation, Settings};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;

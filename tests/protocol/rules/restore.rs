@@ -5,7 +5,6 @@ use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_kv::{KeyValue, Summary};
-use quorate_ledger::disk::{DiskSnapshot, has_voting_key};
 use quorate_ledger::restore::{Input, LeftOut, Options, RestoreError, Restored, Until, restore};
 use quorate_ledger::{LedgerRecord, ReplayError};
 use quorate_message::batch::NULL;
@@ -13,6 +12,7 @@ use quorate_message::origin::{ClientConflict, number_clients};
 use quorate_message::{
     ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, PeerMessage, Reject,
 };
+use quorate_replica::{DiskSnapshot, has_voting_key};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
 use std::sync::Arc;
 use world::solo::Solo;

@@ -3,10 +3,10 @@
 use crate::support::{Cluster, hex, judge_all_changes, proven_text};
 use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob};
+use quorate_execution::Agreed;
+use quorate_execution::NextEpoch;
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::epoch::PROTOCOL;
-use quorate_replica::Agreed;
-use quorate_replica::NextEpoch;
 use quorate_session::SavedProof;
 use quorate_session::statement::{self, Report};
 use quorate_state::state::system_key;

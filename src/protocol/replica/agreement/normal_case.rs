@@ -439,7 +439,7 @@ impl Replica {
     ///
     /// A replica that lost its disk sends none. After another crash, it could restart from an older
     /// checkpoint, and then answer reads without the results that it had sent.
-    fn send_replies(&mut self, answers: Vec<crate::serve::executor::OperationReply>) {
+    fn send_replies(&mut self, answers: Vec<quorate_execution::OperationReply>) {
         if self.awaits_next_epoch() {
             return;
         }

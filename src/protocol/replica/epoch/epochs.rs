@@ -5,7 +5,6 @@
 //! replica keeps its state, the waiting requests and its view-change timeout. Everything else belongs
 //! to the epoch that ended.
 
-use super::next_epoch::NextEpoch;
 use crate::agreement::entries::Entries;
 use crate::agreement::views::Views;
 use crate::agreement::vote_guard::VoteGuard;
@@ -18,6 +17,7 @@ use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, Voti
 use quorate_core::types::{
     ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
 };
+use quorate_execution::NextEpoch;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{

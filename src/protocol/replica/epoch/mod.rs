@@ -13,10 +13,10 @@
 //! | --- | --- |
 //! | `start` | restoring a replica from its log, and the start query (ST) |
 //! | `epochs` | voting keys, epoch proofs, and the beginning of the next epoch (EP) |
-//! | `next_epoch` | the plan for the next epoch, which is part of the replicated state |
+//! | `disk_snapshot` | what a restore takes from a replica's disk (RS-1) |
 //! | `retained` | what the log keeps of earlier epochs for a restore |
 
+pub(crate) mod disk_snapshot;
 pub(crate) mod epochs;
-pub(crate) mod next_epoch;
 mod retained;
 pub(crate) mod start;

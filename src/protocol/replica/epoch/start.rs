@@ -9,7 +9,6 @@ use crate::agreement::vote_reservation::VoteReservation;
 use crate::mempool::Mempool;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
-use crate::serve::executor::{Executor, NotAState};
 use crate::serve::reads::Reads;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
@@ -17,6 +16,7 @@ use crate::watchdog::Watchdog;
 use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, To, VerifiedRecord};
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_execution::{Executor, NotAState};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
     ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,

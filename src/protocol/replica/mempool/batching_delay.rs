@@ -6,8 +6,8 @@
 
 use super::pool::{Pool, Requester, requester_of};
 use crate::observation::Observation;
-use crate::serve::executor::ExecutedItem;
 use quorate_core::types::{Instant, Seq, Span};
+use quorate_execution::ExecutedItem;
 use quorate_message::Parameters;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -24,10 +24,10 @@ mod shares;
 pub(crate) use pool::Pool;
 
 use crate::observation::Observation;
-use crate::serve::executor::{Executed, ExecutedItem, ItemOutcome};
 use batching_delay::{BatchingDelay, batch_limits};
 use pool::requester_of;
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
+use quorate_execution::{Executed, ExecutedItem, ItemOutcome};
 use quorate_message::batch::ItemKey;
 use quorate_message::{Item, Parameters};
 use quorate_state::{NumberStatus, State};

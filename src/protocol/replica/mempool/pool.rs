@@ -7,10 +7,10 @@
 //! Requests that find no room are dropped, and the client repeats them.
 
 use super::shares::Hold;
-use crate::serve::executor::{ExecutedItem, ItemOutcome};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId, Span};
 use quorate_core::wire;
+use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::Item;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,30 +1,23 @@
-//! Executing decided batches, and answering clients. **A mistake here gives clients a wrong answer.**
+//! Answering clients. **A mistake here gives clients a wrong answer.**
 //!
 //! # Invariants
 //!
-//! - Execution is deterministic: it depends only on the state and the batch, never on this
-//!   replica's clock or settings.
-//! - An operation is executed at most once (CL).
 //! - A read is answered only from a state that contains every write that may have completed
 //!   before the read arrived (RD).
 //! - A replica reports the end of a timer only after it has measured the whole duration (TM-2).
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `executor` | the replicated state, and the execution of a batch |
 //! | `clients` | requests and receipts (CL) |
 //! | `reads` | reads, and when they may be answered (RD) |
 //! | `watches` | the reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
-//! | `time_correction` | when the agreed time is set back (TM-6) |
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
 
 pub(crate) mod agreed_timers;
 pub(crate) mod clients;
 pub(crate) mod deferred;
-pub(crate) mod executor;
 pub(crate) mod ledger;
 pub(crate) mod reads;
-mod time_correction;
 mod watches;

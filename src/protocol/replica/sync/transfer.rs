@@ -315,7 +315,7 @@ impl Replica {
 
     /// Reports the changes after the one with this number, which a state transfer has skipped (GV-7).
     fn report_skipped_changes(&mut self, last: u64) {
-        let kept = crate::governance::entries::changes_after(self.executor.state(), last);
+        let kept = quorate_execution::changes_after(self.executor.state(), last);
         let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);
         for record in kept {
             self.out.notice(Notice::Changed(Box::new(record)));

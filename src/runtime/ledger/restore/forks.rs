@@ -2,7 +2,7 @@
 
 use super::RestoreError;
 use quorate_core::types::{Digest, Seq};
-use quorate_replica::Executor;
+use quorate_execution::Executor;
 
 /// A digest that covers the whole history so far, and at a checkpoint also the state.
 pub(super) fn history_digest(executor: &Executor) -> Digest {

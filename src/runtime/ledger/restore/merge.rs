@@ -7,8 +7,8 @@ use super::{CLUSTER_FILE, Input, Point, RestoreError, UnreachedEpoch, Until};
 use crate::{Event, LedgerRecord, Replay, ReplayError};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, Seq};
+use quorate_execution::Executor;
 use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
-use quorate_replica::Executor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

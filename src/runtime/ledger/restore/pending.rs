@@ -5,7 +5,7 @@ use super::stop::Stop;
 use super::{LeftOut, RestoreError};
 use crate::PendingBatch;
 use quorate_core::types::{Digest, Epoch, Seq, View};
-use quorate_replica::Executor;
+use quorate_execution::Executor;
 use std::collections::BTreeMap;
 
 /// The pending batches of all disks, by number.

@@ -2,8 +2,8 @@
 
 use super::{Point, RestoreError, Until};
 use quorate_core::types::{Seq, Timestamp};
+use quorate_execution::Executor;
 use quorate_message::Batch;
-use quorate_replica::Executor;
 use std::collections::BTreeMap;
 
 pub(super) struct Stop {

@@ -161,7 +161,7 @@ pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
 }
 
 /// The kept changes with a higher number, in order.
-pub(crate) fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
+pub fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
     let kept = (0..KEPT_CHANGES).filter_map(|slot| state.system(change_entry(slot).as_bytes()));
     let mut kept: Vec<ChangeRecord> = kept.map(decode).collect();
     kept.retain(|record| record.applied.number > number);

@@ -1,7 +1,7 @@
 //! Who may make each change, and its effect (GV-5, CM-6, CM-10, CM-11).
 
 use super::entries::{self, Author};
-use crate::epoch::next_epoch::NextEpoch;
+use crate::next_epoch::NextEpoch;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::{ClientName, Name};
 use quorate_core::types::{ClientId, ReplicaId, Span};

@@ -1,12 +1,11 @@
 //! Turns the content of a replica's data directory into a snapshot (RS-1).
 
-use crate::state_records;
+use crate::Record;
 use quorate_core::types::{Digest, Seq};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, CheckpointCertificate, EpochProof, LedgerRecord, PreparedCertificate,
+    Batch, CheckpointCertificate, EpochProof, LedgerRecord, PreparedCertificate, state_records,
 };
-use quorate_replica::Record;
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 
@@ -122,7 +121,7 @@ impl DiskSnapshot {
         self.batches.len() - self.decided()
     }
 
-    /// The records of a file of the kind [`Disk`](crate::format::Kind::Disk).
+    /// The records of the snapshot's file.
     pub fn records(&self) -> impl Iterator<Item = LedgerRecord> {
         let batches = self.batches.iter().map(|(seq, batch)| (*seq, batch.clone()));
         let proofs = self

@@ -15,7 +15,7 @@
 mod changes;
 pub(crate) mod entries;
 
-use crate::epoch::next_epoch::NextEpoch;
+use crate::next_epoch::NextEpoch;
 use changes::{Authority, Draft};
 use entries::{Author, StoredProposal};
 use quorate_core::crypto::PublicKey;

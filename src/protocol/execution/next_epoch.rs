@@ -141,7 +141,7 @@ impl NextEpoch {
     }
 
     /// The new members, and others with a new disk.
-    pub(crate) fn joined(&self) -> impl Iterator<Item = &Member> {
+    pub fn joined(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|planned| planned.has_new_disk).map(|planned| &planned.member)
     }
 

@@ -5,8 +5,8 @@
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
 use super::time_correction::TimeCorrection;
-use crate::epoch::next_epoch::NextEpoch;
 use crate::governance::{Governance, entries};
+use crate::next_epoch::NextEpoch;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
@@ -196,7 +196,7 @@ impl Executor {
     }
 
     /// Creates an executor for another state, after a state transfer.
-    pub(crate) fn replace(&self, tree: Tree) -> Result<Executor, NotAState> {
+    pub fn replace(&self, tree: Tree) -> Result<Executor, NotAState> {
         Executor::restore(Arc::clone(&self.service), tree)
     }
 
@@ -216,18 +216,18 @@ impl Executor {
     }
 
     /// Whether an announcement of a key would have an effect now.
-    pub(crate) fn accepts_next_key(&self, next: &NextKey, now: Timestamp) -> bool {
+    pub fn accepts_next_key(&self, next: &NextKey, now: Timestamp) -> bool {
         self.agreed.next_epoch.accepts(next, &self.configuration, now)
     }
 
     /// Returns the plan for the end of an epoch, if the state is in that epoch.
-    pub(crate) fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
+    pub fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
     }
 
     /// Returns the plan for the next epoch, unless the state is outdated. An outdated
     /// state may list a member's number for a replica that never joined.
-    pub(crate) fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
+    pub fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
 
@@ -293,7 +293,7 @@ impl Executor {
     }
 
     /// Whether a report of timers would have an effect now.
-    pub(crate) fn accepts_report(&self, report: &TimerReport) -> bool {
+    pub fn accepts_report(&self, report: &TimerReport) -> bool {
         let (replica, epoch) = (report.replica, self.configuration.epoch);
         let is_open =
             |(id, started): &(u64, Seq)| self.state.lacks_report(*id, replica, epoch, *started);
@@ -306,7 +306,7 @@ impl Executor {
     /// Returns what a replica with this clock must report, if anything (TM-6).
     ///
     /// A correct backup accepts times up to the tolerance ahead, and correct clocks differ by as much again.
-    pub(crate) fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
+    pub fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
         let Agreed { time, time_correction, .. } = &self.agreed;
         let is_future = time.minus(self.configuration.parameters.time_tolerance.times(2)) > clock;
         self.open_time(by, is_future.then(|| time_correction.report_of(*time)))
@@ -361,18 +361,18 @@ impl Executor {
     }
 
     /// Whether the client of a request has the key that signed it.
-    pub(crate) fn is_signed(&self, request: &Request) -> bool {
+    pub fn is_signed(&self, request: &Request) -> bool {
         self.has_key(request.client, &request.key)
     }
 
-    pub(crate) fn has_key(&self, client: ClientId, key: &PublicKey) -> bool {
+    pub fn has_key(&self, client: ClientId, key: &PublicKey) -> bool {
         self.state.client(client).is_some_and(|client| client.signs_with(key, self.agreed.time))
     }
 
     /// Requires that some number of a request may still be executed (CL-12).
     ///
     /// A session that is born in the future counts as open: this replica may be behind.
-    pub(crate) fn require_open(&self, request: &Request) -> Result<(), Reject> {
+    pub fn require_open(&self, request: &Request) -> Result<(), Reject> {
         if !self.is_signed(request) {
             return Err(Reject::UnknownClient);
         }
@@ -384,7 +384,7 @@ impl Executor {
     }
 
     /// Whether a request, announcement or report may still have an effect.
-    pub(crate) fn is_open(&self, item: &Item, now: Timestamp) -> bool {
+    pub fn is_open(&self, item: &Item, now: Timestamp) -> bool {
         match item {
             Item::Request(request) => self.require_open(&request.body).is_ok(),
             Item::NextKey(next) => self.accepts_next_key(&next.body, now),

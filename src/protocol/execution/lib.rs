@@ -1,0 +1,30 @@
+//! What a decided batch does to the replicated state. **A mistake here makes replicas diverge, or lets
+//! someone change the cluster without approval.**
+//!
+//! Replicas and the offline verifier of ledgers both run the [`Executor`]. So a protocol version
+//! freezes every result of this crate.
+//!
+//! # Invariants
+//!
+//! - Execution is deterministic: it depends only on the state and the batch, never on a replica's
+//!   clock or settings.
+//! - An operation is executed at most once (CL).
+//! - Members and parameters change only between epochs, as the state's [`NextEpoch`] says.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `executor` | the replicated state, and the execution of a batch |
+//! | `governance/` | who may change replicas, clients, parameters and administrators (GV, CM) |
+//! | `next_epoch` | the members, voting keys and parameters of the next epoch (EP) |
+//! | `time_correction` | when the agreed time is set back (TM-6) |
+
+mod executor;
+mod governance;
+mod next_epoch;
+mod time_correction;
+
+pub use executor::{
+    Agreed, Executed, ExecutedItem, Executor, ItemOutcome, NotAState, OperationReply,
+};
+pub use governance::entries::changes_after;
+pub use next_epoch::NextEpoch;
