@@ -51,9 +51,6 @@ mod snapshot;
 mod status;
 #[cfg(feature = "testing")]
 mod testing;
-#[cfg(any(feature = "console", feature = "testing"))]
-#[path = "console/trace.rs"]
-mod trace;
 mod txn;
 mod volume;
 mod watch;
@@ -196,7 +193,7 @@ enum Config {
     Check(config_check::Check),
 }
 
-/// Exit code of a failed command; [`EXIT_CODES`] has the meanings. `simulate` has its own codes.
+/// Exit code of a failed command; [`EXIT_CODES`] has the meanings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
@@ -410,7 +407,7 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Receipt(command) => command.run(),
         StoreCommand::Volume(command) => command.run(),
         #[cfg(feature = "testing")]
-        StoreCommand::Testing(command) => return command.run(output),
+        StoreCommand::Testing(command) => command.run(),
         StoreCommand::Completions(command) => command.run(StoreCommand::command()),
         StoreCommand::Manual(command) => command.run(StoreCommand::command()),
     };

@@ -4,9 +4,9 @@
 use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, replica_processes, stored_states, until,
 };
+use quorate_byzantine::behaviours;
 use quorate_client::KeyValueClient;
 use quorate_net::status::Status;
-use quorate_sim::byzantine::behaviours;
 use quorate_testkit::internal::{ProcessError, Processes, admin};
 
 /// The byzantine replica is the primary of view 1.

@@ -753,7 +753,7 @@ fn each_help_page_has_examples() {
     let commands = "init party config config-check demo node byzantine-node put get del txn list status \
                     evidence evidence-list evidence-show evidence-verify evidence-dismiss receipt receipt-verify \
                     watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
-                    member client simulate bench completions snapshot snapshot-verify ledger \
+                    member client bench completions snapshot snapshot-verify ledger \
                     ledger-verify ledger-show ledger-compare import console";
     for words in std::iter::once("").chain(commands.split_whitespace()) {
         let words = match words {

@@ -267,7 +267,6 @@ fn json_output_is_one_object_for_file_errors() {
     assert_eq!(json(&["bench", "--cluster", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));
-    assert_eq!(json(&["simulate", "--behaviour", "nothing"]), usage);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, REPLICAS};
 use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, quorate_binary, scratch_directory, wait_until};
+use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
 use crate::{Result, Task};
 use std::fs;
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ fn run(options: &Options) -> Result {
         keys: options.get("keys")?,
         value_bytes: options.get("value-bytes")?,
         seconds: options.get("seconds")?,
-        binary: quorate_binary(options, "dist")?,
+        binary: build_binary(options, "quorate", "dist")?,
         directory: scratch_directory("backup")?,
     };
     experiment.snapshot()?;

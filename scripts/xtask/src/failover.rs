@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, REPLICAS};
 use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, quorate_binary, scratch_directory, wait_until};
+use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
 use crate::{Result, Task};
 use std::fs;
 use std::time::Duration;
@@ -60,7 +60,8 @@ const EVENTS: [(&str, &str, Fault, &str); 10] = [
 
 fn run(options: &Options) -> Result {
     let (rounds, only): (usize, String) = (options.get("rounds")?, options.get("only")?);
-    let (binary, base_port) = (quorate_binary(options, "dist")?, options.get("base-port")?);
+    let (binary, base_port) =
+        (build_binary(options, "quorate", "dist")?, options.get("base-port")?);
     println!("| event | writes/s | longest pause, ms | view changes |\n| --- | --- | --- | --- |");
     for (name, term, fault, load) in EVENTS.into_iter().filter(|event| event.0.contains(&only)) {
         let mut reports = Vec::new();

@@ -2,7 +2,7 @@
 
 use crate::options::{Flag, Options};
 use crate::process::{
-    BINARY, CommandExt, cargo, is_installed, quorate_binary, supervised, target_directory,
+    BINARY, CommandExt, build_binary, cargo, is_installed, supervised, target_directory,
 };
 use crate::{Result, Task};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -48,8 +48,8 @@ fn soak(options: &Options) -> Result {
     let first = options.optional("first-seed")?.unwrap_or(now * 1000);
     let runs: u64 = options.get("runs")?;
     let rounds = options.optional("rounds")?.unwrap_or(u64::MAX);
-    let binary = quorate_binary(options, "release")?;
-    let simulate = |words: String| supervised(&binary).arg("simulate").words(&words).run();
+    let binary = build_binary(options, "quorate-sim", "release")?;
+    let simulate = |words: String| supervised(&binary).words(&words).run();
     for round in 0..rounds {
         let start = first + round * runs;
         let (end, searches_end) = (start + runs, start + runs.div_ceil(SEARCH_LENGTH));

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-pub const BINARY: Flag = Flag("binary", "", "use this quorate binary instead of building one");
+pub const BINARY: Flag = Flag("binary", "", "use this binary instead of building one");
 
 pub trait CommandExt {
     /// Adds arguments that are separated by spaces. Pass paths with `arg` instead.
@@ -70,12 +70,12 @@ pub fn target_directory() -> Result<PathBuf> {
 }
 
 /// Returns the binary of `--binary`, or builds one with this Cargo profile.
-pub fn quorate_binary(options: &Options, profile: &str) -> Result<PathBuf> {
+pub fn build_binary(options: &Options, name: &str, profile: &str) -> Result<PathBuf> {
     if let Some(binary) = options.optional("binary")? {
         return Ok(binary);
     }
-    cargo("build --package quorate --profile").arg(profile).run()?;
-    Ok(target_directory()?.join(profile).join("quorate"))
+    cargo(&format!("build --bin {name} --profile {profile}")).run()?;
+    Ok(target_directory()?.join(profile).join(name))
 }
 
 /// Creates an empty directory below `target`. Unlike `/tmp`, that is rarely a file system in

@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, quorate_binary, scratch_directory, wait_until};
+use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
 use crate::{Result, Task};
 use std::fs;
 use std::time::Instant;
@@ -44,7 +44,7 @@ struct Load {
 
 fn run(options: &Options) -> Result {
     let (history_bytes, missed): (u64, _) = (options.get("history-bytes")?, options.get("missed")?);
-    let binary = quorate_binary(options, "dist")?;
+    let binary = build_binary(options, "quorate", "dist")?;
     let directory = scratch_directory("recovery")?;
     let arguments = format!("--clients 8 --set history_bytes={history_bytes}");
     let experiment = Experiment {

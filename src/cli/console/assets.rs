@@ -1,9 +1,9 @@
 //! The files of the page, which are part of the binary.
 
-use crate::cli::trace::DIAGRAM;
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use quorate_diagram::{DIAGRAM, STYLE};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -20,7 +20,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/diagram.js", SCRIPT, DIAGRAM),
     asset!("index.html", HTML),
     asset!("icon.svg", "image/svg+xml"),
-    asset!("style.css", "text/css; charset=utf-8"),
+    ("/style.css", "text/css; charset=utf-8", STYLE),
     asset!("api.js", SCRIPT),
     asset!("app.js", SCRIPT),
     asset!("chart.js", SCRIPT),

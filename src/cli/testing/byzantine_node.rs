@@ -5,7 +5,7 @@ use crate::cli::access::print;
 use crate::cli::serve::ServeArgs;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use quorate_sim::byzantine::{behaviours, find_behaviour};
+use quorate_byzantine::{behaviours, find_behaviour};
 use quorate_testkit::internal::ByzantineInterceptor;
 use std::sync::Arc;
 

@@ -1,37 +1,30 @@
-//! Commands that start, attack, simulate or measure clusters. The cargo feature `testing` adds them.
+//! Commands that start, attack or measure clusters. The cargo feature `testing` adds them.
 
 mod bench;
 mod byzantine_node;
 #[cfg(all(feature = "console", feature = "gateway"))]
 mod demo;
-mod simulate;
 
 use super::Failure;
-use super::access::Output;
 use clap::Subcommand;
-use quorate_sim::byzantine::find_behaviour;
-use std::process::ExitCode;
+use quorate_byzantine::find_behaviour;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
     #[cfg(all(feature = "console", feature = "gateway"))]
     Demo(demo::Demo),
     ByzantineNode(byzantine_node::ByzantineNode),
-    Simulate(simulate::Simulate),
     Bench(bench::Bench),
 }
 
 impl Command {
-    /// Runs the command and returns the exit code.
-    pub(super) fn run(&self, output: Output) -> ExitCode {
-        let result = match self {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        match self {
             #[cfg(all(feature = "console", feature = "gateway"))]
             Command::Demo(command) => command.run(),
             Command::ByzantineNode(command) => command.run(),
-            Command::Simulate(command) => return command.run(),
             Command::Bench(command) => command.run(),
-        };
-        Failure::exit_code(result, output)
+        }
     }
 }
 

@@ -716,7 +716,7 @@ mod tests {
         (0..200).map(after).collect()
     }
 
-    /// Found by `quorate simulate --schedule 30558.567908`.
+    /// Found by `quorate-sim --schedule 30558.567908`.
     #[test]
     fn unsynced_name_does_not_appear_in_new_directory_with_the_old_name() {
         let files = Files::new(0);

@@ -7,7 +7,6 @@
 //! then on, clients must be answered within a limit, and correct replicas must reach the same
 //! state. The [`checker`] runs after every step.
 
-pub mod byzantine;
 pub mod checker;
 pub mod clock;
 pub mod disk;

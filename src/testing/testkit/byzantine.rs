@@ -3,6 +3,7 @@
 //! Each outgoing message passes through a [`Behaviour`], once for each recipient. The log shows the
 //! first deviations from the protocol.
 
+use quorate_byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion, Outbound};
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -15,7 +16,6 @@ use quorate_message::{
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
-use quorate_sim::byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion, Outbound};
 use std::sync::Arc;
 
 /// Precedes each deviation in the log.

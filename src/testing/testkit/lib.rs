@@ -31,7 +31,7 @@ mod processes;
 mod temporary;
 
 pub use local::{Cluster, ClusterBuilder, ClusterError};
-pub use quorate_sim::byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+pub use quorate_byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 #[doc(no_inline)]
 pub use {
     quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},

@@ -3,6 +3,9 @@
 
 use super::byzantine::ByzantineInterceptor;
 use super::temporary::temporary_folder;
+use quorate_byzantine::{
+    ActsAs, Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
+};
 use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config as config;
 use quorate_config::ports;
@@ -16,9 +19,6 @@ use quorate_net::status::Status;
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder, NodeError};
 use quorate_service::Service;
-use quorate_sim::byzantine::{
-    ActsAs, Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
-};
 use quorate_state::RawService;
 use std::collections::BTreeMap;
 use std::io;

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Tests the console's page in Chromium, against a real `quorate demo`, and the file of `quorate simulate --html`.
+# Tests the console's page in Chromium, against a real `quorate demo`, and the file of `quorate-sim --html`.
 #
 # Usage: tests/external/browser/run.sh [--screenshots DIR]    also saves each view: light, dark and narrow
 #        tests/external/browser/run.sh --install              only installs Chromium, Node.js and Playwright
 #
-# By environment: QUORATE (the binary; built if not given), CHROMIUM (another Chromium or Chrome).
+# By environment: QUORATE (the binary, with quorate-sim beside it; built if not given), CHROMIUM (another Chromium or Chrome).
 #
 # docs/images/console.png is the screenshot cluster-liar.png, and console-protocol.png is protocol-selected.png.
 #
@@ -38,7 +38,7 @@ install() {
 install || { echo "cannot install Chromium, Node.js or Playwright" >&2; exit 1; }
 [[ ${1:-} != --install ]] || exit 0
 if [[ -z ${QUORATE:-} ]]; then
-    cargo build --quiet --bin quorate
+    cargo build --quiet --bins
     QUORATE=$target/debug/quorate
 fi
 

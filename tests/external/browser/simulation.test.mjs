@@ -1,4 +1,4 @@
-// The file of `quorate simulate --html`, opened from disk.
+// The file of `quorate-sim --html`, opened from disk.
 
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
@@ -26,7 +26,7 @@ describe('the diagram of a simulation', () => {
     file = join(directory, 'run.html');
     // More than f replicas equivocate, which breaks agreement in most runs.
     for (let seed = 0; seed < 20 && !trace?.violation; seed += 1) {
-      const run = spawnSync(QUORATE, ['simulate', '--control', 'equivocators', '--seed', seed, '--html', file], { encoding: 'utf8' });
+      const run = spawnSync(`${QUORATE}-sim`, ['--control', 'equivocators', '--seed', seed, '--html', file], { encoding: 'utf8' });
       const html = await readFile(file, 'utf8').catch(() => assert.fail(`no diagram was written: ${run.error ?? run.stderr}`));
       trace = JSON.parse(html.match(TRACE)[0]);
     }

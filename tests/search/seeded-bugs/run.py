@@ -186,7 +186,7 @@ def build(*arguments):
 
 def simulate(number, limit, *arguments):
     """Simulates until a run violates an invariant. Returns its description, or None."""
-    command = [WORK / "target/release/quorate", "simulate", *arguments]
+    command = [WORK / "target/release/quorate-sim", *arguments]
     environment = os.environ | {"SEEDED_BUG": str(number)}
     try:
         result = subprocess.run(
@@ -232,7 +232,7 @@ def main():
     numbers, errors = apply_patches(names)
     for name, error in errors.items():
         print(f"{name:<52} {error}", flush=True)
-    build("build", "--quiet", "--release", "--package", "quorate", "--no-default-features", "--features", "testing")
+    build("build", "--quiet", "--release", "--package", "quorate-sim")
 
     if failure := simulate(0, options.seconds, "--seeds", "0..20"):
         print(f"the simulator fails without a seeded bug: {failure}", file=sys.stderr)

@@ -4,7 +4,7 @@ use super::rows::{Row, System};
 use super::zookeeper;
 use crate::Result;
 use crate::options::Options;
-use crate::process::{CommandExt, is_installed, quorate_binary};
+use crate::process::{CommandExt, build_binary, is_installed};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,7 +41,7 @@ impl Tools {
                         `apt-get install golang-go golang-etcd-server-dev`"
                 .into());
         }
-        let quorate = quorate_binary(options, "dist")?;
+        let quorate = build_binary(options, "quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
         let (load, delay) = (build_go("load", directory)?, build_go("delay", directory)?);

@@ -1,8 +1,8 @@
 //! The marks on a replica's lane, and their texts.
 
 use super::{Names, lane_id};
-use crate::cli::trace::{Mark, MarkKind};
 use quorate_core::types::{Epoch, ReplicaId};
+use quorate_diagram::{Mark, MarkKind};
 use quorate_net::trace::{Counterpart, Step, TraceEvent};
 
 /// A mark that has no id yet.

@@ -12,9 +12,9 @@ mod marks;
 mod tests;
 
 use super::clock::RemoteClock;
-use crate::cli::trace::{Arrow, ArrowKind, Mark, MarkKind, Trace};
 use quorate_core::hex::hex;
 use quorate_core::types::{Committee, Epoch, ReplicaId, Seq};
+use quorate_diagram::{Arrow, ArrowKind, Mark, MarkKind, Trace};
 use quorate_net::trace::{Counterpart, MessageKind, Step, Summary, Tag, TraceEvent, TraceReport};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
 //! Verifies all signatures again in the messages that replicas and clients have accepted.
 
 use super::{Checker, Invariant, ledger};
-use crate::byzantine::signatures::{Role, Statement, Visit, Visitor};
+use quorate_byzantine::signatures::{Role, Statement, Visit, Visitor};
 use quorate_core::crypto::Check;
 use quorate_core::types::{ClientId, Epoch, ReplicaId};
 use quorate_message::{

@@ -9,7 +9,7 @@ use super::{
     CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS,
     MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule, Trigger, Views,
 };
-use crate::byzantine::behaviours;
+use quorate_byzantine::behaviours;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
 

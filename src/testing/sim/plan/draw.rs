@@ -6,7 +6,7 @@ use super::{
     Plan, Stage,
 };
 use crate::Options;
-use crate::byzantine::behaviours;
+use quorate_byzantine::behaviours;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};

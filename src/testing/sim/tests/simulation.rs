@@ -1,9 +1,9 @@
-//! Runs a few simulations. `quorate simulate` runs any number.
+//! Runs a few simulations. `quorate-sim` runs any number.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 
+use quorate_byzantine::behaviours;
 use quorate_sim as sim;
-use quorate_sim::byzantine::behaviours;
 use quorate_sim::{Control, Invariant, Options, Plan, Report};
 use std::sync::atomic::{AtomicUsize, Ordering};
 

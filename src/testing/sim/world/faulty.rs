@@ -7,9 +7,9 @@
 
 use super::replicas::{DiskStatus, Membership, Node};
 use super::{Host, Task, World};
-use crate::byzantine::{AlternatingBehaviour, BehaviourKind, ByzantineReplica, behaviours};
 use crate::plan::{Event, Fault};
 use crate::recording::Participant;
+use quorate_byzantine::{AlternatingBehaviour, BehaviourKind, ByzantineReplica, behaviours};
 use quorate_core::crypto::Signer;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::ActiveEpoch;

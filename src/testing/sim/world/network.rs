@@ -1,11 +1,11 @@
 //! Simulates the network: loss, duplicates, delay, partitions and replays.
 
 use super::{Host, Task, World};
-use crate::byzantine::Outbound;
-use crate::byzantine::{MAX_RECEIVED_REMEMBERED, MAX_SENT_REMEMBERED};
 use crate::checker::Vote;
 use crate::plan::{Fate, MessageInfo, NetworkConditions, Plan};
 use crate::recording::Tag;
+use quorate_byzantine::Outbound;
+use quorate_byzantine::{MAX_RECEIVED_REMEMBERED, MAX_SENT_REMEMBERED};
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ClientProcess, Epoch, Instant, ReplicaId, Span};

@@ -2,11 +2,11 @@
 
 use super::network::Packet;
 use super::{Host, Task, World};
-use crate::byzantine::{Behaviour, ByzantineReplica};
 use crate::clock::Clock;
 use crate::disk::{Disk, Found};
 use crate::plan::{CrashPoint, Fault, Stage};
 use crate::recording::Event;
+use quorate_byzantine::{Behaviour, ByzantineReplica};
 use quorate_core::crypto::VotingSecret;
 use quorate_core::model::{Signatures, seed};
 use quorate_core::random::Random;

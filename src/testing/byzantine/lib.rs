@@ -10,7 +10,7 @@
 //! [`behaviours()`] lists those of this crate. `quorate-testkit` shows how to define another one.
 
 mod behaviours;
-pub(crate) mod signatures;
+pub mod signatures;
 
 pub use behaviours::{AlternatingBehaviour, behaviours};
 

@@ -2,8 +2,8 @@
 //!
 //! If an item is missing, the generator no longer produces it, and the runs prove nothing about it.
 
+use quorate_byzantine::behaviours;
 use quorate_sim::Coverage;
-use quorate_sim::byzantine::behaviours;
 use quorate_sim::plan::{CLIENT_ATTACKS, CRASH_POINTS};
 
 /// Number of seeds after which all items are expected.

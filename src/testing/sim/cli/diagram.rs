@@ -1,30 +1,11 @@
 //! Draws a recorded run with the console's space-time diagram, in one self-contained HTML file.
 
-use crate::cli::trace::{
-    Arrow, ArrowKind, DIAGRAM, Lane, LaneKind, Mark, MarkKind, Trace, Violation,
-};
 use quorate_core::types::{Digest, Seq, View};
+use quorate_diagram::{Arrow, ArrowKind, Lane, LaneKind, Mark, MarkKind, Trace, Violation};
 use quorate_message::{Batch, Fetch, PeerMessage, ReplyOutcome, Request};
 use quorate_sim::Report;
 use quorate_sim::recording::{Content, Entry, Event, Notice, Participant, Recording};
 use std::collections::BTreeSet;
-
-const TEMPLATE: &str = include_str!("../../console/page/simulation.html");
-const STYLE: &str = include_str!("../../console/page/style.css");
-
-pub fn page(trace: &Trace) -> String {
-    // Without a `<`, no text can close the script element or open a comment in it.
-    let json = serde_json::json!(trace).to_string().replace('<', "\\u003c");
-    let mut page = String::new();
-    // Only the template is searched, so inserted text is never taken for a placeholder.
-    for part in TEMPLATE.split_inclusive("*/") {
-        let filled = [("/*STYLE*/", STYLE), ("/*DIAGRAM*/", DIAGRAM), ("/*TRACE*/", &json)]
-            .into_iter()
-            .find_map(|(placeholder, text)| Some([part.strip_suffix(placeholder)?, text]));
-        page.extend(filled.unwrap_or([part, ""]));
-    }
-    page
-}
 
 pub fn trace(title: String, report: &Report, recording: &Recording) -> Trace {
     let mut trace = Trace { title: Some(title), is_cut: recording.is_cut, ..Trace::default() };
@@ -251,16 +232,6 @@ mod tests {
     use super::*;
     use quorate_sim::recording::Keep;
     use quorate_sim::{Control, Options};
-
-    #[test]
-    fn hostile_text_stays_inside_the_json() {
-        let hostile = "</script><!--<script>/*DIAGRAM*/";
-        let filled = page(&Trace { title: Some(hostile.into()), ..Trace::default() });
-        let plain = page(&Trace::default());
-        assert_eq!(filled.matches('<').count(), plain.matches('<').count());
-        assert!(filled.contains(r"\u003c/script>\u003c!--\u003cscript>/*DIAGRAM*/"));
-        assert!(plain.contains(STYLE) && plain.contains(DIAGRAM) && !plain.contains("/*TRACE*/"));
-    }
 
     #[test]
     fn diagram_of_too_many_equivocators_ends_with_the_violation() {

@@ -1,4 +1,4 @@
-// The space-time diagram with its controls, for the console and for the file of `quorate simulate --html`.
+// The space-time diagram with its controls, for the console and for the file of `quorate-sim --html`.
 
 /** A live diagram keeps this many of the latest arrows and marks. Each lane has an equal share, so a flood displaces no other lane. */
 const MAX_LIVE = { arrows: 20_000, marks: 10_000 };

@@ -1,22 +1,42 @@
-//! `quorate simulate`: tests simulated clusters and reports the first seed that breaks an
+//! `quorate-sim`: tests simulated clusters and reports the first seed that breaks an
 //! invariant.
+
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "only the runs must be deterministic"
+)]
+
+/// Prints a line to standard output. Unlike `println!`, it survives `quorate-sim --trace | head`.
+macro_rules! say {
+    ($($message:tt)*) => { drop(writeln!(std::io::stdout(), $($message)*)) };
+}
+
+macro_rules! note {
+    ($($message:tt)*) => { drop(writeln!(std::io::stderr(), $($message)*)) };
+}
 
 mod diagram;
 mod expected;
 mod runs;
 mod show;
 
-use crate::cli::access::{OUTPUT_HELP, Output};
-use clap::{Args, ValueEnum};
-use quorate_sim::byzantine::find_behaviour;
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Parser, ValueEnum};
+use quorate_byzantine::behaviours;
 use quorate_sim::recording::Keep;
 use quorate_sim::shrink::{Failing, Shrunk, shrink};
 use quorate_sim::{Control, Invariant, Options, Plan, Report};
 use runs::{Failure, How, Sum};
+use std::io::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const CANNOT_WRITE: u8 = 7;
 const SAFETY: u8 = 10;
 const PROGRESS: u8 = 11;
 const PANIC: u8 = 12;
@@ -25,26 +45,22 @@ const MISSING_COVERAGE: u8 = 13;
 /// Test simulated clusters with random faults, reproducible by seed
 ///
 /// Stops at the lowest seed that breaks an invariant.
-#[derive(Args, Clone)]
+#[derive(Parser)]
+#[command(name = "quorate-sim", version)]
 #[command(after_help = "Examples:
-  quorate simulate --seeds 0..10000          run 10,000 simulations on all cores
-  quorate simulate --seed 42 --trace         print every event of one simulation
-  quorate simulate --seed 42 --html run.html  draw it as a space-time diagram
-  quorate simulate --seed 42 --shrink        if it fails, find a smaller run with the same failure
-  quorate simulate --search 10000 --seeds 0..8
-                                               search for schedules that reach new states
-  quorate simulate --schedule 42.7.1093 --trace
-                                               rerun a schedule that a search found
-  quorate simulate --behaviour two-faced --replicas 7
-                                               two colluding byzantine replicas of seven
-  quorate simulate --control lying-disks --seeds 0..50
-                                               check that a broken assumption is detected
-  quorate simulate --seeds 0..1000 -o json | jq .coverage
-  quorate byzantine-node --list              list the behaviours of byzantine replicas
+  quorate-sim --seeds 0..10000                      run 10,000 simulations on all cores
+  quorate-sim --seed 42 --trace                     print every event of one simulation
+  quorate-sim --seed 42 --html run.html             draw it as a space-time diagram
+  quorate-sim --seed 42 --shrink                    find a smaller run with the same failure
+  quorate-sim --search 10000 --seeds 0..8           search for schedules that reach new states
+  quorate-sim --schedule 42.7.1093 --trace          rerun a schedule that a search found
+  quorate-sim --behaviour two-faced --replicas 7    two colluding byzantine replicas of seven
+  quorate-sim --control lying-disks --seeds 0..50   check that a broken assumption is detected
+  quorate-sim --seeds 0..1000 -o json | jq .coverage
 
 Exit codes: 0 all invariants held, 2 usage, 7 cannot write the file, 10 safety violated,
 11 no progress, 12 panic, 13 expected coverage is missing after 10,000 seeds")]
-pub struct Simulate {
+struct Simulate {
     /// Run one seed
     #[arg(long, value_name = "N", group = "single", conflicts_with = "seeds")]
     seed: Option<u64>,
@@ -61,7 +77,7 @@ pub struct Simulate {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(4..=16))]
     replicas: Option<u16>,
     /// Behaviour of the byzantine replicas [default: chosen by the seed]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = behaviour_names())]
     behaviour: Option<String>,
     /// Violate an assumption of the protocol, to check that the simulator detects it
     #[arg(long, value_enum, value_name = "ASSUMPTION")]
@@ -79,8 +95,14 @@ pub struct Simulate {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table, long_help = OUTPUT_HELP)]
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Output {
+    Table,
+    Json,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -107,11 +129,16 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     if range.is_empty() { Err("the range contains no seed".to_string()) } else { Ok(range) }
 }
 
+fn behaviour_names() -> PossibleValuesParser {
+    behaviours().iter().map(|kind| PossibleValue::new(kind.name).help(kind.about)).into()
+}
+
+fn main() -> ExitCode {
+    Simulate::parse().run()
+}
+
 impl Simulate {
-    pub fn run(&self) -> ExitCode {
-        if let Some(Err(error)) = self.behaviour.as_deref().map(find_behaviour) {
-            return crate::cli::Failure::usage(error).report(self.output);
-        }
+    fn run(&self) -> ExitCode {
         runs::capture_panics();
         let sum = self.run_simulations();
         let shrunk = sum.failure.as_ref().filter(|_| self.shrink);
@@ -120,14 +147,18 @@ impl Simulate {
         let is_complete = is_random && sum.failure.is_none() && sum.runs >= expected::ENOUGH_SEEDS;
         let missing = if is_complete { expected::missing(&sum.coverage) } else { vec![] };
         self.print(&sum, shrunk.as_ref(), &missing);
-        if let Some(Err(failure)) = self.html.as_ref().map(|path| self.draw(&sum, path)) {
-            return failure.beside_answer().report(self.output);
+        if let Some(path) = &self.html
+            && let Err(error) = self.draw(&sum, path)
+        {
+            let path = path.display();
+            note!("quorate-sim: cannot write {path} ({error}): choose another file with --html");
+            return ExitCode::from(CANNOT_WRITE);
         }
         ExitCode::from(exit_code(&sum, &missing))
     }
 
     /// Repeats the run with a recording, and writes its diagram.
-    fn draw(&self, sum: &Sum, path: &Path) -> Result<(), crate::cli::Failure> {
+    fn draw(&self, sum: &Sum, path: &Path) -> std::io::Result<()> {
         let Some(options) = self.single_run() else { return Ok(()) };
         let keep = match sum.failure.as_ref().map(|failure| &failure.how) {
             None => Keep::Beginning,
@@ -140,13 +171,8 @@ impl Simulate {
         let title = self.command(&options).replace(" --trace", "");
         let report = quorate_sim::run(&Options { trace: false, record: Some(keep), ..options });
         let Some(recording) = &report.recording else { return Ok(()) };
-        let page = diagram::page(&diagram::trace(title, &report, recording));
-        std::fs::write(path, page).map_err(|error| {
-            crate::cli::Failure::local(format!(
-                "cannot write {} ({error}): choose another file with --html",
-                path.display()
-            ))
-        })?;
+        let page = quorate_diagram::page(&diagram::trace(title, &report, recording));
+        std::fs::write(path, page)?;
         note!("wrote the diagram to {}: open it in a browser", path.display());
         Ok(())
     }
@@ -228,7 +254,7 @@ impl Simulate {
         let command = sum.failure.as_ref().map(|failure| self.command(&failure.options));
         let command = command.unwrap_or_default();
         if self.output == Output::Json {
-            return say!("{:#}", show::as_json(sum, shrunk, missing, &command));
+            return say!("{}", show::as_json(sum, shrunk, missing, &command));
         }
         say!("{}\n\n{}\n", show::coverage(sum), show::totals(sum));
         match &sum.failure {
@@ -246,9 +272,9 @@ impl Simulate {
     /// The command that repeats a run.
     fn command(&self, options: &Options) -> String {
         let mut command = if options.directed {
-            format!("quorate simulate --schedule {} --trace", options.schedule())
+            format!("quorate-sim --schedule {} --trace", options.schedule())
         } else {
-            format!("quorate simulate --seed {} --trace", options.seed)
+            format!("quorate-sim --seed {} --trace", options.seed)
         };
         if let Some(replicas) = self.replicas {
             command += &format!(" --replicas {replicas}");

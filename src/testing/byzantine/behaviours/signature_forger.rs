@@ -2,8 +2,8 @@
 //!
 //! Other liars mostly fail the first check of a message. These messages reach each later one.
 
-use crate::byzantine::signatures::{Statement, Visit, Visitor};
-use crate::byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+use crate::signatures::{Statement, Visit, Visitor};
+use crate::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::ReplicaId;
 use quorate_message::{AdminVote, Author, PeerMessage, Proposal, Signed, ToClient};
 

@@ -1,20 +1,36 @@
 //! The data of a space-time diagram, and the script that draws it.
 //!
-//! The console fills it from the replicas' reports, and `simulate --html` from a simulated run.
-
-#![allow(dead_code, reason = "the console and the simulator each use only some of the kinds")]
+//! The console fills it from the replicas' reports, and `quorate-sim --html` from a simulated run.
 
 use serde::Serialize;
 
 /// One classic script rather than modules, so that a simulation's file can contain it.
 pub const DIAGRAM: &str = concat!(
     "'use strict';\n",
-    include_str!("page/diagram/elements.js"),
-    include_str!("page/diagram/timeline.js"),
-    include_str!("page/diagram/explain.js"),
-    include_str!("page/diagram/draw.js"),
-    include_str!("page/diagram/controls.js"),
+    include_str!("page/elements.js"),
+    include_str!("page/timeline.js"),
+    include_str!("page/explain.js"),
+    include_str!("page/draw.js"),
+    include_str!("page/controls.js"),
 );
+
+pub const STYLE: &str = include_str!("page/style.css");
+const TEMPLATE: &str = include_str!("page/standalone.html");
+
+/// One self-contained HTML file that draws this trace.
+pub fn page(trace: &Trace) -> String {
+    // Without a `<`, no text can close the script element or open a comment in it.
+    let json = serde_json::to_string(trace).expect("a trace has no maps").replace('<', "\\u003c");
+    let mut page = String::new();
+    // Only the template is searched, so inserted text is never taken for a placeholder.
+    for part in TEMPLATE.split_inclusive("*/") {
+        let filled = [("/*STYLE*/", STYLE), ("/*DIAGRAM*/", DIAGRAM), ("/*TRACE*/", &json)]
+            .into_iter()
+            .find_map(|(placeholder, text)| Some([part.strip_suffix(placeholder)?, text]));
+        page.extend(filled.unwrap_or([part, ""]));
+    }
+    page
+}
 
 /// All times are microseconds on one clock.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -118,4 +134,19 @@ pub struct Violation {
     pub at_us: u64,
     pub invariant: String,
     pub text: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hostile_text_stays_inside_the_json() {
+        let hostile = "</script><!--<script>/*DIAGRAM*/";
+        let filled = page(&Trace { title: Some(hostile.into()), ..Trace::default() });
+        let plain = page(&Trace::default());
+        assert_eq!(filled.matches('<').count(), plain.matches('<').count());
+        assert!(filled.contains(r"\u003c/script>\u003c!--\u003cscript>/*DIAGRAM*/"));
+        assert!(plain.contains(STYLE) && plain.contains(DIAGRAM) && !plain.contains("/*TRACE*/"));
+    }
 }

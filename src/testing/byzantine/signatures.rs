@@ -15,7 +15,7 @@ use quorate_message::{
 };
 
 /// Sees the signatures of a message, inner ones first. Each method returns whether it changed any.
-pub(crate) trait Visitor {
+pub trait Visitor {
     /// Visits a signed body, or a member of a certificate. `is_stale` tells that the visitor has
     /// changed a part of the body.
     fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, is_stale: bool) -> bool;
@@ -25,20 +25,20 @@ pub(crate) trait Visitor {
 }
 
 /// A message, or a part of one.
-pub(crate) trait Visit {
+pub trait Visit {
     /// Shows all signatures to the visitor. Returns whether it changed any.
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool;
 }
 
 /// Which members may sign a body.
-pub(crate) enum Role {
+pub enum Role {
     Any,
     Primary(View),
     Backup(View),
 }
 
 /// A body that is signed.
-pub(crate) trait Statement: Body + Visit {
+pub trait Statement: Body + Visit {
     /// Names another author, and another key if the body names one. A request keeps its client.
     fn attribute(&mut self, by: ReplicaId, key: PublicKey);
 

@@ -5,7 +5,8 @@ use super::runs::{Failure, How, Sum};
 use comfy_table::{CellAlignment, Table, presets};
 use quorate_sim::Report;
 use quorate_sim::shrink::Shrunk;
-use serde_json::{Value, json};
+use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// Groups of the coverage, by the prefix of their names.
 const GROUPS: [(&str, &str); 8] = [
@@ -87,45 +88,62 @@ pub fn shrunk(shrunk: &Shrunk) -> String {
     format!("\nsmallest run with the same failure, after {} attempts:\n{description}", shrunk.runs)
 }
 
-pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: &str) -> Value {
+#[derive(Serialize)]
+struct Summary<'a> {
+    runs: u64,
+    steps: u64,
+    simulated_hours: f64,
+    messages_median: u64,
+    requests_median: u64,
+    coverage: &'a BTreeMap<String, u64>,
+    missing_coverage: &'a [String],
+    failure: Option<FailedRun<'a>>,
+}
+
+#[derive(Serialize)]
+struct FailedRun<'a> {
+    seed: u64,
+    changes: &'a [u64],
+    /// None after a panic.
+    invariant: Option<String>,
+    description: &'a str,
+    command: &'a str,
+    last_events: &'a [String],
+    plan: Option<String>,
+    shrunk_plan: Option<String>,
+    shrunk_last_events: Option<&'a [String]>,
+}
+
+pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: &str) -> String {
     let failure = sum.failure.as_ref().map(|failure| {
-        let (invariant, description, events, plan) = match &failure.how {
-            How::Panic(text) => (None, text.clone(), vec![], None),
-            How::Violation(report) => (
-                report.violation.as_ref().map(|violation| format!("{:?}", violation.invariant)),
-                report
-                    .violation
-                    .as_ref()
-                    .map(|violation| violation.description.clone())
-                    .unwrap_or_default(),
-                report.last_events().to_vec(),
-                Some(format!("{:?}", report.plan)),
-            ),
+        let (report, panic) = match &failure.how {
+            How::Panic(text) => (None, text.as_str()),
+            How::Violation(report) => (Some(report), ""),
         };
-        json!({
-            "seed": failure.options.seed,
-            "changes": failure.options.changes,
-            "invariant": invariant,
-            "description": description,
-            "command": command,
-            "last_events": events,
-            "plan": plan,
-            "shrunk_plan": shrunk.map(|shrunk| format!("{:?}", shrunk.plan)),
-            "shrunk_last_events": shrunk
-                .and_then(|shrunk| shrunk.report.as_ref())
-                .map(|report| report.last_events()),
-        })
+        let violation = report.and_then(|report| report.violation.as_ref());
+        FailedRun {
+            seed: failure.options.seed,
+            changes: &failure.options.changes,
+            invariant: violation.map(|violation| format!("{:?}", violation.invariant)),
+            description: violation.map_or(panic, |violation| &violation.description),
+            command,
+            last_events: report.map_or(&[], |report| report.last_events()),
+            plan: report.map(|report| format!("{:?}", report.plan)),
+            shrunk_plan: shrunk.map(|shrunk| format!("{:?}", shrunk.plan)),
+            shrunk_last_events: shrunk.and_then(|it| it.report.as_ref()).map(Report::last_events),
+        }
     });
-    json!({
-        "runs": sum.runs,
-        "steps": sum.steps,
-        "simulated_hours": hours(sum),
-        "messages_median": sum.median_messages(),
-        "requests_median": sum.median_requests(),
-        "coverage": sum.coverage.0,
-        "missing_coverage": missing,
-        "failure": failure,
-    })
+    let summary = Summary {
+        runs: sum.runs,
+        steps: sum.steps,
+        simulated_hours: hours(sum),
+        messages_median: sum.median_messages(),
+        requests_median: sum.median_requests(),
+        coverage: &sum.coverage.0,
+        missing_coverage: missing,
+        failure,
+    };
+    serde_json::to_string_pretty(&summary).expect("all keys are strings")
 }
 
 pub fn missing_coverage(missing: &[String]) -> String {
