@@ -1,6 +1,6 @@
 //! Reads and writes receipts, proofs and evidence records.
 
-use super::Failure;
+use crate::Failure;
 use quorate_config::regular;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -9,7 +9,7 @@ use std::path::Path;
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Writes a new file; fails if it exists.
-pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let written = create_new(path).and_then(|mut file| {
         file.write_all(bytes)?;
         file.sync_all()
@@ -18,13 +18,13 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// Writes a file, or replaces it atomically.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     regular::replace(path, bytes, regular::OtherOwner::Allowed)
         .map_err(|error| write_failure(path, &error, ""))
 }
 
 /// Fails unless a new file can be created here. Checked before the request is sent.
-pub(super) fn require_new(path: &Path) -> Result<(), Failure> {
+pub fn require_new(path: &Path) -> Result<(), Failure> {
     let created = create_new(path).and_then(|_| std::fs::remove_file(path));
     created.map_err(|error| write_failure(path, &error, "; the request was not sent"))
 }
@@ -46,7 +46,7 @@ fn write_failure(path: &Path, error: &io::Error, effect: &str) -> Failure {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let failed = |error| {
         let path = path.display();
         Failure::local(format!("cannot read {path} ({error}): check the path and the permissions"))
@@ -55,7 +55,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Reads a file; `-` is standard input.
-pub(super) fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
+pub fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
     if path != Path::new("-") {
         return read(path);
     }

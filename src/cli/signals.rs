@@ -1,6 +1,6 @@
 //! The signals that ask this process to end.
 
-use super::Failure;
+use crate::Failure;
 use rustix::process::Signal as Named;
 use std::fs;
 use std::future::poll_fn;

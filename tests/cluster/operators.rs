@@ -267,6 +267,7 @@ fn json_output_is_one_object_for_file_errors() {
     assert_eq!(json(&["bench", "--cluster", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));
+    assert_eq!(json(&["get", "key"]), usage);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,64 @@
+//! What `snapshot save` and `ledger follow` share: their client, the rate limit and the progress bar.
+
+use crate::Failure;
+use crate::globals::Globals;
+use crate::signals::Stops;
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_client::internal::Pace;
+use quorate_client::{Client, LedgerError};
+use quorate_state::RawService;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Args)]
+pub struct Rate {
+    /// Download a state at up to this many MiB per second; more takes CPU time from other clients
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20),
+        default_value_t = Pace::default().bytes_per_second >> 20)]
+    max_rate: u64,
+}
+
+impl Rate {
+    /// Shows the downloaded bytes as the bar's message.
+    pub fn pace(&self, bar: &ProgressBar) -> Pace {
+        let bar = bar.clone();
+        let on_progress =
+            move |bytes| bar.set_message(format!("{} saved", indicatif::HumanBytes(bytes)));
+        Pace { bytes_per_second: self.max_rate << 20, on_progress: Box::new(on_progress) }
+    }
+}
+
+/// Calls `work` with a client of the service, a progress bar, and the signals that must stop it.
+pub fn run<T>(
+    common: &Globals,
+    service: Arc<dyn RawService>,
+    work: impl AsyncFnOnce(&Client, &ProgressBar, &mut Stops) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    Globals::with_client_of(common.client_builder()?.raw_service(service), async |client| {
+        let style =
+            ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template");
+        let bar = ProgressBar::new_spinner().with_style(style);
+        bar.enable_steady_tick(Duration::from_millis(200));
+        let result = work(client, &bar, &mut Stops::new()?).await;
+        bar.finish_and_clear();
+        result
+    })
+}
+
+impl From<LedgerError> for Failure {
+    fn from(error: LedgerError) -> Failure {
+        match error {
+            LedgerError::Client(error) => error.into(),
+            LedgerError::Forbidden => Failure::refused(error),
+            LedgerError::Gap { .. } => Failure::refused(format!(
+                "{error}, and pass --allow-gap to continue from the current state"
+            )),
+            LedgerError::Stalled | LedgerError::StateDeleted => Failure::no_quorum(error),
+            LedgerError::Directory(error) => error.into(),
+            LedgerError::Invalid(quorate_ledger::ReplayError::Version(..)) => Failure::local(error),
+            LedgerError::Invalid(_) => Failure::not_verified(error),
+            LedgerError::Base(_) | LedgerError::Write { .. } => Failure::local(error),
+        }
+    }
+}

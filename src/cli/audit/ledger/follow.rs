@@ -1,0 +1,117 @@
+//! `quorate ledger follow`: saves the total order of a running cluster.
+
+use crate::Failure;
+use crate::audit::download::{self, Rate};
+use crate::globals::Globals;
+use clap::Args;
+use indicatif::ProgressBar;
+use quorate_client::{Ledger, LedgerError, LedgerEvent, Seq};
+use quorate_state::RawService;
+use serde_json::json;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two attempts during an outage.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Save the total order of a running cluster, until interrupted
+///
+/// Each batch is verified before it is saved. The client needs the right to read all keys. A new
+/// ledger begins with the first batch if the replicas still have it, and else with their current
+/// state. For a restored cluster, the first batch also needs base.state beside the cluster file.
+/// An existing ledger is verified, and then continued. A ledger keeps deleted data.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate ledger follow ledger --config demo/config/client-0.toml
+  quorate ledger follow ledger --once -o json | jq .seq")]
+pub struct Follow {
+    /// The directory of the ledger
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Stop once the ledger has every write that was acknowledged before the command began
+    #[arg(long)]
+    once: bool,
+    /// If the replicas no longer have the next batch, continue from their current state
+    #[arg(long)]
+    allow_gap: bool,
+    #[command(flatten)]
+    rate: Rate,
+    #[command(flatten)]
+    common: Globals,
+}
+
+impl Follow {
+    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        let (mut gaps, directory) = (Vec::new(), self.directory.display());
+        let seq = download::run(&self.common, service, async |client, bar, stops| {
+            let ledger = Ledger::open(client, &self.directory)?;
+            let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.rate.pace(bar));
+            let followed = tokio::select! {
+                followed = self.follow(&mut ledger, bar, &mut gaps) => followed.map_err(Failure::from),
+                () = stops.next() => if self.once {
+                    Err(Failure::refused("interrupted: run the command again to continue"))
+                } else {
+                    Ok(())
+                },
+            };
+            followed.and(ledger.sync().map_err(Failure::from)).map(|()| ledger.reached())
+        })?;
+        let gaps: Vec<_> =
+            gaps.iter().map(|(after, seq)| json!({ "after": after.0, "seq": seq.0 })).collect();
+        let text = format!("The ledger in {directory} reaches batch {seq}.\n");
+        self.common.output().print(&text, &json!({ "seq": seq.0, "gaps": gaps }))
+    }
+
+    async fn follow(
+        &self,
+        ledger: &mut Ledger,
+        bar: &ProgressBar,
+        gaps: &mut Vec<(Seq, Seq)>,
+    ) -> Result<(), LedgerError> {
+        let end = if self.once {
+            format!(" of {}", ledger.stop_at_present().await?)
+        } else {
+            String::new()
+        };
+        let mut is_down = false;
+        loop {
+            match ledger.next().await {
+                Ok(None) => return Ok(()),
+                Ok(Some(LedgerEvent::Batch { seq, .. })) => {
+                    let doing = if ledger.is_online() { "saved" } else { "verified" };
+                    bar.set_message(format!("{doing} batch {seq}{end}"));
+                    if std::mem::take(&mut is_down) {
+                        bar.suspend(|| note!("quorate: following again, at batch {seq}"));
+                    }
+                }
+                Ok(Some(LedgerEvent::Gap { after, seq })) => {
+                    gaps.push((after, seq));
+                    bar.suspend(|| report_gap(after, seq, ledger.lacks_base()));
+                }
+                Err(error) if error.is_outage() && !self.once => {
+                    if !std::mem::replace(&mut is_down, true) {
+                        bar.suspend(|| note!("quorate: warning: {error}; retrying"));
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+fn report_gap(after: Seq, seq: Seq, lacks_base: bool) {
+    if after == Seq::GENESIS && lacks_base {
+        note!(
+            "quorate: warning: the ledger lacks batches 1 to {seq}, because this cluster was restored and \
+             base.state was missing: put it beside the client's cluster.toml, and follow into a new directory"
+        );
+    } else if after == Seq::GENESIS {
+        note!(
+            "quorate: the ledger begins with the state at checkpoint {seq}: the replicas no longer had the batches before it"
+        );
+    } else {
+        note!("quorate: warning: the ledger has a gap: it lacks batches {} to {seq}", after.next());
+    }
+}

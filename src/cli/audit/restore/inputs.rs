@@ -1,0 +1,44 @@
+//! Opens the inputs of a restore, with one progress bar for all of them.
+
+use crate::Failure;
+use crate::audit::ledger::offline::{empty_input, progress_bar};
+use quorate_core::crypto::ClusterId;
+use quorate_ledger::format::DiskLabel;
+use quorate_ledger::restore::{Input, InputFile};
+use std::path::PathBuf;
+
+/// An input that is a disk.
+pub(super) struct Disk {
+    pub(super) path: PathBuf,
+    pub(super) label: DiskLabel,
+}
+
+/// Returns the inputs, and the disks among them.
+pub(super) fn open(
+    paths: &[PathBuf],
+    cluster: ClusterId,
+    allow_empty: bool,
+) -> Result<(Vec<Input<'static, Failure>>, Vec<Disk>), Failure> {
+    let (bar, mut inputs, mut disks) = (progress_bar(0), Vec::new(), Vec::new());
+    for path in paths {
+        let (mut file, bar) = (InputFile::open(path, cluster)?, bar.clone());
+        bar.inc_length(file.total_bytes);
+        disks.extend(file.label.map(|label| Disk { path: path.clone(), label }));
+        let (subject, is_disk) = (format!("{} is", path.display()), file.label.is_some());
+        let records = std::iter::from_fn(move || {
+            let before = file.bytes_read();
+            let record = file.read();
+            bar.inc(file.bytes_read().saturating_sub(before));
+            if matches!(record, Ok(None)) && file.is_empty_backup() && !allow_empty {
+                return Some(Err(empty_input(&subject)));
+            }
+            record.map_err(Failure::from).transpose()
+        });
+        inputs.push(Input {
+            name: path.display().to_string(),
+            is_disk,
+            records: Box::new(records),
+        });
+    }
+    Ok((inputs, disks))
+}

@@ -1,0 +1,268 @@
+//! Shows a proposal. The text about its content depends only on the bytes that votes sign.
+
+use super::checks::admins_after;
+use crate::Failure;
+use crate::output::Output;
+use quorate_config::ClusterFile;
+use quorate_core::types::Timestamp;
+use quorate_message::describe::names;
+use quorate_message::{
+    Applied, Change, ClientChange, Proposal, ProposalStatus, SignedProposal, Standing, Verdict,
+};
+use quorate_state::KeyRange;
+use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The start of the year 9999, in seconds. Later times have no date.
+const LAST_DATE: u64 = 253_370_764_800;
+
+/// Changes with a longer description may scroll out of sight, so they are repeated in short.
+const SCREEN_BYTES: usize = 1_000;
+
+/// Maximum length of a line in that repetition.
+const SHORT_LINE_BYTES: usize = 160;
+
+pub fn date(time: Timestamp) -> String {
+    match time.0 / 1_000_000 {
+        LAST_DATE.. => "never".into(),
+        seconds => {
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+        }
+    }
+}
+
+/// A proposal, with what is known about it.
+pub struct View {
+    pub(super) proposal: Proposal,
+    pub(super) approvers: Vec<quorate_core::name::Name>,
+    /// None for a file.
+    pub status: Option<ProposalStatus>,
+    pub warnings: Vec<String>,
+}
+
+impl View {
+    pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> View {
+        let (proposal, approvers) = (signed.proposal.clone(), signed.voters(Verdict::Approve).0);
+        View { warnings: warnings(&proposal), proposal, approvers, status }
+    }
+
+    pub(super) fn after_vote(proposal: Proposal, Standing { status, approvers }: Standing) -> View {
+        View {
+            warnings: warnings(&proposal),
+            proposal,
+            approvers: approvers.0,
+            status: Some(status),
+        }
+    }
+
+    pub fn status_word(&self) -> &'static str {
+        match self.status {
+            None => "file",
+            Some(ProposalStatus::Open) => "open",
+            Some(ProposalStatus::Blocked(_)) => "blocked",
+            Some(ProposalStatus::Executed(_)) => "executed",
+            Some(ProposalStatus::Refused(_)) => "refused",
+            Some(ProposalStatus::Withdrawn) => "withdrawn",
+            Some(ProposalStatus::Expired) => "expired",
+            Some(ProposalStatus::Superseded) => "superseded",
+        }
+    }
+
+    /// As in `acme, bolt: 2 of 3`.
+    pub(super) fn approvals(&self) -> String {
+        format!(
+            "{}: {} of {}",
+            names(&self.approvers),
+            self.approvers.len(),
+            self.proposal.needed()
+        )
+    }
+
+    /// The proposal, and who has approved it.
+    pub(super) fn text(&self, file: &ClusterFile) -> String {
+        let Proposal { id, expires, admins, admins_version, changes } = &self.proposal;
+        let mut text = format!("Proposal {id}, expires {}\n", date(*expires));
+        text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
+        text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
+        for change in changes {
+            text += &format!("  {}\n", change.to_string().replace("; ", "\n    "));
+            if let Change::SetAdmin(request) = change
+                && admins.names.contains(&request.name)
+            {
+                text += "    replaces its current key\n";
+            }
+        }
+        if changes.iter().map(|change| change.to_string().len()).sum::<usize>() > SCREEN_BYTES {
+            text += "\nThe same changes in short:\n";
+            text.extend(changes.iter().map(|change| format!("  {}\n", shortened(change))));
+        }
+        let changes_admins = |change: &Change| {
+            matches!(
+                change,
+                Change::AddParty { .. }
+                    | Change::SetAdmin(_)
+                    | Change::RemoveAdmin(_)
+                    | Change::SetNeeded(_)
+            )
+        };
+        if changes.iter().any(changes_admins) {
+            text += "  This changes the administrators, which closes all other proposals.\n";
+            let (count, needed) = admins_after(&self.proposal);
+            text += &format!(
+                "  Afterwards, {needed} of {count} administrators must approve a change.\n"
+            );
+        }
+        text.extend(self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")));
+        text + &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals())
+    }
+
+    /// The command that approves exactly this proposal.
+    pub fn approve_command(&self) -> String {
+        let (id, digest) = (&self.proposal.id, self.proposal.digest());
+        format!("quorate proposal approve {id} --digest {digest} --admin-key FILE")
+    }
+
+    /// What has become of the proposal, and what to do next.
+    fn outcome(&self) -> String {
+        let (id, digest) = (&self.proposal.id, self.proposal.digest());
+        match &self.status {
+            None => format!(
+                "Next: sign the file with 'quorate proposal approve FILE --digest {digest} --admin-key KEY', \
+                 or send its votes with 'quorate proposal submit FILE'."
+            ),
+            Some(ProposalStatus::Open) => {
+                format!("Open. To approve it: {}", self.approve_command())
+            }
+            Some(ProposalStatus::Blocked(refusal)) => format!(
+                "Proposal {id} has enough approvals, but was not executed: {refusal}. It stays open: approve \
+                 it again with your party's own client to retry, or withdraw it."
+            ),
+            Some(ProposalStatus::Executed(applied)) => {
+                let steps =
+                    self.proposal.changes.iter().filter_map(|change| next_step(change, applied));
+                let steps: String = steps.map(|step| format!("\n{step}")).collect();
+                format!("Executed as change {}.{steps}", applied.number)
+            }
+            Some(ProposalStatus::Refused(refusal)) => {
+                format!("Proposal {id} was refused: {refusal}")
+            }
+            Some(ProposalStatus::Withdrawn) => {
+                format!("Proposal {id} was withdrawn by its proposer.")
+            }
+            Some(ProposalStatus::Expired) => {
+                format!("Proposal {id} has expired: propose the change again.")
+            }
+            Some(ProposalStatus::Superseded) => {
+                format!(
+                    "Proposal {id} is closed, because the administrators have changed or the agreed time was corrected: propose it again."
+                )
+            }
+        }
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let (applied, refusal) = match &self.status {
+            Some(ProposalStatus::Executed(applied)) => (Some(applied), None),
+            Some(ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal)) => {
+                (None, Some(refusal))
+            }
+            _ => (None, None),
+        };
+        json!({
+            "id": self.proposal.id.to_string(),
+            "digest": self.proposal.digest().to_string(),
+            "status": self.status_word(),
+            "expires_ms": self.proposal.expires.0 / 1_000,
+            "changes": Value::from_iter(self.proposal.changes.iter().map(Change::to_string)),
+            "approved_by": Value::from_iter(self.approvers.iter().map(|name| name.as_str())),
+            "needed": self.proposal.needed(),
+            "change_number": applied.map(|applied| applied.number),
+            "client_ids": Value::from_iter(applied.iter().flat_map(|it| &it.clients).map(|id| id.0)),
+            "refusal": refusal.map(ToString::to_string),
+            "warnings": self.warnings,
+        })
+    }
+
+    pub fn print(&self, file: &ClusterFile, output: Output) -> Result<(), Failure> {
+        output.print(&format!("{}{}\n", self.text(file), self.outcome()), &self.json())
+    }
+
+    /// Fails if an approval has neither executed the proposal nor left it waiting for others.
+    pub fn require_success(self) -> Result<View, Failure> {
+        match self.status {
+            None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)) => Ok(self),
+            Some(_) => Err(Failure::refused(self.outcome())),
+        }
+    }
+}
+
+/// A change in a few lines, however long its rights are.
+fn shortened(change: &Change) -> String {
+    let text = change.to_string();
+    let lines = text.split("; ").map(|line| match line.split_at_checked(SHORT_LINE_BYTES) {
+        Some((start, _)) if !matches!(change, Change::SetParameters { .. }) => {
+            format!("{start} ...")
+        }
+        _ => line.to_owned(),
+    });
+    lines.collect::<Vec<_>>().join("\n    ")
+}
+
+/// Points out what an approver could easily overlook.
+fn warnings(proposal: &Proposal) -> Vec<String> {
+    let warning = |change: &Change| {
+        let (name, rights) = match change {
+            Change::Admit { replica, replaces: Some(old), .. }
+                if replica.name != old.name && proposal.admins.names.contains(&old.name) =>
+            {
+                return Some(format!(
+                    "the replica of {0} gets another name, so 'quorate party remove {0}' will not find it",
+                    old.name
+                ));
+            }
+            Change::AddParty { party, .. } => (party.name.to_string(), &party.rights),
+            Change::Client(
+                change @ (ClientChange::Add { rights, .. }
+                | ClientChange::SetRights { to: rights, .. }),
+            ) => (change.name().to_string(), rights),
+            _ => return None,
+        };
+        let has_range = rights.keys.iter().any(|it| it.keys != KeyRange::prefix(&it.keys.from));
+        has_range.then(|| {
+            format!("{name} gets a range of keys that is not a prefix: check where it ends")
+        })
+    };
+    proposal.changes.iter().filter_map(warning).collect()
+}
+
+/// What an operator does after a change was executed.
+pub fn next_step(change: &Change, applied: &Applied) -> Option<String> {
+    let client = match &applied.clients[..] {
+        [only] => only.to_string(),
+        _ => "ID".into(),
+    };
+    Some(match change {
+        Change::Admit { replica, .. } => format!("Start {} now.", replica.name.label(replica.id)),
+        Change::AddParty { party, replica, .. } => format!(
+            "On the host of {}: quorate party join cluster.toml --replica {replica} --client {client} --dir DIR",
+            party.name
+        ),
+        Change::Remove(replica) => format!(
+            "If replica {} is a member, keep it running: it stops by itself when the others do not need it.",
+            replica.id
+        ),
+        Change::Move(replica, _) => {
+            format!("Move replica {} once the next epoch has started.", replica.id)
+        }
+        Change::SetParameters { .. } => "The parameters apply from the next epoch on.".into(),
+        Change::Client(change @ (ClientChange::Add { .. } | ClientChange::Rotate { .. })) => {
+            format!(
+                "On the client's host: quorate client join {} --id {client} --dir DIR",
+                change.name()
+            )
+        }
+        Change::SetAdmin(_) | Change::RemoveAdmin(_) | Change::SetNeeded(_) | Change::Client(_) => {
+            return None;
+        }
+    })
+}

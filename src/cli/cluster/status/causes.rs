@@ -1,0 +1,250 @@
+//! Conditions of the whole cluster that stop it, or soon will. No I/O.
+
+use super::problem::Problem;
+use super::replicas::Replicas;
+use super::row::Row;
+use crate::duration::span;
+use quorate_client::internal::ClockOffset;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_message::Parameters;
+use quorate_net::status::{NotReady, Participation, highest_credible, is_data_full};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A clock is reported if it is off by the time tolerance divided by this.
+const SKEW_DIVISOR: u64 = 4;
+
+/// Syncs are reported from this duration, which is far above that of a working disk.
+const SLOW_SYNC_MS: u64 = 200;
+
+/// The data is reported from this percentage of its limit.
+const NEARLY_FULL_PERCENT: u128 = 90;
+
+/// A reason why the cluster is not healthy, beyond the problems of single replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// So many replicas report that they have no voting key that the rest is no quorum.
+    KeysLost(Vec<ReplicaId>),
+    /// The replicas that respond form groups without connections between them.
+    Partition(Vec<BTreeSet<ReplicaId>>),
+    /// Pairs of running replicas of which at least one does not confirm their link.
+    CutLinks(Vec<(ReplicaId, ReplicaId)>),
+    /// A replica reports that the syncs of its log take this long.
+    SlowSyncs { replica: ReplicaId, ms: u64 },
+    /// At least half of the clocks differ from the median, so the median may be wrong.
+    ClocksSplit,
+    /// A replica's clock differs from the median.
+    ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
+    /// The service's data has nearly reached its limit.
+    NearlyFull { bytes: u64, limit: u64 },
+    /// The service's data has reached its limit.
+    Full { bytes: u64, limit: u64 },
+    /// A correct replica has waited for this many milliseconds without executing anything.
+    NoProgress(u64),
+    /// A replica reports that its state differed from the certified one at this checkpoint.
+    PastDivergence { replica: ReplicaId, seq: u64 },
+    /// Replicas keep evidence of an earlier epoch that no longer counts against a member.
+    PastEvidence { accused: ReplicaId, holders: BTreeSet<ReplicaId> },
+}
+
+impl Cause {
+    /// The name in the JSON output.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Cause::KeysLost(_) => "keys_lost",
+            Cause::Partition(_) => "partition",
+            Cause::CutLinks(_) => "cut_links",
+            Cause::SlowSyncs { .. } => "slow_syncs",
+            Cause::ClocksSplit => "clocks_split",
+            Cause::ClockSkew { .. } => "clock_skew",
+            Cause::NearlyFull { .. } => "nearly_full",
+            Cause::Full { .. } => "full",
+            Cause::NoProgress(_) => "no_progress",
+            Cause::PastDivergence { .. } => "past_divergence",
+            Cause::PastEvidence { .. } => "past_evidence",
+        }
+    }
+
+    pub fn may_explain_stall(&self) -> bool {
+        !matches!(
+            self,
+            Cause::NoProgress(_) | Cause::PastDivergence { .. } | Cause::PastEvidence { .. }
+        )
+    }
+
+    pub fn describe(&self, replicas: &Replicas) -> String {
+        match self {
+            Cause::KeysLost(lost) => format!(
+                "replicas {} report that they have lost their voting keys, and the rest is no \
+                 quorum. This does not end by itself: stop them and put their data back, or \
+                 follow \"Lost quorum\" in docs/operations.md",
+                replicas.names(lost.iter().copied())
+            ),
+            Cause::Partition(sides) => {
+                let sides = sides
+                    .iter()
+                    .map(|side| format!("{{{}}}", replicas.names(side.iter().copied())));
+                format!(
+                    "the replicas report a network partition into {}: restore the connections. A \
+                     partition puts no data at risk",
+                    sides.collect::<Vec<_>>().join(" and ")
+                )
+            }
+            Cause::CutLinks(links) => {
+                let links = links.iter().map(|(first, second)| {
+                    format!("{} and {}", replicas.name(*first), replicas.name(*second))
+                });
+                format!(
+                    "there is no working link between replicas {}: check their addresses and \
+                     firewalls before you stop any replica",
+                    links.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Cause::SlowSyncs { replica, ms } => format!(
+                "replica {} takes {} to sync its log, which delays writes: check its disk",
+                replicas.name(*replica),
+                span(*ms)
+            ),
+            Cause::ClocksSplit => {
+                "no majority of the clocks agrees, so the named ones may be right: \
+                                   compare all clocks, also this host's, with a time source"
+                    .to_owned()
+            }
+            Cause::ClockSkew { replica, ms, tolerance_ms } => format!(
+                "the clock of replica {} is {} {} the median, and clocks must agree within {}: \
+                 synchronise them",
+                replicas.name(*replica),
+                span(ms.unsigned_abs()),
+                if *ms < 0 { "behind" } else { "ahead of" },
+                span(*tolerance_ms)
+            ),
+            Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
+                "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
+                 delete data, or raise data_bytes with 'quorate member set'"
+            ),
+            Cause::PastDivergence { replica, seq } => format!(
+                "replica {} reports that its state differed from the certified one at checkpoint \
+                 {seq}, so it may have given wrong results: follow \"Diverged replica\" in \
+                 docs/operations.md",
+                replicas.name(*replica)
+            ),
+            Cause::PastEvidence { accused, holders } => format!(
+                "replica {accused} signed conflicting messages in an earlier epoch: see 'quorate \
+                 evidence list'. If it was repaired or replaced, run 'quorate evidence dismiss \
+                 --against {accused}' on the host of replica {}",
+                replicas.names(holders.iter().copied())
+            ),
+            Cause::NoProgress(ms) => {
+                format!("nothing has been executed for {} although requests are pending", span(*ms))
+            }
+        }
+    }
+}
+
+/// Finds all causes, the most basic one first.
+pub fn find_causes(
+    rows: &[Row],
+    data_bytes: Option<u64>,
+    is_available: bool,
+    committee: Committee,
+    parameters: &Parameters,
+) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
+    let lost =
+        statuses().filter(|(_, status)| status.participation == Participation::AwaitingNextEpoch);
+    let lost: Vec<ReplicaId> = lost.map(|(id, _)| id).collect();
+    if !is_available && lost.len() + committee.quorum() > committee.size() {
+        causes.push(Cause::KeysLost(lost));
+    }
+    let sides = find_sides(rows);
+    let links: Vec<_> = sides.iter().flat_map(|side| find_cut_links(rows, side)).collect();
+    if sides.len() > 1 {
+        causes.push(Cause::Partition(sides));
+    }
+    if !links.is_empty() {
+        causes.push(Cause::CutLinks(links));
+    }
+    causes.extend(rows.iter().filter_map(|row| {
+        let ms = row.sync_ms().filter(|ms| *ms >= SLOW_SYNC_MS)?;
+        Some(Cause::SlowSyncs { replica: row.id, ms })
+    }));
+    let tolerance_ms = parameters.time_tolerance.0 / 1_000;
+    causes.extend(rows.iter().filter_map(|row| {
+        let ClockOffset { ms, error_ms } = row.clock?;
+        let is_skewed = ms.unsigned_abs().saturating_sub(error_ms) > tolerance_ms / SKEW_DIVISOR;
+        is_skewed.then_some(Cause::ClockSkew { replica: row.id, ms, tolerance_ms })
+    }));
+    let skewed = causes.iter().filter(|cause| matches!(cause, Cause::ClockSkew { .. })).count();
+    if skewed > 0 && 2 * skewed >= rows.iter().filter(|row| row.clock.is_some()).count() {
+        causes.push(Cause::ClocksSplit);
+    }
+    let limit = parameters.data_bytes;
+    let is_large =
+        |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
+    causes.extend(data_bytes.filter(is_large).map(|bytes| {
+        if is_data_full(bytes, limit) {
+            Cause::Full { bytes, limit }
+        } else {
+            Cause::NearlyFull { bytes, limit }
+        }
+    }));
+    let waits = statuses().map(|(_, status)| status.no_progress_ms);
+    let wait = highest_credible(waits, committee.faults());
+    causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(Cause::NoProgress));
+    causes.extend(statuses().filter_map(|(replica, status)| {
+        Some(Cause::PastDivergence { replica, seq: status.diverged_at? })
+    }));
+    causes
+}
+
+/// The cut links within one side. A replica that hangs or does not vote is silent for another reason.
+fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, ReplicaId)> {
+    let is_running = |row: &&Row| match row.problem {
+        Some(Problem::NotReady(reason)) => {
+            matches!(reason, NotReady::CutOff { .. } | NotReady::NoProgress(_))
+        }
+        _ => true,
+    };
+    let ends = || rows.iter().filter(|row| side.contains(&row.id)).filter(is_running);
+    let pairs = ends().flat_map(|first| ends().map(move |second| (first, second)));
+    let cut = pairs.filter(|(first, second)| first.id < second.id && !first.is_linked_to(second));
+    cut.map(|(first, second)| (first.id, second.id)).collect()
+}
+
+/// Groups the replicas that respond by their connections. A connection counts unless one of its ends denies
+/// it, so a faulty replica can neither hide a partition nor separate two correct replicas.
+fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
+    let mut sides: Vec<Vec<&Row>> = Vec::new();
+    for row in rows.iter().filter(|row| row.answer.is_ok()) {
+        let is_connected =
+            |other: &&Row| !row.cannot_reach(other.id) && !other.cannot_reach(row.id);
+        let (joined, apart): (Vec<_>, Vec<_>) =
+            sides.into_iter().partition(|side| side.iter().any(is_connected));
+        sides = apart;
+        sides.push(joined.into_iter().flatten().chain([row]).collect());
+    }
+    let mut sides: Vec<BTreeSet<ReplicaId>> =
+        sides.iter().map(|side| side.iter().map(|row| row.id).collect()).collect();
+    sides.sort();
+    sides
+}
+
+/// Returns each clock's offset from the median. The local clock only chooses between two middle ones. Among
+/// `2f + 1` clocks, the median lies between two correct ones. With fewer, the result is empty.
+pub fn offsets_from_median(
+    clocks: &BTreeMap<ReplicaId, ClockOffset>,
+    committee: Committee,
+) -> BTreeMap<ReplicaId, ClockOffset> {
+    if clocks.len() <= 2 * committee.faults() {
+        return BTreeMap::new();
+    }
+    let mut sorted: Vec<ClockOffset> = clocks.values().copied().collect();
+    sorted.sort_by_key(|clock| clock.ms);
+    let (lower, upper) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
+    let median = std::cmp::min_by_key(lower, upper, |clock| clock.ms.unsigned_abs());
+    let from_median = |clock: &ClockOffset| ClockOffset {
+        ms: clock.ms.saturating_sub(median.ms),
+        error_ms: clock.error_ms.saturating_add(median.error_ms),
+    };
+    clocks.iter().map(|(id, clock)| (*id, from_median(clock))).collect()
+}

@@ -1,0 +1,257 @@
+//! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
+//! No I/O; it relies on what the replicas report. Their texts are quoted, so that they cannot pass for findings.
+
+use super::replicas::Replicas;
+use super::row::Row;
+use crate::duration::span;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_net::status::{Participation, RunState, Status};
+
+/// Lists the causes, the most important ones first.
+pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
+    let missing = rows.iter().filter_map(|row| Some((replicas.name(row.id), row.problem?)));
+    let missing: Vec<String> =
+        missing.map(|(id, problem)| format!("replica {id} ({problem})")).collect();
+    let mut lines = Vec::new();
+    if !missing.is_empty() {
+        lines.push(format!(
+            "{} of {} replicas participating, {} required; missing: {}",
+            rows.len() - missing.len(),
+            rows.len(),
+            committee.quorum(),
+            missing.join(", ")
+        ));
+    }
+    let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
+    lines.extend(statuses().map(|(id, status)| pending_step(id, status, committee, replicas)));
+    lines.extend(statuses().flat_map(|(id, status)| lost_connections(id, status, rows, replicas)));
+    lines
+}
+
+/// What one replica waits for, and when it acts by itself.
+fn pending_step(
+    id: ReplicaId,
+    status: &Status,
+    committee: Committee,
+    replicas: &Replicas,
+) -> String {
+    let (id, primary) = (replicas.name(id), replicas.name(ReplicaId(status.primary)));
+    let view = &status.view;
+    let (quorum, next) = (committee.quorum(), view.saturating_add(1));
+    let timeout = status.view_change_timer.as_ref().map(|timer| match timer.expires_in_ms {
+        0 => "now".to_owned(),
+        ms => format!("in {}", span(ms)),
+    });
+    let requests = match status.memory.waiting_requests {
+        0 => "no client requests pending".to_owned(),
+        1 => "1 client request pending".to_owned(),
+        count => format!("{count} client requests pending"),
+    };
+    if status.run_state != RunState::Running {
+        return format!("replica {id} processes nothing: {:?}", status.run_state.to_string());
+    }
+    if status.is_stalled() {
+        return format!("replica {id} has processed nothing for {}", span(status.age_ms));
+    }
+    if status.participation == Participation::AwaitingNextEpoch {
+        return format!("replica {id} has no voting key, and needs a quorum of others to get one");
+    }
+    if !status.is_voting() {
+        let retry = span(status.next_deadline_ms);
+        return format!(
+            "replica {id} is {}; it queries the others again in {retry}",
+            status.participation
+        );
+    }
+    if let Some(complaint) = status.last_view_change.as_ref().filter(|wanted| wanted.view > *view) {
+        return format!(
+            "replica {id} has requested view {} for {} ({:?}), and waits for {quorum} replicas to \
+             request it; {requests}",
+            complaint.view,
+            span(complaint.ago_ms),
+            complaint.reason
+        );
+    }
+    if let Some(timeout) = timeout.as_ref().filter(|_| !status.active) {
+        return format!(
+            "replica {id} waits for the new-view message of replica {primary} for view {view}; it \
+             requests view {next} {timeout}; {requests}"
+        );
+    }
+    if status.is_primary() {
+        return format!(
+            "replica {id} is the primary of view {view} and waits for the votes of {quorum} \
+             replicas, without a timeout; {requests}"
+        );
+    }
+    let state = format!("replica {id} is in view {view} with primary {primary}; {requests}");
+    match timeout {
+        None => format!("{state}; no timeout is running"),
+        Some(timeout) => {
+            format!("{state}; unless a request is executed, it requests view {next} {timeout}")
+        }
+    }
+}
+
+/// Replicas that answer this client but not the reporting replica.
+///
+/// The number of lines is limited, since a faulty replica may report any number of peers.
+fn lost_connections(
+    id: ReplicaId,
+    status: &Status,
+    rows: &[Row],
+    replicas: &Replicas,
+) -> Vec<String> {
+    let answers = |id: u16| rows.iter().any(|row| row.id.0 == id && row.answer.is_ok());
+    let lost = status.peers.iter().filter(|peer| !peer.connected && answers(peer.id));
+    let lines = lost.take(rows.len()).map(|peer| {
+        let error = peer.reason.as_deref().unwrap_or("no answer yet");
+        let (from, to) = (replicas.name(id), replicas.name(ReplicaId(peer.id)));
+        format!("replica {from} cannot connect to replica {to}: {error:?}")
+    });
+    lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::status::Problem;
+    use quorate_client::internal::NoResponse;
+    use quorate_net::status::status_with;
+    use serde_json::{Value, json};
+
+    const REPLICAS: u16 = 4;
+
+    fn row(id: u16, changes: Value) -> Row {
+        Row {
+            id: ReplicaId(id),
+            answer: Ok(status_with(id, &changes)),
+            verified: Ok(0),
+            problem: None,
+            clock: None,
+            wrong_answers: 0,
+            view_change: None,
+            lag: None,
+            last_seen_ago_ms: None,
+        }
+    }
+
+    fn unreachable(id: u16) -> Row {
+        let silence = NoResponse {
+            why: "it is down".to_owned(),
+            cause: None,
+            is_refusal: false,
+            is_hung: false,
+        };
+        let problem = Some(Problem::Unreachable);
+        Row { answer: Err(silence), problem, ..row(id, json!({})) }
+    }
+
+    fn pending(requests: usize) -> Value {
+        json!({
+            "slots": 0, "prepared_certificates": 0, "decided_batches": 0, "batches": 0, "waiting_requests": requests, "signed_votes": 0,
+        })
+    }
+
+    fn diagnosis(rows: &[Row]) -> Vec<String> {
+        diagnose(rows, Committee::new(REPLICAS).expect("enough replicas"), &Replicas::default())
+    }
+
+    #[test]
+    fn complaint_without_quorum_has_no_timeout() {
+        let requests_view = json!({
+            "memory": pending(2),
+            "last_view_change": {"view": 1, "reason": "nothing was executed", "ago_ms": 3_000},
+        });
+        let rows = [row(0, json!({})), row(1, requests_view), unreachable(2), unreachable(3)];
+        let lines = diagnosis(&rows);
+        assert_eq!(
+            lines[0],
+            "2 of 4 replicas participating, 3 required; missing: replica 2 (unreachable), replica \
+             3 \
+             (unreachable)"
+        );
+        assert_eq!(
+            lines[2],
+            "replica 1 has requested view 1 for 3.0 s (\"nothing was executed\"), and waits for 3 \
+             replicas to request it; 2 client requests pending"
+        );
+    }
+
+    #[test]
+    fn replica_without_new_view_reports_its_timeout() {
+        let requests_view = |expires_in_ms: u64| {
+            let timer =
+                json!({"suspected_primary": 1, "next_view": 2, "expires_in_ms": expires_in_ms});
+            json!({"view": 1, "active": false, "primary": 1, "view_change_timer": timer})
+        };
+        let rows =
+            [row(0, requests_view(800)), unreachable(1), row(2, requests_view(0)), unreachable(3)];
+        let lines = diagnosis(&rows);
+        for (line, when) in [(1, "in 800 ms"), (2, "now")] {
+            let expected = format!(
+                "waits for the new-view message of replica 1 for view 1; it requests view 2 {when}"
+            );
+            assert!(lines[line].contains(&expected), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn backup_with_pending_request_reports_its_timeout() {
+        let timer = json!({"suspected_primary": 0, "next_view": 1, "expires_in_ms": 1_250});
+        let backup = json!({"memory": pending(1), "view_change_timer": timer});
+        let lines = diagnosis(&[row(0, json!({})), row(1, backup), unreachable(2), unreachable(3)]);
+        assert!(lines[1].contains("without a timeout"), "{lines:?}");
+        assert!(
+            lines[2].contains(
+                "1 client request pending; unless a request is executed, it requests view 1 in 1.2 \
+                 s"
+            ),
+            "{lines:?}"
+        );
+    }
+
+    #[test]
+    fn stalled_replica_reports_no_timeout() {
+        let timer = json!({"suspected_primary": 0, "next_view": 1, "expires_in_ms": 0});
+        let stalled = json!({"memory": pending(1), "view_change_timer": timer, "age_ms": 12_000, "next_deadline_ms": 0});
+        let lines =
+            diagnosis(&[row(0, json!({})), row(1, stalled), unreachable(2), unreachable(3)]);
+        assert_eq!(lines[2], "replica 1 has processed nothing for 12.0 s");
+    }
+
+    #[test]
+    fn idle_replica_is_not_stalled() {
+        let idle = json!({"age_ms": 12_000, "next_deadline_ms": 3_000});
+        let lines = diagnosis(&[row(0, json!({})), row(1, idle), unreachable(2), unreachable(3)]);
+        assert!(!lines[2].contains("processed nothing"), "{lines:?}");
+    }
+
+    #[test]
+    fn number_of_lines_is_limited_for_replica_with_invented_peers() {
+        let peer = json!({
+            "id": 0, "connected": false, "reason": "firewall", "last_seen_ago_ms": null,
+            "view": null, "executed": null, "stable": null,
+        });
+        let faulty = json!({ "peers": vec![peer; 1_000] });
+        let lines = diagnosis(&[row(0, json!({})), row(1, faulty), unreachable(2), unreachable(3)]);
+        assert!(lines.len() < 10, "{} lines", lines.len());
+    }
+
+    #[test]
+    fn lost_connection_between_two_replicas_is_reported() {
+        let peer = |id: u16, connected: bool| {
+            json!({
+                "id": id, "connected": connected, "reason": "firewall", "last_seen_ago_ms": null,
+                "view": null, "executed": null, "stable": null,
+            })
+        };
+        let cut_off = json!({"peers": [peer(0, false), peer(2, true), peer(3, false)]});
+        let rows = [row(0, json!({})), row(1, cut_off), row(2, json!({})), unreachable(3)];
+        let lines = diagnosis(&rows);
+        assert_eq!(
+            lines.last().expect("a line"),
+            "replica 1 cannot connect to replica 0: \"firewall\""
+        );
+    }
+}

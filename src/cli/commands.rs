@@ -1,0 +1,190 @@
+//! All commands, and the entry points that parse and run them.
+
+use crate::globals::Globals;
+use crate::{Failure, audit, cluster, help, kv, serve, tools};
+use clap::{Args, Command, FromArgMatches, Subcommand};
+use quorate_kv::{KeyValue, KvOperation};
+use quorate_session::statement::Encoding;
+use quorate_state::RawService;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+
+#[derive(Subcommand)]
+enum StoreCommand {
+    #[command(flatten)]
+    Cluster(ClusterCommand),
+    Put(kv::put::Put),
+    Get(kv::get::Get),
+    Del(kv::del::Del),
+    List(kv::list::List),
+    Txn(kv::txn::Txn),
+    Compact(kv::txn::Compact),
+    Watch(kv::watch::Watch),
+    #[command(subcommand)]
+    Lease(kv::watch::Lease),
+    Lock(kv::watch::Lock),
+    Elect(kv::elect::Elect),
+    #[cfg(feature = "console")]
+    Console(serve::console::Serve),
+    #[cfg(feature = "gateway")]
+    Gateway(serve::gateway::Serve),
+    #[cfg(feature = "gateway")]
+    Import(tools::import::Command),
+    #[command(subcommand)]
+    Receipt(audit::receipt::Command),
+    #[command(subcommand)]
+    Volume(serve::volume::Command),
+    #[cfg(feature = "testing")]
+    #[command(flatten)]
+    Testing(tools::testing::Command),
+    Completions(tools::completions::Completions),
+    #[command(hide = true)]
+    Manual(tools::manual::Manual),
+}
+
+#[derive(Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
+enum ServiceCommand {
+    #[command(flatten)]
+    Cluster(ClusterCommand),
+    Completions(tools::completions::Completions),
+}
+
+// The commands of every binary. A doc comment would replace the binary's description in the help.
+#[derive(Subcommand)]
+enum ClusterCommand {
+    Init(cluster::init::Init),
+    #[command(subcommand)]
+    Party(cluster::party::Command),
+    #[command(subcommand)]
+    Config(Config),
+    Node(serve::node::Run),
+    Status(cluster::status::ShowStatus),
+    #[command(subcommand)]
+    Member(cluster::member::Command),
+    #[command(subcommand)]
+    Client(cluster::clients::Command),
+    #[command(subcommand)]
+    Proposal(cluster::proposal::Command),
+    #[command(subcommand)]
+    Evidence(audit::evidence::Command),
+    #[command(subcommand)]
+    Snapshot(audit::snapshot::Command),
+    #[command(subcommand)]
+    Ledger(audit::ledger::Command),
+}
+
+impl ClusterCommand {
+    /// Runs the command. `first_request` is the command with its arguments that `init` suggests.
+    fn run(
+        self,
+        globals: &Globals,
+        service: Arc<dyn RawService>,
+        first_request: (&str, &str),
+    ) -> Result<(), Failure> {
+        match self {
+            ClusterCommand::Init(command) => command.run(&service, first_request),
+            ClusterCommand::Party(command) => command.run(&*service),
+            ClusterCommand::Config(Config::Check(command)) => command.run(),
+            ClusterCommand::Node(command) => command.run(service),
+            ClusterCommand::Status(command) => command.run(None),
+            ClusterCommand::Member(command) => command.run(),
+            ClusterCommand::Client(command) => command.run(),
+            ClusterCommand::Proposal(command) => command.run(),
+            ClusterCommand::Evidence(command) => command.run(),
+            ClusterCommand::Snapshot(command) => command.run(service),
+            ClusterCommand::Ledger(command) => command.run(service, Encoding::Bytes),
+        }
+    }
+}
+
+/// Inspect configuration files
+#[derive(Subcommand)]
+#[command(after_help = "Examples:
+  quorate config check demo/config/*.toml
+  quorate config check demo/config/*.toml -o json | jq .valid")]
+enum Config {
+    Check(cluster::config_check::Check),
+}
+
+static SERVICE_BINARY: OnceLock<String> = OnceLock::new();
+
+/// The name of this binary, for next steps that only a binary with the same service can take.
+pub fn binary_name() -> &'static str {
+    SERVICE_BINARY.get().map_or("quorate", String::as_str)
+}
+
+fn store_definition() -> Command {
+    let command = StoreCommand::augment_subcommands(Command::new("quorate"));
+    help::complete(Globals::augment_args(command))
+        .about("A replicated key-value store that tolerates Byzantine faults")
+        .version(env!("CARGO_PKG_VERSION"))
+}
+
+fn service_definition(name: &'static str) -> Command {
+    let command = ServiceCommand::augment_subcommands(Command::new(name));
+    help::complete(Globals::augment_args(command))
+        .about("A replicated service that tolerates Byzantine faults")
+        .version(concat!("(Quorate ", env!("CARGO_PKG_VERSION"), ")"))
+}
+
+/// Parses the command line. Exits after a usage error, and after printing the help.
+fn parse<C: FromArgMatches>(definition: Command) -> (C, Globals) {
+    let matches = definition.get_matches();
+    let command = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    (command, Globals::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+}
+
+/// Runs the command line of a binary that serves this service, and returns the exit code.
+pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
+    let name = SERVICE_BINARY.get_or_init(|| {
+        let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        path.file_name().map_or("quorate".into(), |name| name.to_string_lossy().into_owned())
+    });
+    let (command, globals) = parse(service_definition(name));
+    let result = match command {
+        ServiceCommand::Cluster(command) => command.run(&globals, service, ("status", "")),
+        ServiceCommand::Completions(command) => command.run(service_definition(name)),
+    };
+    Failure::exit_code(result, globals.output())
+}
+
+/// Runs the command line of the `quorate` binary, and returns the exit code.
+pub fn run_store() -> ExitCode {
+    let (command, globals) = parse(store_definition());
+    let result = match command {
+        StoreCommand::Cluster(ClusterCommand::Status(command)) => {
+            command.run(Some(KvOperation::Size.to_bytes().into()))
+        }
+        StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
+            command.run(Arc::new(KeyValue), Encoding::Store)
+        }
+        StoreCommand::Cluster(command) => {
+            command.run(&globals, Arc::new(KeyValue), ("put", " greeting hello"))
+        }
+        StoreCommand::Put(command) => command.run(),
+        StoreCommand::Get(command) => command.run(),
+        StoreCommand::Del(command) => command.run(),
+        StoreCommand::List(command) => command.run(),
+        StoreCommand::Txn(command) => command.run(),
+        StoreCommand::Compact(command) => command.run(),
+        StoreCommand::Watch(command) => command.run(),
+        StoreCommand::Lease(command) => command.run(),
+        StoreCommand::Lock(command) => command.run(),
+        StoreCommand::Elect(command) => command.run(),
+        #[cfg(feature = "console")]
+        StoreCommand::Console(command) => command.run(),
+        #[cfg(feature = "gateway")]
+        StoreCommand::Gateway(command) => command.run(),
+        #[cfg(feature = "gateway")]
+        StoreCommand::Import(command) => command.run(),
+        StoreCommand::Receipt(command) => command.run(),
+        StoreCommand::Volume(command) => command.run(),
+        #[cfg(feature = "testing")]
+        StoreCommand::Testing(command) => command.run(),
+        StoreCommand::Completions(command) => command.run(store_definition()),
+        StoreCommand::Manual(command) => command.run(store_definition()),
+    };
+    Failure::exit_code(result, globals.output())
+}

@@ -1,0 +1,175 @@
+//! The options that work before and after every command, and the client that they describe.
+
+use crate::output::Output;
+use crate::{Failure, files};
+use clap::Args;
+use quorate_client::internal::{ClientConfig, await_late_answers, current_epoch, wrong_answers};
+use quorate_client::{Client, ClientBuilder, KeyValueClient, Receipted, Written};
+use quorate_core::types::Span;
+use quorate_kv::{KvOperation, KvOutcome};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+/// Maximum retry interval of a command.
+///
+/// A command does not know the primary. After this interval its request goes to all replicas.
+pub const RETRY: Span = Span::milliseconds(100);
+
+const HEADING: &str = "Global options";
+
+#[derive(Args)]
+pub struct Globals {
+    /// Configuration file of your client or replica
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(env = "QUORATE_CONFIG", hide_env_values = true)]
+    config: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, global = true, help_heading = HEADING, value_name = "FORMAT")]
+    #[arg(value_enum, default_value_t = Output::Table)]
+    output: Output,
+    /// How long to wait for the cluster, e.g. 500ms [default: from the configuration]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "DURATION")]
+    #[arg(value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+}
+
+/// Parses a timeout greater than 0.
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if time.is_zero() {
+        Err("timeout must be greater than 0, e.g. 500ms or 5s".to_owned())
+    } else {
+        Ok(time)
+    }
+}
+
+/// Whether a requested receipt or proof was saved.
+pub type Saved = Result<(), Failure>;
+
+impl Globals {
+    pub fn of(config: &Path) -> Globals {
+        Globals { config: Some(config.to_owned()), timeout: None, output: Output::Table }
+    }
+
+    /// The same with another timeout and output format.
+    pub fn with(self, timeout: Option<Duration>, output: Output) -> Globals {
+        Globals { timeout, output, ..self }
+    }
+
+    /// Connects to the cluster, calls `work` and closes the connections.
+    pub fn with_client<T>(
+        &self,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        Globals::with_client_of(self.client_builder()?, work)
+    }
+
+    /// Like [`Globals::with_client`], for a builder that the caller has changed.
+    pub fn with_client_of<T>(
+        builder: ClientBuilder,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        on_runtime(async {
+            let client = builder.connect().await?;
+            let result = work(&client).await;
+            warn_of_wrong_answers(&client).await;
+            client.close().await;
+            result
+        })
+    }
+
+    /// Runs one request of the key-value service.
+    pub fn run<T, E: Into<Failure>>(
+        &self,
+        request: impl AsyncFnOnce(&KeyValueClient) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        self.with_client(async |client| {
+            let client = KeyValueClient::new(client.clone());
+            request(&client).await.map_err(E::into)
+        })
+    }
+
+    /// Executes one operation and saves its receipt to a new file, if one is named.
+    ///
+    /// The outcome is returned even if the receipt fails: the operation was executed.
+    /// A refusal by the service has a receipt, too.
+    pub fn execute(
+        &self,
+        operation: KvOperation,
+        receipt_file: Option<&Path>,
+    ) -> Result<((Written, KvOutcome), Saved), Failure> {
+        let Some(file) = receipt_file else {
+            return Ok((self.run(async |client| client.execute(operation).await)?, Ok(())));
+        };
+        files::require_new(file)?;
+        let Receipted { result: answer, receipt } =
+            self.run(async |client| client.execute_with_receipt(operation).await)?;
+        let saved = match receipt {
+            Ok(receipt) => files::write_new(file, &receipt.to_bytes()),
+            Err(error) => Err(Failure::no_quorum(error)),
+        };
+        if let (Err(_), Err(unsaved)) = (&answer, &saved) {
+            note!("quorate: no receipt was saved: {}", unsaved.message);
+        }
+        Ok((answer?, saved.map_err(Failure::beside_answer)))
+    }
+
+    /// The configuration file, for a command that needs one.
+    pub fn config_path(&self) -> Result<&Path, Failure> {
+        self.config.as_deref().ok_or_else(|| {
+            Failure::usage("no configuration file: add --config FILE, or set QUORATE_CONFIG")
+        })
+    }
+
+    pub fn config(&self) -> Result<ClientConfig, Failure> {
+        Ok(ClientConfig::load(self.config_path()?)?)
+    }
+
+    /// Loads the client's configuration and keys, and applies the options.
+    pub fn client_builder(&self) -> Result<ClientBuilder, Failure> {
+        let mut config = self.config()?;
+        config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
+        let timeout = self.timeout.unwrap_or(Duration::from_micros(config.settings.timeout.0));
+        let builder = ClientBuilder::from_config(&config)?;
+        Ok(builder.timeout(timeout))
+    }
+
+    pub fn timeout(&self) -> Option<Duration> {
+        self.timeout
+    }
+
+    pub fn output(&self) -> Output {
+        self.output
+    }
+}
+
+async fn warn_of_wrong_answers(client: &Client) {
+    await_late_answers(client).await;
+    for replica in wrong_answers(client).into_keys() {
+        note!(
+            "quorate: warning: {} gave a wrong answer and was outvoted: it is faulty; tell its operator",
+            current_epoch(client).label(replica)
+        );
+    }
+}
+
+/// Runs a future on a new runtime.
+pub fn on_runtime<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = runtime(Some(2))?;
+    let result = runtime.block_on(work);
+    // Abandon tasks that still run.
+    runtime.shutdown_background();
+    result
+}
+
+/// Builds a runtime with this many worker threads; by default, one per core.
+pub fn runtime(threads: Option<usize>) -> Result<Runtime, Failure> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = threads {
+        builder.worker_threads(threads);
+    }
+    builder.enable_all().build().map_err(|error| {
+        Failure::local(format!("cannot start threads ({error}): check 'ulimit -u' and 'ulimit -n'"))
+    })
+}

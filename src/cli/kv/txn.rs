@@ -1,0 +1,220 @@
+//! `quorate txn` and `quorate compact`: transactions and compaction.
+
+use crate::globals::Globals;
+use crate::output::{json_item, quote_truncated};
+use crate::{Failure, files};
+use clap::Args;
+use quorate_client::{KeyValueClient, TxnResult};
+use quorate_kv::{
+    Action, Block, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation, Target,
+};
+use quorate_state::KeyRange;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// Run an atomic transaction
+///
+/// Each argument or line is one condition or action. If all conditions hold, the actions before 'else'
+/// are executed. Otherwise the actions after 'else' are executed, and the command exits with 1.
+///
+///   if exists KEY              put KEY VALUE
+///   if absent KEY              get KEY
+///   if value KEY = VALUE       del KEY
+///   if modified KEY = REVISION list PREFIX
+///   if version KEY > NUMBER    del-prefix PREFIX
+///
+/// A condition compares value, created, modified or version, using =, !=, < or >. Quote words that
+/// contain spaces.
+#[derive(Args)]
+#[command(verbatim_doc_comment)]
+#[command(after_help = "Examples:
+  quorate txn 'if absent leader' 'put leader host-1' 'put epoch 7' else 'get leader'
+  quorate txn --file move.txn")]
+pub struct Txn {
+    /// Conditions and actions
+    #[arg(required_unless_present = "file", conflicts_with = "file")]
+    lines: Vec<String>,
+    /// File with one condition or action per line, or - for standard input; lines starting with # are ignored
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Write a receipt to this new file, so that third parties can verify the operation
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
+    #[command(flatten)]
+    common: Globals,
+}
+
+/// Compact the key history up to a revision
+///
+/// Earlier revisions can no longer be read or watched. The cluster also compacts automatically when
+/// the history exceeds the history_bytes parameter.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate compact 1200")]
+pub struct Compact {
+    /// The lowest revision to keep
+    revision: u64,
+    #[command(flatten)]
+    common: Globals,
+}
+
+impl Compact {
+    pub fn run(&self) -> Result<(), Failure> {
+        let request = async |client: &KeyValueClient| client.compact(self.revision).await;
+        let done = self.common.run(request)?;
+        let text = format!("compacted revision {}\n", self.revision);
+        let json = json!({ "first": self.revision, "revision": done.revision });
+        self.common.output().print(&text, &json)
+    }
+}
+
+impl Txn {
+    pub fn run(&self) -> Result<(), Failure> {
+        let lines = match &self.file {
+            None => self.lines.clone(),
+            Some(file) => {
+                let text = files::read_file_or_stdin(file)?;
+                String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
+            }
+        };
+        let block = parse(&lines).map_err(Failure::usage)?;
+        let operation = KvOperation::Txn(vec![block].into());
+        let (outcome, saved) = self.common.execute(operation, self.receipt.as_deref())?;
+        let result = TxnResult::from_outcome(outcome)?;
+        let json = json!({
+            "succeeded": result.has_matched,
+            "revision": result.at.revision,
+            "seq": result.at.seq.0,
+            "results": result.outcomes.iter().map(in_json).collect::<Vec<_>>(),
+        });
+        self.common.output().print(&text(&result), &json).map_err(Failure::though_done)?;
+        saved?;
+        if result.has_matched {
+            return Ok(());
+        }
+        Err(Failure::refused("a condition did not hold").beside_answer())
+    }
+}
+
+fn text(result: &TxnResult) -> String {
+    let lines = result.outcomes.iter().map(|outcome| match outcome {
+        KvOutcome::Put { .. } => "written\n".to_owned(),
+        KvOutcome::Deleted { count, .. } => format!("deleted {count}\n"),
+        KvOutcome::Range { items, .. } => {
+            let line = |item: &Item| {
+                format!("{} {}\n", quote_truncated(&item.key), quote_truncated(&item.value))
+            };
+            items.iter().map(line).collect()
+        }
+        _ => String::new(),
+    });
+    let lines: String = lines.collect();
+    format!("revision {}\n{lines}", result.at.revision)
+}
+
+fn in_json(outcome: &KvOutcome) -> Value {
+    match outcome {
+        KvOutcome::Range { items, next, .. } => {
+            let items: Vec<Value> = items.iter().map(json_item).collect();
+            json!({ "items": items, "is_complete": next.is_none() })
+        }
+        KvOutcome::Deleted { count, .. } => json!({ "deleted": count }),
+        _ => json!({}),
+    }
+}
+
+fn parse(lines: &[String]) -> Result<Block, String> {
+    let mut block = Block::default();
+    let mut is_otherwise = false;
+    for line in lines.iter().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+        let words = shlex::split(line)
+            .ok_or_else(|| format!("unbalanced quotes in transaction line: {line}"))?;
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match &words[..] {
+            ["else"] if !is_otherwise => is_otherwise = true,
+            ["if", condition @ ..] if !is_otherwise => {
+                block.compares.0.push(compare(condition).ok_or_else(|| unknown(line))?);
+            }
+            action => {
+                let actions = if is_otherwise { &mut block.otherwise } else { &mut block.then };
+                actions.0.push(parse_action(action).ok_or_else(|| unknown(line))?);
+            }
+        }
+    }
+    Ok(block)
+}
+
+fn unknown(line: &str) -> String {
+    format!("invalid condition or action: {line}; see 'quorate txn --help' for the syntax")
+}
+
+fn parse_action(words: &[&str]) -> Option<Action> {
+    let prefix = |prefix: &str| KeyRange::prefix(prefix.as_bytes());
+    match words {
+        ["put", key, value] => Some(Action::put(key.as_bytes(), value.as_bytes())),
+        ["get", key] => Some(Action::get(key.as_bytes())),
+        ["del", key] => Some(Action::delete(key.as_bytes())),
+        ["list", keys] => Some(Action::Range(Range::of(prefix(keys)))),
+        ["del-prefix", keys] => {
+            Some(Action::Delete(Delete { keys: prefix(keys), returns_previous: false }))
+        }
+        _ => None,
+    }
+}
+
+fn compare(words: &[&str]) -> Option<Compare> {
+    let (field, key, relation, expected) = match words {
+        ["exists", key] => return Some(Compare::exists(key.as_bytes())),
+        ["absent", key] => return Some(Compare::absent(key.as_bytes())),
+        [field, key, relation, expected] => (*field, key, *relation, expected),
+        _ => return None,
+    };
+    let relation = match relation {
+        "=" => Relation::Equal,
+        "!=" => Relation::NotEqual,
+        "<" => Relation::Less,
+        ">" => Relation::Greater,
+        _ => return None,
+    };
+    let number = || expected.parse().ok();
+    let target = match field {
+        "value" => Target::Value((*expected).into()),
+        "created" => Target::Created(number()?),
+        "modified" => Target::Modified(number()?),
+        "version" => Target::Version(number()?),
+        _ => return None,
+    };
+    Some(Compare { keys: KeyRange::single(key.as_bytes()), target, relation })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(text: &str) -> Vec<String> {
+        text.lines().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn transaction_is_read_from_lines() {
+        let text = "# take the lock\nif absent lock\nif version 'a b' > 3\nput lock \"host 1\"\nelse\nget lock";
+        let block = parse(&lines(text)).expect("valid");
+        let version = Compare {
+            keys: KeyRange::single(b"a b"),
+            target: Target::Version(3),
+            relation: Relation::Greater,
+        };
+        assert_eq!(block.compares[..], [Compare::absent(b"lock"), version]);
+        assert_eq!(block.then[..], [Action::put(b"lock", b"host 1")]);
+        assert_eq!(block.otherwise[..], [Action::get(b"lock")]);
+    }
+
+    #[test]
+    fn malformed_lines_are_refused() {
+        for line in ["put a", "if a", "if version a = x", "if value a ~ x", "put 'a b", "set a b"] {
+            let problem = parse(&lines(line)).expect_err("malformed");
+            assert!(problem.contains(line), "{problem}");
+        }
+        assert!(parse(&lines("else\nif absent a")).is_err());
+    }
+}

@@ -1,0 +1,28 @@
+//! `quorate node`: runs one replica.
+
+use super::replica::ServeArgs;
+use crate::Failure;
+use clap::Args;
+use quorate_state::RawService;
+use std::sync::Arc;
+
+/// Run one replica
+///
+/// Runs until it receives SIGTERM or Ctrl-C, is removed from the cluster, or fails.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate node --config demo/config/replica-0.toml
+  quorate node --config demo/config/replica-0.toml --recover
+
+Exits with 0 when stopped or removed, with 4 if its data was lost or rolled back (the message has the
+fix), with 7 if the configuration, keys or data are unusable, and with 8 if a restart may help.")]
+pub struct Run {
+    #[command(flatten)]
+    args: ServeArgs,
+}
+
+impl Run {
+    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        self.args.run(|node| node.raw_service(service))
+    }
+}

@@ -1,0 +1,145 @@
+//! Runs one replica until a signal stops it.
+
+use crate::signals::Stops;
+use crate::{Exit, Failure};
+use clap::Args;
+use quorate_node::internal::{Log, LogFormat, ReplicaConfig, StorageError};
+use quorate_node::{NodeBuilder, NodeError};
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use tokio::sync::oneshot;
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+/// Options to start a replica.
+#[derive(Args)]
+pub struct ServeArgs {
+    /// Replica configuration file
+    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
+    config: PathBuf,
+    /// Rejoin the cluster if the data directory is empty although this replica ran before
+    ///
+    /// The replica fetches the state from the others, and votes again in the next epoch. Existing data is
+    /// never moved or deleted, so this flag can stay in a systemd unit or a pod's arguments.
+    #[arg(long)]
+    recover: bool,
+    /// Also stop when standard input closes, e.g. because the parent process exited
+    #[arg(long)]
+    until_stdin_closes: bool,
+}
+
+impl ServeArgs {
+    pub fn config(&self) -> Result<ReplicaConfig, Failure> {
+        Ok(ReplicaConfig::load(&self.config)?)
+    }
+
+    /// Runs the replica with the options that `customize` sets.
+    pub fn run(&self, customize: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<(), Failure> {
+        let config = self.config()?;
+        start_logging(&config.log)?;
+        // The name server may start later than this host.
+        let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };
+        let node = NodeBuilder::from_config(config).map_err(|error| Failure::new(exit, error))?;
+        // Only the node's user may read its data: files get mode 600, directories 700.
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
+        raise_file_limit();
+        let runtime = crate::globals::runtime(None)?;
+        runtime.block_on(run(customize(node).recover(self.recover), self.until_stdin_closes))
+    }
+}
+
+/// Resolves when standard input closes; never, if that is not enabled.
+async fn stdin_closed(is_enabled: bool) {
+    let (closed, waiting) = oneshot::channel();
+    if !is_enabled {
+        return std::future::pending().await;
+    }
+    // A read from standard input cannot be cancelled, so it runs on a detached thread.
+    std::thread::spawn(move || {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        let _ = closed.send(());
+    });
+    // An error means that the thread ended, which also means end of input.
+    let _ = waiting.await;
+}
+
+async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure> {
+    let mut stops = Stops::new()?;
+    let mut node = match node.start().await {
+        Ok(node) => node,
+        Err(error) => return fail_unless_removed(error),
+    };
+    tokio::select! {
+        error = node.ended() => return fail_unless_removed(error),
+        () = stops.next() => {}
+        () = stdin_closed(until_stdin_closes) => {}
+    }
+    tracing::info!("stopping");
+    node.hand_over().await;
+    node.stop().await?;
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// A removed replica exits successfully, so that its supervisor does not start it again.
+fn fail_unless_removed(error: NodeError) -> Result<(), Failure> {
+    let NodeError::Removed(_) = &error else { return Err(error.into()) };
+    tracing::info!("stopped: {error}");
+    Ok(())
+}
+
+/// Raises the limit of open files to the maximum: each connection is an open file.
+pub fn raise_file_limit() {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    // If the system refuses, the old limit stays.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Failure {
+        let exit = match &error {
+            NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
+            NodeError::Storage(StorageError::OutOfFiles { .. }) => Exit::Temporary,
+            NodeError::RolledBack
+            | NodeError::NoVotingKey
+            | NodeError::Storage(StorageError::RolledBack { .. }) => Exit::NotVerified,
+            NodeError::Storage(_)
+            | NodeError::PermanentFirstKey(_)
+            | NodeError::FileLimit { .. }
+            | NodeError::Version(_)
+            | NodeError::Removed(_)
+            | NodeError::Start(_)
+            | NodeError::Base(_)
+            | NodeError::Incidents(..)
+            | NodeError::Endpoint(_) => Exit::Local,
+            NodeError::DiskFullAtStart(_)
+            | NodeError::DiskFullAtStop(_)
+            | NodeError::Listen { .. }
+            | NodeError::System { .. }
+            | NodeError::Bug => Exit::Temporary,
+        };
+        Failure::new(exit, error)
+    }
+}
+
+/// Starts to write the log to standard error.
+pub fn start_logging(log: &Log) -> Result<(), Failure> {
+    let filter = log.filter().map_err(Failure::local)?;
+    // A log that cannot be written must not stop the node. By default, the library reports such
+    // errors to standard error and panics if that fails too.
+    let lines = tracing_subscriber::fmt()
+        // Only the filter limits the levels.
+        .with_max_level(LevelFilter::TRACE)
+        .with_writer(std::io::stderr)
+        .log_internal_errors(false);
+    let started = match log.format {
+        LogFormat::Text => {
+            lines.with_ansi(std::io::stderr().is_terminal()).finish().with(filter).try_init()
+        }
+        LogFormat::Json => lines.json().flatten_event(true).finish().with(filter).try_init(),
+    };
+    started.map_err(|error| Failure::local(format!("cannot start logging: {error}")))
+}

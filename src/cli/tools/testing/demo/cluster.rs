@@ -1,0 +1,375 @@
+//! The replicas of a demo, each with at most one fault.
+
+use super::directory::{DemoDirectory, remove_directory};
+use super::guarantees::Guarantees;
+use super::relays::Relays;
+use super::{POLL_INTERVAL, TIMEOUT};
+use crate::Failure;
+use quorate_byzantine::{ActsAs, find_behaviour};
+use quorate_config::Layout;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_net::status::Status;
+use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
+use quorate_testkit::internal::{Processes, admin};
+use serde::Serialize;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tokio::task::block_in_place;
+
+/// Replaces the current fault of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Kill,
+    Pause,
+    CutOff,
+    /// Restarts the replica with an empty disk.
+    Wipe,
+    /// Restarts the replica with this byzantine behaviour.
+    Corrupt(&'static str),
+    Heal,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Fault {
+    Killed,
+    Paused,
+    CutOff,
+    Wiped,
+    Byzantine,
+}
+
+#[derive(Serialize)]
+pub(super) struct ReplicaReport {
+    pub(super) id: u16,
+    name: String,
+    fault: Option<Fault>,
+    pub(super) behaviour: Option<&'static str>,
+    is_busy: bool,
+    note: Option<&'static str>,
+}
+
+pub(super) struct Cluster {
+    pub(super) committee: Committee,
+    members: Vec<Member>,
+    relays: Relays,
+    state: Mutex<State>,
+}
+
+struct Member {
+    name: String,
+    admin: SocketAddr,
+    data: PathBuf,
+}
+
+struct State {
+    processes: Processes,
+    replicas: Vec<Replica>,
+    /// The number of actions so far. What was observed before the latest one is out of date.
+    actions: u64,
+    was_unsafe: bool,
+    is_stopped: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Replica {
+    latest: Action,
+    /// Its process has not answered yet.
+    is_starting: bool,
+    /// It was wiped, and has not voted since.
+    has_lost_disk: bool,
+    has_ended_by_itself: bool,
+    was_byzantine: bool,
+}
+
+impl Replica {
+    const STOPPED: Replica = Replica {
+        latest: Action::Kill,
+        is_starting: false,
+        has_lost_disk: false,
+        has_ended_by_itself: false,
+        was_byzantine: false,
+    };
+
+    fn fault(&self) -> Option<Fault> {
+        match self.latest {
+            Action::Kill => Some(Fault::Killed),
+            Action::Pause => Some(Fault::Paused),
+            Action::CutOff => Some(Fault::CutOff),
+            Action::Corrupt(_) => Some(Fault::Byzantine),
+            Action::Wipe | Action::Heal => self.has_lost_disk.then_some(Fault::Wiped),
+        }
+    }
+
+    fn behaviour(&self) -> Option<&'static str> {
+        if let Action::Corrupt(name) = self.latest { Some(name) } else { None }
+    }
+
+    fn note(&self) -> Option<&'static str> {
+        match self.fault() {
+            Some(Fault::Killed) if self.has_ended_by_itself => {
+                Some("Its process ended outside the console. Heal restarts it.")
+            }
+            Some(Fault::CutOff) => Some("It runs and clients reach it, but other replicas do not."),
+            Some(Fault::Wiped) => Some(
+                "It fetches the state, and votes with a new key in the next epoch. That takes \
+                 seconds, or over two minutes while another replica is down.",
+            ),
+            Some(Fault::Byzantine) if self.behaviour().is_some_and(needs_primary) => Some(
+                "It misbehaves only as primary. If no other replica is faulty, the demo restarts \
+                 the primaries before it, so that it gets one turn.",
+            ),
+            None if self.was_byzantine => {
+                Some("It is honest again. Signed evidence counts until Wipe gives it a new key.")
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Cluster {
+    /// Opens the relays, and starts no replica yet.
+    pub(super) async fn prepare(
+        program: &Path,
+        directory: &DemoDirectory,
+    ) -> Result<Arc<Cluster>, Failure> {
+        let (relays, mut members, mut configs) = (Relays::default(), Vec::new(), Vec::new());
+        for (from, entry) in (0..).zip(&directory.file.replicas) {
+            let mut file = directory.file.clone();
+            for (to, peer) in (0..).zip(&mut file.replicas).filter(|(to, _)| *to != from) {
+                peer.address = relays.open([from, to], peer.address.clone()).await?;
+            }
+            let path = directory.write_relayed(usize::from(from), &file)?;
+            let ReplicaConfig { admin, data, .. } = ReplicaConfig::load(&path)?;
+            members.push(Member { name: entry.name.to_string(), admin, data });
+            configs.push(path);
+        }
+        let committee = u16::try_from(members.len()).ok().and_then(Committee::new);
+        let committee = committee.ok_or_else(|| Failure::usage("use at least 4 replicas"))?;
+        let layout = Layout { replicas: configs, ..directory.layout.clone() };
+        let state = Mutex::new(State {
+            processes: Processes::new(program.to_path_buf(), layout)?,
+            replicas: vec![Replica::STOPPED; members.len()],
+            actions: 0,
+            was_unsafe: false,
+            is_stopped: false,
+        });
+        let cluster = Arc::new(Cluster { committee, members, relays, state });
+        for id in cluster.ids() {
+            tokio::spawn(Arc::clone(&cluster).follow_start(id));
+        }
+        Ok(cluster)
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
+        0..u16::try_from(self.members.len()).unwrap_or(u16::MAX)
+    }
+
+    pub(super) fn name(&self, id: u16) -> &str {
+        self.members.get(usize::from(id)).map_or("an unknown replica", |member| &member.name)
+    }
+
+    /// Applies an action, and does not wait until the replica has started.
+    pub(super) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), Failure> {
+        let member = self.members.get(usize::from(id));
+        let member = member.ok_or_else(|| no_such_replica(id, self.members.len()))?;
+        let mut state = self.state.lock().await;
+        if state.is_stopped {
+            return Err(Failure::refused("the demo has stopped: start it again"));
+        }
+        state.actions += 1;
+        self.relays.set_isolated(id, action == Action::CutOff);
+        block_in_place(|| state.apply(id, action, &member.data))?;
+        state.was_unsafe |= !state.guarantees(self.committee).has_safety;
+        if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
+            tokio::spawn(Arc::clone(self).make_primary(id, state.actions));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn report(&self) -> (Vec<ReplicaReport>, Guarantees) {
+        let mut state = self.state.lock().await;
+        for id in self.ids() {
+            // The report shows a process that has ended.
+            let _ = state.require_alive(id);
+        }
+        let report = |(id, replica): (u16, &Replica)| ReplicaReport {
+            id,
+            name: self.name(id).to_owned(),
+            fault: replica.fault(),
+            behaviour: replica.behaviour(),
+            is_busy: replica.is_starting,
+            note: replica.note(),
+        };
+        ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self.committee))
+    }
+
+    /// The status of a replica, if it answers.
+    pub(super) async fn status(&self, id: u16) -> Option<Status> {
+        let address = self.members.get(usize::from(id))?.admin;
+        tokio::task::spawn_blocking(move || admin::status(address).ok()).await.ok()?
+    }
+
+    /// The status of a replica, if all vote in the same view and are connected to each other.
+    pub(super) async fn settled_status(&self) -> Result<Option<Status>, Failure> {
+        let mut agreed: Option<Status> = None;
+        for id in self.ids() {
+            self.state.lock().await.require_alive(id)?;
+            let Some(status) = self.status(id).await else { return Ok(None) };
+            let is_connected = status.peers.iter().all(|peer| peer.connected);
+            let is_in_view = agreed.is_none_or(|agreed| agreed.view == status.view);
+            if !(status.is_voting() && status.active && is_connected && is_in_view) {
+                return Ok(None);
+            }
+            agreed = Some(status);
+        }
+        Ok(agreed)
+    }
+
+    /// Forgets which replicas were byzantine, for clients that have not seen it.
+    pub(super) async fn forget_past_faults(&self) {
+        let mut state = self.state.lock().await;
+        state.replicas.iter_mut().for_each(|replica| replica.was_byzantine = false);
+    }
+
+    /// Kills all replicas for good, also paused ones.
+    pub(super) async fn stop(&self) {
+        let mut state = self.state.lock().await;
+        state.is_stopped = true;
+        state.actions += 1;
+        self.ids().for_each(|id| state.processes.kill(id));
+    }
+
+    /// Notices when a replica has started, and when it has recovered from a wipe.
+    async fn follow_start(self: Arc<Self>, id: u16) {
+        let index = usize::from(id);
+        loop {
+            tokio::time::sleep(2 * POLL_INTERVAL).await;
+            let (actions, replica) = {
+                let state = self.state.lock().await;
+                (state.actions, state.replicas[index])
+            };
+            if replica.latest == Action::Wipe {
+                // The demo is the operator of all replicas. Each one refuses until its epoch has ended.
+                for member in &self.members {
+                    let _ = dismiss(&member.data, Dismissal::Evidence(ReplicaId(id)));
+                }
+            }
+            let can_answer = !matches!(replica.latest, Action::Kill | Action::Pause);
+            if can_answer
+                && (replica.is_starting || replica.has_lost_disk)
+                && let Some(status) = self.status(id).await
+            {
+                let mut state = self.state.lock().await;
+                if state.actions == actions {
+                    state.replicas[index].is_starting = false;
+                    state.replicas[index].has_lost_disk &= !status.is_voting();
+                }
+            }
+        }
+    }
+
+    /// Restarts each primary gracefully (VC-21), until a replica has had its turn. Ends with the next
+    /// action, and does nothing if another replica is faulty.
+    async fn make_primary(self: Arc<Self>, id: u16, actions: u64) {
+        let size = self.members.len() as u64;
+        let turns = async {
+            let mut goal = None;
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let status = self.settled_status().await.ok()?;
+                let mut state = self.state.lock().await;
+                if state.actions != actions || state.guarantees(self.committee).faulty > 1 {
+                    return None;
+                }
+                let Some(Status { epoch, view, primary, .. }) = status else { continue };
+                let views_ahead = (u64::from(id) + size - u64::from(primary)) % size;
+                if (epoch, view) >= *goal.get_or_insert((epoch, view + views_ahead)) {
+                    return Some(());
+                }
+                block_in_place(|| state.processes.terminate(primary));
+                block_in_place(|| state.start(primary)).ok()?;
+            }
+        };
+        // Otherwise the replica gets its turn when the terms before it end.
+        let _ = tokio::time::timeout(TIMEOUT, turns).await;
+    }
+}
+
+impl State {
+    fn apply(&mut self, id: u16, action: Action, data: &Path) -> Result<(), Failure> {
+        // An action also restarts a process that has ended.
+        let _ = self.require_alive(id);
+        let replica = &mut self.replicas[usize::from(id)];
+        let must_stop = matches!(action, Action::Kill | Action::Wipe | Action::Corrupt(_));
+        if must_stop || replica.behaviour().is_some() {
+            self.processes.kill(id);
+            (replica.latest, replica.is_starting) = (Action::Kill, false);
+        }
+        self.processes.make_honest(id);
+        match action {
+            Action::Wipe => {
+                replica.has_lost_disk = true;
+                remove_directory(data).map_err(|error| {
+                    Failure::local(format!("cannot delete {} ({error})", data.display()))
+                })?;
+            }
+            Action::Corrupt(behaviour) => {
+                replica.was_byzantine = true;
+                self.processes.make_byzantine(id, behaviour);
+            }
+            Action::Kill | Action::Pause | Action::CutOff | Action::Heal => {}
+        }
+        if action != Action::Kill {
+            self.start(id)?;
+        }
+        let replica = &mut self.replicas[usize::from(id)];
+        if action == Action::Pause {
+            self.processes.pause(id);
+            replica.is_starting = false;
+        } else {
+            self.processes.resume(id);
+        }
+        (replica.latest, replica.has_ended_by_itself) = (action, false);
+        Ok(())
+    }
+
+    /// Starts a replica, unless it runs.
+    fn start(&mut self, id: u16) -> Result<(), Failure> {
+        let replica = &mut self.replicas[usize::from(id)];
+        if self.processes.process(id).is_none() {
+            self.processes
+                .start_with(id, if replica.has_lost_disk { &["--recover"] } else { &[] })?;
+            replica.is_starting = true;
+        }
+        Ok(())
+    }
+
+    /// Fails once for a process that has ended by itself. From then on it counts as killed.
+    fn require_alive(&mut self, id: u16) -> Result<(), Failure> {
+        self.processes.require_alive(id).map_err(|error| {
+            let replica = &mut self.replicas[usize::from(id)];
+            (replica.latest, replica.is_starting) = (Action::Kill, false);
+            replica.has_ended_by_itself = true;
+            error.into()
+        })
+    }
+
+    fn guarantees(&self, committee: Committee) -> Guarantees {
+        let count = |has: fn(&&Replica) -> bool| self.replicas.iter().filter(has).count();
+        let faulty = count(|replica| replica.fault().is_some());
+        let untrusted = count(|replica| replica.has_lost_disk || replica.behaviour().is_some());
+        let wiped = count(|replica| replica.has_lost_disk);
+        Guarantees::of(committee, faulty, untrusted).with_damage(wiped, self.was_unsafe)
+    }
+}
+
+fn needs_primary(behaviour: &str) -> bool {
+    find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.acts_as != ActsAs::AnyReplica)
+}
+
+pub(super) fn no_such_replica(id: u16, replicas: usize) -> Failure {
+    Failure::usage(format!("there is no replica {id}: the IDs are 0 to {}", replicas - 1))
+}

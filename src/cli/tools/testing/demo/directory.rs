@@ -1,0 +1,198 @@
+//! The directory of a demo, with a new cluster in it.
+//!
+//! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock file
+//! marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
+
+use crate::Failure;
+use quorate_config::paths::{CONFIG, KEYS};
+use quorate_config::{ClusterFile, InitOptions, Layout, Ports, ports};
+use quorate_core::types::Span;
+use quorate_message::genesis::Parameters;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+const DEFAULT: &str = "quorate-demo";
+
+/// Highest suffix of a default directory.
+const MAX_SUFFIX: u32 = 32;
+
+const LOCK_FILE: &str = "demo.lock";
+
+/// Holds the replicas' configurations that lead through the relays.
+const RELAYED: &str = "relayed";
+
+const REPLICA_NAMES: [&str; 10] =
+    ["alpha", "bravo", "charlie", "delta", "echo", "foxtrot", "golf", "hotel", "india", "juliett"];
+
+/// In the order of [`DemoClient`].
+const CLIENT_NAMES: [&str; 5] = ["alice", "deployer", "load", "gateway", "console"];
+
+#[derive(Clone, Copy)]
+pub(super) enum DemoClient {
+    User,
+    Deployer,
+    Load,
+    Gateway,
+    Console,
+}
+
+pub(super) struct DemoDirectory {
+    /// All paths are absolute.
+    pub(super) layout: Layout,
+    pub(super) file: ClusterFile,
+    _lock: File,
+}
+
+#[derive(Debug)]
+enum ClaimError {
+    InUse,
+    OtherFiles,
+    System(io::Error),
+}
+
+impl From<io::Error> for ClaimError {
+    fn from(error: io::Error) -> ClaimError {
+        ClaimError::System(error)
+    }
+}
+
+impl DemoDirectory {
+    pub(super) fn create(wanted: Option<&Path>, replicas: u16) -> Result<DemoDirectory, Failure> {
+        let (directory, lock) = choose(wanted)?;
+        let options = InitOptions {
+            directory,
+            replicas,
+            clients: CLIENT_NAMES.len() as u32,
+            admins: 3,
+            ports: Ports::Given(ports::free(usize::from(replicas))),
+            parameters: parameters(),
+            ..InitOptions::default()
+        };
+        let rename = |file: &mut ClusterFile| {
+            let replicas =
+                file.replicas.iter_mut().map(|replica| &mut replica.name).zip(REPLICA_NAMES);
+            let clients = file.clients.iter_mut().map(|client| &mut client.name).zip(CLIENT_NAMES);
+            for (name, readable) in replicas.chain(clients) {
+                *name = readable.parse().expect("a valid name");
+            }
+            Ok(())
+        };
+        let layout = quorate_config::init_with(&options, rename).map_err(Failure::local)?;
+        let file = ClusterFile::load(&layout.cluster)?;
+        Ok(DemoDirectory { layout, file, _lock: lock })
+    }
+
+    pub(super) fn client(&self, client: DemoClient) -> &Path {
+        &self.layout.clients[client as usize]
+    }
+
+    /// Writes a configuration with which a replica finds the others at the addresses in `file`.
+    pub(super) fn write_relayed(&self, id: usize, file: &ClusterFile) -> Result<PathBuf, Failure> {
+        let original = quorate_config::read(&self.layout.replicas[id])?;
+        let mut config: toml::Table = original.parse().map_err(Failure::local)?;
+        let cluster = format!("cluster-{id}.toml");
+        let relayed = self.layout.directory.join(RELAYED);
+        write(&relayed.join(&cluster), &file.to_text())?;
+        config.insert("cluster".into(), cluster.into());
+        let path = relayed.join(format!("replica-{id}.toml"));
+        write(&path, &config.to_string())?;
+        Ok(path)
+    }
+}
+
+fn parameters() -> Parameters {
+    Parameters {
+        // Checkpoints and proofs appear within seconds, and an epoch ends soon after a wipe (EP-16).
+        checkpoint_interval: 16,
+        window: 32,
+        // The same disk can be wiped again immediately, although this doubles each time (EP-6).
+        recovery_spacing: Span::milliseconds(10),
+        history_bytes: 16 << 20,
+        ..Parameters::default()
+    }
+}
+
+/// Claims the wanted directory, or the first default one that is free.
+fn choose(wanted: Option<&Path>) -> Result<(PathBuf, File), Failure> {
+    let mut directory = wanted.unwrap_or(Path::new(DEFAULT)).to_path_buf();
+    let mut suffixes = (2..=MAX_SUFFIX).filter(|_| wanted.is_none());
+    let error = loop {
+        match (claim(&directory), suffixes.next()) {
+            (Ok(claimed), _) => return Ok(claimed),
+            (Err(ClaimError::InUse | ClaimError::OtherFiles), Some(suffix)) => {
+                directory = format!("{DEFAULT}-{suffix}").into();
+            }
+            (Err(error), _) => break error,
+        }
+    };
+    let directory = directory.display();
+    Err(Failure::local(match error {
+        ClaimError::InUse => {
+            format!("a demo is already running in {directory}: stop it, or choose another --dir")
+        }
+        ClaimError::OtherFiles => format!(
+            "{directory} has files that no demo created: choose a new or empty directory with --dir"
+        ),
+        ClaimError::System(error) => {
+            format!("cannot prepare {directory} ({error}): choose a --dir that you may write to")
+        }
+    }))
+}
+
+/// Locks a directory, and deletes the cluster of an earlier demo. Returns the absolute path.
+fn claim(directory: &Path) -> Result<(PathBuf, File), ClaimError> {
+    fs::create_dir_all(directory)?;
+    let is_empty = fs::read_dir(directory)?.next().is_none();
+    if !is_empty && !directory.join(LOCK_FILE).exists() {
+        return Err(ClaimError::OtherFiles);
+    }
+    let lock = File::options().append(true).create(true).open(directory.join(LOCK_FILE))?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => ClaimError::InUse,
+        TryLockError::Error(error) => ClaimError::System(error),
+    })?;
+    for part in [CONFIG, KEYS, RELAYED, "data", "logs"] {
+        remove_directory(&directory.join(part))?;
+    }
+    fs::create_dir(directory.join(RELAYED))?;
+    Ok((directory.canonicalize()?, lock))
+}
+
+/// Deletes a directory, if it exists.
+pub(super) fn remove_directory(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    fs::write(path, text).map_err(|error| {
+        Failure::local(format!(
+            "cannot write {} ({error}): choose a --dir with free space",
+            path.display()
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cluster_of_a_stopped_demo_is_deleted() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let (root, demo) = (temporary.path(), temporary.path().join("demo"));
+        let (_, lock) = claim(&demo).expect("a new directory");
+        for directory in [root, &demo] {
+            fs::create_dir(directory.join("data")).expect("a writable disk");
+        }
+        assert!(matches!(claim(root), Err(ClaimError::OtherFiles)));
+        assert!(matches!(claim(&demo), Err(ClaimError::InUse)));
+        assert!(root.join("data").exists() && demo.join("data").exists());
+        lock.unlock().expect("a lock");
+        claim(&demo).expect("the demo has stopped");
+        assert!(!demo.join("data").exists());
+    }
+}

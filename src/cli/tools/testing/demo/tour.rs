@@ -1,0 +1,167 @@
+//! The demonstration: a write, a lying replica and a killed primary. Each claim is observed first.
+
+use super::cluster::{Action, Cluster};
+use super::directory::{DemoClient, DemoDirectory};
+use super::{client_builder, connect, sample, wait_until};
+use crate::Failure;
+use quorate_client::internal::{await_late_answers, wrong_answers};
+use quorate_client::{KeyValueClient, ReadMode};
+use quorate_core::sync::Mutex;
+use quorate_core::types::ReplicaId;
+use quorate_message::{Reply, ReplyOutcome, ToClient};
+use quorate_net::status::Status;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const KEY: &str = "accounts/alice";
+
+struct Tour<'a> {
+    cluster: &'a Arc<Cluster>,
+    client: KeyValueClient,
+    /// The latest result that each replica sent to the client.
+    results: Arc<Mutex<BTreeMap<ReplicaId, Vec<u8>>>>,
+}
+
+/// Starts the replicas, shows the steps, and leaves a healthy cluster with sample data.
+pub(super) async fn show(
+    program: &Path,
+    directory: &DemoDirectory,
+    cluster: &Arc<Cluster>,
+) -> Result<(), Failure> {
+    let tour = Tour::start(directory, cluster).await?;
+    tour.write().await?;
+    sample::write_keys(directory, &tour.client).await?;
+    sample::open_proposal(program, directory).await?;
+    tour.outvote_liar().await?;
+    tour.replace_primary().await?;
+    tour.client.close().await;
+    cluster.forget_past_faults().await;
+    Ok(())
+}
+
+impl<'a> Tour<'a> {
+    async fn start(
+        directory: &DemoDirectory,
+        cluster: &'a Arc<Cluster>,
+    ) -> Result<Tour<'a>, Failure> {
+        let names: Vec<&str> = cluster.ids().map(|id| cluster.name(id)).collect();
+        say!("Starting {} replicas: {}.", names.len(), names.join(", "));
+        say!("Any {} of them may crash or lie.", cluster.committee.faults());
+        for id in cluster.ids() {
+            cluster.apply(id, Action::Heal).await?;
+        }
+        settle(cluster).await?;
+        let results = Arc::new(Mutex::new(BTreeMap::new()));
+        let observed = Arc::clone(&results);
+        let observer = move |from, message: &ToClient| {
+            if let ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. }) = message
+            {
+                observed.lock().insert(from, result.to_vec());
+            }
+        };
+        let builder = client_builder(directory, DemoClient::User)?.observer(observer);
+        Ok(Tour { cluster, client: connect(builder).await?, results })
+    }
+
+    async fn write(&self) -> Result<(), Failure> {
+        say!("\n1. A write");
+        let duration = self.put("100").await?;
+        let committee = self.cluster.committee;
+        say!(
+            "   put {KEY} 100: {} of {} replicas agreed on it, in {}.",
+            committee.quorum(),
+            committee.size(),
+            describe(duration)
+        );
+        Ok(())
+    }
+
+    async fn outvote_liar(&self) -> Result<(), Failure> {
+        let primary = settle(self.cluster).await?.primary;
+        let liar = self.cluster.ids().filter(|id| *id != primary).last().unwrap_or_default();
+        let name = self.cluster.name(liar);
+        say!("\n2. A replica lies");
+        say!("   {name} is taken over, and sends clients false results.");
+        self.cluster.apply(liar, Action::Corrupt("client-liar")).await?;
+        wait_until("the client noticed no wrong answer", async || {
+            self.require_value("100").await?;
+            await_late_answers(self.client.client()).await;
+            Ok(!wrong_answers(self.client.client()).is_empty())
+        })
+        .await?;
+        let lie = self.results.lock().remove(&ReplicaId(liar)).unwrap_or_default();
+        let lie = String::from_utf8_lossy(&lie);
+        say!("   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100.");
+        let named = wrong_answers(self.client.client()).into_keys();
+        let named: Vec<&str> = named.map(|id| self.cluster.name(id.0)).collect();
+        if named != [name] {
+            return Err(Failure::not_verified(format!(
+                "{name} lied, but the client named {named:?}"
+            )));
+        }
+        say!("   The client names the liar: {name}. The demo restarts it as an honest replica.");
+        self.cluster.apply(liar, Action::Heal).await
+    }
+
+    async fn replace_primary(&self) -> Result<(), Failure> {
+        let before = settle(self.cluster).await?;
+        let name = self.cluster.name(before.primary);
+        say!("\n3. The primary crashes");
+        say!("   {name}, the primary of view {}, is killed with SIGKILL.", before.view);
+        self.cluster.apply(before.primary, Action::Kill).await?;
+        let duration = self.put("80").await?;
+        let witness = self.cluster.ids().find(|id| *id != before.primary).unwrap_or_default();
+        let mut after = before.clone();
+        wait_until("no other replica became primary", async || {
+            after = self.cluster.status(witness).await.unwrap_or_else(|| before.clone());
+            Ok(after.active && after.primary != before.primary)
+        })
+        .await?;
+        say!(
+            "   put {KEY} 80: {} takes over in view {}, and the write succeeds after {}.",
+            self.cluster.name(after.primary),
+            after.view,
+            describe(duration)
+        );
+        self.cluster.apply(before.primary, Action::Heal).await?;
+        settle(self.cluster).await?;
+        self.require_value("80").await?;
+        say!("   {name} restarts and rejoins. All replicas are healthy, and nothing was lost.");
+        Ok(())
+    }
+
+    async fn put(&self, value: &str) -> Result<Duration, Failure> {
+        let start = Instant::now();
+        self.client.put(KEY.as_bytes(), value.as_bytes()).await?;
+        Ok(start.elapsed())
+    }
+
+    async fn require_value(&self, expected: &str) -> Result<(), Failure> {
+        let found = self.client.get_as(KEY.as_bytes(), ReadMode::Ordered).await?.found;
+        let found = found.map(|item| String::from_utf8_lossy(&item.value).into_owned());
+        if found.as_deref() == Some(expected) {
+            return Ok(());
+        }
+        Err(Failure::not_verified(format!("{KEY} must be {expected}, but it is {found:?}")))
+    }
+}
+
+/// Waits until all replicas work together, and returns the status of one.
+async fn settle(cluster: &Cluster) -> Result<Status, Failure> {
+    let mut status = None;
+    wait_until("the replicas did not become healthy", async || {
+        status = cluster.settled_status().await?;
+        Ok(status.is_some())
+    })
+    .await?;
+    Ok(status.expect("the wait ends with a status"))
+}
+
+fn describe(duration: Duration) -> String {
+    match duration.as_millis() {
+        millis @ ..1_000 => format!("{} ms", millis.max(1)),
+        _ => format!("{:.1} s", duration.as_secs_f64()),
+    }
+}
