@@ -1,0 +1,4 @@
+//! What operators do with a cluster: judge its health, collect evidence, and propose and approve changes.
+//!
+//! The command line and the console both use this crate, so they give the same verdicts. It returns data
+//! and typed errors, and prints nothing.
