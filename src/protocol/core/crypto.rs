@@ -41,6 +41,8 @@ impl fmt::Display for PublicKey {
     }
 }
 
+crate::serialize_as_text!(PublicKey);
+
 impl fmt::Debug for PublicKey {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..4].iter().try_for_each(|byte| write!(out, "{byte:02x}"))

@@ -9,6 +9,20 @@ pub mod operations;
 pub mod panic_guard;
 #[cfg(feature = "testing")]
 pub mod random;
+pub mod size;
 pub mod sync;
+pub mod time;
 pub mod types;
 pub mod wire;
+
+/// Implements `Serialize` for types whose JSON is the text that they display.
+#[macro_export]
+macro_rules! serialize_as_text {
+    ($($name:ty),+) => {$(
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+    )+};
+}

@@ -67,6 +67,8 @@ impl fmt::Display for Name {
     }
 }
 
+crate::serialize_as_text!(Name);
+
 impl Encode for Name {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         Blob::from(self.as_str()).encode(encoder)

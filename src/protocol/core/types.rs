@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use std::fmt;
 use std::time::Duration;
 
-macro_rules! number {
+macro_rules! newtype {
     ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
@@ -21,6 +21,13 @@ macro_rules! number {
                 write!(out, concat!($prefix, "{}"), self.0)
             }
         }
+    };
+}
+
+/// A newtype that users see as a plain number.
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
+        newtype!($(#[$doc])* #[derive(serde::Serialize)] $name($inner), $prefix);
 
         impl fmt::Display for $name {
             fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,7 +61,7 @@ number!(
     /// A process's number for one of its operations. The first is 1.
     RequestNumber(u64), "#"
 );
-number!(
+newtype!(
     /// Wall-clock time in microseconds since 1970. Primaries propose it; the replicas agree on it.
     Timestamp(u64), "t"
 );
@@ -63,7 +70,7 @@ number!(
     /// one.
     Instant(u64), "@"
 );
-number!(
+newtype!(
     /// A duration in microseconds.
     Span(u64), "+"
 );
@@ -189,12 +196,12 @@ impl Span {
 
     /// A span of `count` milliseconds.
     pub const fn milliseconds(count: u64) -> Span {
-        Span(count * 1_000)
+        Span(count.saturating_mul(1_000))
     }
 
     /// A span of `count` seconds.
     pub const fn seconds(count: u64) -> Span {
-        Span(count * 1_000_000)
+        Span(count.saturating_mul(1_000_000))
     }
 
     /// This span multiplied by `factor`.
@@ -354,6 +361,8 @@ impl fmt::Display for Digest {
         out.write_str(&hex(&self.0))
     }
 }
+
+crate::serialize_as_text!(Digest);
 
 impl fmt::Debug for Digest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

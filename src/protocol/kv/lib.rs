@@ -22,6 +22,7 @@ pub mod capacity;
 mod evaluate;
 mod history;
 mod lease;
+mod lease_id;
 #[cfg(any(test, feature = "testing"))]
 pub mod model;
 mod operation;
@@ -31,6 +32,7 @@ mod records;
 
 pub use history::{entry_key, events_of, key_of};
 pub use lease::MIN_TTL;
+pub use lease_id::{LeaseId, LeaseIdError};
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES,
