@@ -9,8 +9,8 @@ use quorate_ledger::directory::{Appender, Resume};
 use quorate_ledger::format::{Condition, DiskLabel, Header, Kind, Writer};
 use quorate_ledger::{LedgerRecord, state_records};
 use quorate_message::{
-    Batch, Change, ClientChange, ClientRequest, Command, Item, Proposal, ProposalId, Signed,
-    SignedProposal, Verdict,
+    AdminRequest, Admins, Batch, Change, ClientChange, ClientRequest, Command, Item, Proposal,
+    ProposalId, Signed, SignedProposal, Verdict,
 };
 use quorate_replica::Settings;
 use quorate_state::{KeyRange, Owner, Rights};
@@ -106,15 +106,28 @@ fn send(recorder: &mut Recorder, client: u32, operation: &[u8]) -> u64 {
 
 /// The vote with which the only administrator changes a client.
 fn approved(recorder: &Recorder, serial: u64, change: ClientChange) -> Vec<u8> {
-    let genesis = &recorder.solo.genesis;
+    approved_by_last((&recorder.solo.genesis.admins, 0), recorder, serial, Change::Client(change))
+}
+
+/// The vote of the last of these administrators, whose keys count down from 99.
+fn approved_by_last(
+    (admins, admins_version): (&Admins, u64),
+    recorder: &Recorder,
+    serial: u64,
+    change: Change,
+) -> Vec<u8> {
+    let last = admins.names.len() - 1;
     let mut signed = SignedProposal::new(Proposal {
-        id: ProposalId { proposer: genesis.admins.names[0].clone(), serial },
+        id: ProposalId { proposer: admins.names[last].clone(), serial },
         expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
-        admins: genesis.admins.clone(),
-        admins_version: 0,
-        changes: vec![Change::Client(change)].into(),
+        admins: admins.clone(),
+        admins_version,
+        changes: vec![change].into(),
     });
-    signed.vote(Verdict::Approve, &genesis.cluster(), &client_key(99)).expect("an administrator");
+    let key = client_key(99 - last as u32);
+    signed
+        .vote(Verdict::Approve, &recorder.solo.genesis.cluster(), &key)
+        .expect("an administrator");
     Command::Vote(signed).to_operation().to_vec()
 }
 
@@ -588,25 +601,32 @@ fn client_filter_shows_what_others_did_to_the_client() {
     let from =
         recorder.solo.replica().state().client(ClientId(3)).expect("a client").rights.clone();
     let (name, to) =
-        ("client-3".parse().expect("a name"), Rights { max_clients: 1, ..from.clone() });
+        ("client-3".parse().expect("a name"), Rights { max_rate: Some(1), ..from.clone() });
     let vote = approved(&recorder, 1, ClientChange::SetRights { name, from: from.clone(), to });
     send(&mut recorder, 0, &vote);
+    let dune = AdminRequest::new("dune".parse().expect("a name"), &client_key(98));
+    let mut admins = recorder.solo.genesis.admins.clone();
+    let vote = approved_by_last((&admins, 0), &recorder, 2, Change::SetAdmin(dune.clone()));
+    send(&mut recorder, 0, &vote);
+    admins.names.0.push(dune.name.clone());
+    admins.keys.0.push(dune.key);
     let request = Box::new(ClientRequest::new(
-        "client-3.x".parse().expect("a name"),
-        Owner::Manager("client-3".parse().expect("a name")),
+        "worker".parse().expect("a name"),
+        Owner::Party(dune.name.clone()),
         &recorder.solo.genesis.cluster(),
         [&client_key(60), &client_key(61)],
     ));
-    let add = Command::Client(ClientChange::Add { request, rights: from });
-    send(&mut recorder, 3, &add.to_operation());
-    let vote = approved(&recorder, 2, revoke_client_3());
-    send(&mut recorder, 0, &vote);
+    let add = Change::Client(ClientChange::Add { request, rights: from });
+    for (serial, change) in [(1, add), (2, Change::RemoveAdmin(dune.name))] {
+        let vote = approved_by_last((&admins, 1), &recorder, serial, change);
+        send(&mut recorder, 0, &vote);
+    }
     let auditor = Auditor::of(&recorder.solo);
     auditor.store("ledger", &recorder.records);
     let changes = |name| auditor.json(0, &format!("ledger show ledger --changes --client {name}"));
-    assert_eq!(column(&changes("client-3"), "/sequence_number"), json!([1, 2, 3]));
-    let revoked = column(&changes("client-3.x"), "/clients_revoked_in_batch");
-    assert_eq!(revoked, json!([null, ["client-3", "client-3.x"]]));
+    assert_eq!(column(&changes("client-3"), "/sequence_number"), json!([1]));
+    let revoked = column(&changes("worker"), "/clients_revoked_in_batch");
+    assert_eq!(revoked, json!([null, ["worker"]]));
     assert_eq!(column(&changes("client-2"), "/sequence_number"), json!([]));
 }
 

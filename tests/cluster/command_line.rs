@@ -552,35 +552,28 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
-/// The commands of "Managers" in docs/operations.md.
+/// The commands of "Clients" in docs/operations.md.
 #[test]
-fn manager_adds_a_client_that_revokes_itself() {
+fn added_client_revokes_itself_and_no_other() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    processes.expect(
-        0,
-        "client rights client-0 --allow rw:ops/ --max-clients 1 --admin-key keys/admin-0.key",
-    );
     let new = expect_exit(
         &cluster.layout,
         0,
-        "client new client-0.worker --cluster config/cluster.toml --dir worker",
+        "client new worker --cluster config/cluster.toml --dir worker",
     );
     let fingerprint = new.lines().find_map(|line| line.strip_prefix("Fingerprint: "));
     let add = format!(
-        "client add client-0.worker.request --fingerprint {}",
+        "client add worker.request --admin-key keys/admin-0.key --fingerprint {}",
         fingerprint.expect("a line")
     );
-    let refusal = processes.expect(1, &format!("{add} --allow rw:other/*"));
-    assert!(
-        refusal.contains("'*' is no wildcard") && refusal.contains("can grant only what it has"),
-        "{refusal}"
-    );
-    let added = processes.expect(0, &format!("{add} --allow rw:ops/1/"));
-    assert!(added.contains("quorate client join client-0.worker --id 2 --dir"), "{added}");
-    expect_exit(&cluster.layout, 0, "client join client-0.worker --id 2 --dir worker");
-    let as_worker = "--config worker/config/client-0.worker.toml --timeout 300s";
-    expect_exit(&cluster.layout, 0, &format!("client revoke client-0.worker {as_worker}"));
+    let added = processes.expect(0, &format!("{add} --allow rw:ops/*"));
+    assert!(added.contains("'*' is no wildcard"), "{added}");
+    assert!(added.contains("quorate client join worker --id 2 --dir"), "{added}");
+    expect_exit(&cluster.layout, 0, "client join worker --id 2 --dir worker");
+    let as_worker = "--config worker/config/worker.toml --timeout 300s";
+    expect_exit(&cluster.layout, 2, &format!("client revoke client-0 {as_worker}"));
+    expect_exit(&cluster.layout, 0, &format!("client revoke worker {as_worker}"));
     assert_eq!(processes.json("client list")["clients"][2]["is_revoked"], true);
 }
 

@@ -10,7 +10,7 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_client::Error;
 use quorate_config::{ClusterFile, new_client};
 use quorate_core::crypto::{Ed25519, Scheme};
-use quorate_core::name::{ClientName, Name};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
@@ -25,8 +25,7 @@ use std::time::Duration;
 
 /// Add, change or revoke clients of a running cluster
 ///
-/// With --admin-key, a change is a proposal. Without it, the configured client makes the change itself: a
-/// manager changes the clients that it added, and a client may revoke itself.
+/// Each change is a proposal, except that a client may revoke itself.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate client new billing --owner acme --cluster cluster.toml --dir billing
@@ -67,9 +66,6 @@ struct RightsArgs {
     /// repeated. rw: covers all keys, and none grants nothing
     #[arg(long = "allow", required = true, value_name = "ACCESS:PREFIX", value_parser = parse_right)]
     allowed: Vec<Allowed>,
-    /// Make it a manager, which may add this many clients with at most its own rights
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=1_000))]
-    max_clients: u16,
     /// Rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES")]
     max_rate: Option<NonZeroU32>,
@@ -99,7 +95,7 @@ fn parse_right(text: &str) -> Result<Allowed, String> {
 
 impl RightsArgs {
     fn rights(&self) -> Result<Rights, Failure> {
-        let RightsArgs { allowed, max_clients, max_rate, max_bytes } = self;
+        let RightsArgs { allowed, max_rate, max_bytes } = self;
         if allowed.len() > 1 && allowed.iter().any(|allowed| allowed.0.is_none()) {
             return Err(Failure::usage(
                 "--allow none contradicts the other --allow: pass only one of them",
@@ -107,7 +103,7 @@ impl RightsArgs {
         }
         let keys = allowed.iter().filter_map(|allowed| allowed.0.clone()).collect();
         let max_rate = max_rate.map(NonZeroU32::get);
-        let rights = Rights { keys, max_clients: *max_clients, max_rate, max_bytes: *max_bytes };
+        let rights = Rights { keys, max_rate, max_bytes: *max_bytes };
         warn_about_wildcard(&rights);
         rights
             .are_valid()
@@ -130,9 +126,9 @@ pub fn warn_about_wildcard(rights: &Rights) {
 /// Writes NAME.request to the current directory. To rotate the keys of a client, use its name and a new --dir.
 #[derive(Args)]
 pub struct New {
-    /// Name of the client; MANAGER.NAME for the client of a manager
-    name: ClientName,
-    /// The party that owns the client [default: the manager, or the only founding administrator]
+    /// Name of the client
+    name: Name,
+    /// The party that owns the client [default: the only founding administrator]
     #[arg(long, value_name = "PARTY")]
     owner: Option<Name>,
     /// The cluster file, cluster.toml
@@ -147,7 +143,7 @@ pub struct New {
 #[derive(Args)]
 pub struct Join {
     /// Name of the client
-    name: ClientName,
+    name: Name,
     /// Its number, as 'quorate client list' shows it
     #[arg(long, value_name = "N")]
     id: u32,
@@ -177,7 +173,7 @@ struct NewKeys {
 
 /// Add a client
 ///
-/// Only the owner that the request names can add it: its party proposes that, or its manager does it.
+/// Only the owner that the request names can add it: its party proposes that.
 #[derive(Args)]
 pub struct Add {
     #[command(flatten)]
@@ -204,7 +200,7 @@ pub struct Rotate {
 #[derive(Args)]
 pub struct Revoke {
     /// Name of the client
-    name: ClientName,
+    name: Name,
     #[command(flatten)]
     proposing: Proposing,
 }
@@ -215,7 +211,7 @@ pub struct Revoke {
 #[derive(Args)]
 pub struct SetRights {
     /// Name of the client
-    name: ClientName,
+    name: Name,
     #[command(flatten)]
     rights: RightsArgs,
     #[command(flatten)]
@@ -319,30 +315,17 @@ impl ListClients {
     }
 }
 
-/// The owner of a client that a party or a manager adds.
-fn owner_of(name: &ClientName, party: Option<&Name>) -> Result<Owner, Failure> {
-    match (&name.manager, party) {
-        (Some(manager), None) => Ok(Owner::Manager(manager.clone())),
-        (None, Some(party)) => Ok(Owner::Party(party.clone())),
-        (Some(_), Some(_)) => Err(Failure::usage(format!(
-            "{name} is the name of a manager's client: omit --owner and --admin-key, or choose a name without '.'"
-        ))),
-        (None, None) => Err(Failure::usage(format!(
-            "{name} needs an owner: name its party with --owner in 'quorate client new', or else with \
-             --admin-key; a manager's client is named MANAGER.{name}"
-        ))),
-    }
+fn owner_of(name: &Name, party: Option<&Name>) -> Result<Owner, Failure> {
+    party.cloned().map(Owner::Party).ok_or_else(|| {
+        Failure::usage(format!("{name} needs an owner: name its party with --owner"))
+    })
 }
 
 impl New {
     fn run(&self) -> Result<(), Failure> {
         let New { name, owner, cluster, dir } = self;
         let file = ClusterFile::load(cluster)?;
-        let only = file
-            .admins
-            .names
-            .first()
-            .filter(|_| file.admins.names.len() == 1 && name.manager.is_none());
+        let only = file.admins.names.first().filter(|_| file.admins.names.len() == 1);
         let owner = owner_of(name, owner.as_ref().or(only))?;
         let path = PathBuf::from(format!("{name}.request"));
         let request = new_client::create(dir, name, owner, &file).map_err(Failure::local)?;
@@ -355,8 +338,7 @@ impl New {
             "\nNext steps:\n  Send the file to {}, and tell them the fingerprint over another channel:",
             request.owner
         );
-        let key = if name.manager.is_none() { " --admin-key FILE" } else { "" };
-        say!("    quorate client add {} --allow rw:PREFIX{key}", path.display());
+        say!("    quorate client add {} --allow rw:PREFIX --admin-key FILE", path.display());
         say!(
             "  When that is executed:\n    quorate client join {name} --id N --dir {}",
             dir.display()
@@ -373,7 +355,7 @@ fn cluster_line(file: &ClusterFile) -> String {
     )
 }
 
-fn join(dir: &Path, name: &ClientName, id: ClientId, output: Output) -> Result<(), Failure> {
+fn join(dir: &Path, name: &Name, id: ClientId, output: Output) -> Result<(), Failure> {
     let path = new_client::write_config(dir, name, id).map_err(Failure::local)?;
     let file = ClusterFile::load(&path.with_file_name("cluster.toml"))?;
     let path = path.display().to_string();
@@ -410,7 +392,7 @@ impl NewKeys {
                 _ => Ok(made),
             });
         };
-        let name: ClientName = path.to_string_lossy().parse().map_err(Failure::usage)?;
+        let name: Name = path.to_string_lossy().parse().map_err(Failure::usage)?;
         let local = Local { dir, name: &name, is_awaited: Cell::new(false) };
         let mut is_created = false;
         let result = change(proposing, Some(&local), |party| {
@@ -440,7 +422,7 @@ impl Revoke {
         if proposing.has_admin() || *id != common.config()?.id {
             return change(proposing, None, |_| Ok(revoke));
         }
-        let command = ClusterCommand::Client(revoke);
+        let command = ClusterCommand::RevokeSelf(name.clone());
         let result = common.with_client(async |client| carry(client, common, command).await)?;
         result.transpose().map_err(Failure::refused)?;
         common.output().print(&format!("Revoked {name}.\n"), &json!({ "client": name.to_string() }))
@@ -450,12 +432,12 @@ impl Revoke {
 /// A client whose keys this command has created.
 struct Local<'a> {
     dir: &'a Path,
-    name: &'a ClientName,
+    name: &'a Name,
     /// Whether a proposal with its keys is open. A blocked one can still install them.
     is_awaited: Cell<bool>,
 }
 
-/// Proposes a change, or makes it as the configured client. `make` gets the proposer, if there is one.
+/// Proposes a change. `make` gets the proposer, if there is one.
 ///
 /// If it is executed and `local` names the directory of the client, writes the configuration there.
 fn change(
@@ -464,54 +446,36 @@ fn change(
     make: impl FnOnce(Option<&Name>) -> Result<ClientChange, Failure>,
 ) -> Result<(), Failure> {
     let (common, output) = (&proposing.common, proposing.common.output());
-    if proposing.has_admin() {
-        let view =
-            proposing.propose(|context| Ok(vec![Change::Client(make(Some(context.proposer))?)]))?;
-        if let Some(local) = local {
-            local.is_awaited.set(view.status.as_ref().is_some_and(ProposalStatus::is_open));
+    let view =
+        proposing.propose(|context| Ok(vec![Change::Client(make(Some(context.proposer))?)]))?;
+    if let Some(local) = local {
+        local.is_awaited.set(view.status.as_ref().is_some_and(ProposalStatus::is_open));
+    }
+    let view = view.require_success()?;
+    match (&view.status, local) {
+        (Some(ProposalStatus::Executed(applied)), Some(Local { dir, name, .. }))
+            if !applied.clients.is_empty() =>
+        {
+            join(dir, name, applied.clients[0], output)
         }
-        let view = view.require_success()?;
-        return match (&view.status, local) {
-            (Some(ProposalStatus::Executed(applied)), Some(Local { dir, name, .. }))
-                if !applied.clients.is_empty() =>
-            {
-                join(dir, name, applied.clients[0], output)
-            }
-            (Some(ProposalStatus::Open), Some(Local { dir, name, .. })) => {
-                view.print(&common.config()?.cluster, output)?;
-                note!(
-                    "When it is executed: quorate client join {name} --id ID --dir {}",
-                    dir.display()
-                );
-                Ok(())
-            }
-            _ => view.print(&common.config()?.cluster, output),
-        };
+        (Some(ProposalStatus::Open), Some(Local { dir, name, .. })) => {
+            view.print(&common.config()?.cluster, output)?;
+            note!(
+                "When it is executed: quorate client join {name} --id ID --dir {}",
+                dir.display()
+            );
+            Ok(())
+        }
+        _ => view.print(&common.config()?.cluster, output),
     }
-    let change = make(None)?;
-    let command = ClusterCommand::Client(change.clone());
-    let response = common
-        .with_client(async |client| client.command(&command).await?.map_err(Failure::refused))?;
-    let Response::Changed(applied) = response else { return Err(Error::Unreadable.into()) };
-    if let Some((Local { dir, name, .. }, id)) = local.zip(applied.clients.first()) {
-        return join(dir, name, *id, output);
-    }
-    let change = Change::Client(change);
-    let step =
-        view::next_step(&change, &applied).map(|step| format!("{step}\n")).unwrap_or_default();
-    let ids: Vec<u32> = applied.clients.iter().map(|id| id.0).collect();
-    let json = json!({ "changes": [change.to_string()], "change_number": applied.number, "client_ids": ids });
-    output.print(&format!("Executed as change {}: {change}\n{step}", applied.number), &json)
 }
 
 /// Describes rights in the form of `--allow`.
 fn describe(rights: &Rights) -> String {
-    let manager = (rights.max_clients > 0).then(|| format!("manages:{}", rights.max_clients));
     let rate = rights.max_rate.map(|rate| format!("{rate}/s"));
     let bytes = rights.max_bytes.map(|bytes| format!("{bytes}B"));
     let none = rights.keys.is_empty().then(|| "none".into());
-    let all =
-        rights.keys.iter().map(describe_right).chain(none).chain(manager).chain(rate).chain(bytes);
+    let all = rights.keys.iter().map(describe_right).chain(none).chain(rate).chain(bytes);
     let all: Vec<String> = all.collect();
     all.join(" ")
 }
@@ -568,7 +532,6 @@ fn to_json((id, record): &(ClientId, ClientRecord)) -> serde_json::Value {
         "name": text(&record.name),
         "is_revoked": record.is_revoked,
         "owner": record.owner.to_string(),
-        "max_clients": record.rights.max_clients,
         "max_rate": record.rights.max_rate,
         "max_bytes": record.rights.max_bytes,
         "rights": record.rights.keys.iter().map(describe_right).collect::<Vec<_>>(),

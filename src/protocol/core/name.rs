@@ -39,6 +39,11 @@ impl Name {
         &self.0
     }
 
+    /// The name as a client's record stores it.
+    pub fn to_blob(&self) -> Blob {
+        self.as_str().into()
+    }
+
     /// How messages refer to the replica with this name: `replica 2 (cora)`. A default name is omitted.
     pub fn label(&self, replica: ReplicaId) -> String {
         if *self == Name::numbered("replica", replica.0) {
@@ -84,48 +89,6 @@ impl<C> Decode<C> for Name {
 }
 
 bincode::impl_borrow_decode!(Name);
-
-/// The name of a client: `billing`, or `ops.worker` for one that the manager `ops` added (CM-10).
-#[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
-pub struct ClientName {
-    pub manager: Option<Name>,
-    pub name: Name,
-}
-
-impl ClientName {
-    /// The name as a client's record stores it.
-    pub fn to_blob(&self) -> Blob {
-        self.to_string().as_str().into()
-    }
-}
-
-impl From<Name> for ClientName {
-    fn from(name: Name) -> ClientName {
-        ClientName { manager: None, name }
-    }
-}
-
-impl FromStr for ClientName {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<ClientName, NameError> {
-        Ok(match text.split_once('.') {
-            Some((manager, name)) => {
-                ClientName { manager: Some(manager.parse()?), name: name.parse()? }
-            }
-            None => ClientName { manager: None, name: text.parse()? },
-        })
-    }
-}
-
-impl fmt::Display for ClientName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.manager {
-            Some(manager) => write!(out, "{manager}.{}", self.name),
-            None => write!(out, "{}", self.name),
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `04 lease(8)` | the [`Lease`] |
 //! | `05 lease(8) key` | nothing: the key belongs to the lease |
-//! | `08 manager(4)` | the number of leases of a manager's clients |
 //!
 //! A lease is an agreed timer with the same number.
 
@@ -21,7 +20,6 @@ use quorate_state::work::{BRANCH, CAP, KEY_BYTE, STALE_BRANCH, Work};
 
 const LEASES: u8 = 0x04;
 const KEYS: u8 = 0x05;
-const MANAGERS: u8 = 0x08;
 
 /// The shortest time to live.
 pub const MIN_TTL: Span = Span::seconds(2);
@@ -32,7 +30,7 @@ pub const MAX_TTL: Span = Span::seconds(24 * 3_600);
 /// Maximum leases.
 const MAX_LEASES: u64 = 100_000;
 
-/// Maximum leases of a client, or of all clients of a manager together.
+/// Maximum leases of a client.
 pub const MAX_LEASES_EACH: u64 = 10_000;
 
 /// The cap on the work of a lease's expiry. Kubernetes attaches 1,000 keys of about 100 bytes to a lease, and on
@@ -53,8 +51,6 @@ const VALUE_BYTE_WEIGHT: Work = Work(10);
 struct Lease {
     /// The client that was granted the lease.
     client: ClientId,
-    /// The manager of that client.
-    manager: Option<ClientId>,
     /// Whether clients with all rights share it: the client had them, too.
     is_shared: bool,
     /// How long the lease lives after each renewal.
@@ -164,30 +160,11 @@ pub(super) fn keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
     view.range(&keys).map(|(key, _)| view.counted(&key[9..]).read().into()).collect()
 }
 
-fn manager_key(manager: ClientId) -> Vec<u8> {
-    key_in(MANAGERS, &[&manager.0.to_be_bytes()])
-}
-
-/// The number of leases of a manager's clients.
-fn managed_leases(view: &Snapshot<'_>, manager: ClientId) -> u64 {
-    let stored = view.get(&manager_key(manager));
-    stored.and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok()).unwrap_or(0)
-}
-
-/// Changes the number of leases of a client, and that of its manager's clients.
-fn add_leases(data: &mut Data<'_>, client: ClientId, manager: Option<ClientId>, added: i64) {
-    records::add_usage(data, client, 0, added);
-    if let Some(manager) = manager {
-        let leases = managed_leases(&data.snapshot(), manager).saturating_add_signed(added);
-        data.put(&manager_key(manager), wire::encode(&leases));
-    }
-}
-
 /// Deletes a lease. The caller deletes its keys.
 pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
     summary.leases = summary.leases.saturating_sub(1);
-    if let Some(Lease { client, manager, .. }) = find(&data.snapshot(), lease) {
-        add_leases(data, client, manager, -1);
+    if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
+        records::add_usage(data, client, 0, -1);
     }
     data.remove(&key_in(LEASES, &[&lease.to_be_bytes()]));
     data.stop_timer(lease);
@@ -214,16 +191,15 @@ pub(super) fn execute(
             }
             // So a few clients cannot use up all leases.
             let free = MAX_LEASES.saturating_sub(summary.leases);
-            let Context { client, manager, may_do_everything: is_shared, .. } = *context;
-            let held = manager.map_or(usage.leases, |it| managed_leases(&data.snapshot(), it));
-            if held >= free.min(MAX_LEASES_EACH) {
+            let Context { client, may_do_everything: is_shared, .. } = *context;
+            if usage.leases >= free.min(MAX_LEASES_EACH) {
                 return Err(KvRefusal::TooMuch);
             }
-            add_leases(data, client, manager, 1);
+            records::add_usage(data, client, 0, 1);
             summary.leases += 1;
             let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
             let (renewed, weight) = (context.time, EMPTY_WEIGHT.0);
-            (id, Lease { client, manager, is_shared, ttl, renewed, weight })
+            (id, Lease { client, is_shared, ttl, renewed, weight })
         }
         LeaseOperation::KeepAlive(id) => {
             (id, Lease { renewed: context.time, ..require_usable(&data.snapshot(), id, context)? })

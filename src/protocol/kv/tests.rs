@@ -29,15 +29,8 @@ impl Solo {
     fn new() -> Solo {
         let space = Space { data: 1 << 20, history: 1 << 20, client: None };
         let (time, seq, may_do_everything) = (Timestamp(0), Seq(0), false);
-        let context = Context {
-            client: CLIENT,
-            time,
-            seq,
-            space,
-            may_do_everything,
-            may_write: true,
-            manager: None,
-        };
+        let context =
+            Context { client: CLIENT, time, seq, space, may_do_everything, may_write: true };
         Solo { tree: Tree::new(), seq: 0, context }
     }
 
@@ -681,18 +674,18 @@ fn lease_needs_write_access_and_counts_against_the_byte_limit() {
 }
 
 #[test]
-fn clients_of_a_manager_share_one_limit_of_leases() {
+fn each_client_has_its_own_limit_of_leases() {
     let mut store = Solo::new();
-    let mut is_done = |client, manager, operation| {
-        (store.context.client, store.context.manager) = (ClientId(client), Some(ClientId(manager)));
+    let mut is_done = |client, operation| {
+        store.context.client = ClientId(client);
         matches!(store.run(&KvOperation::Lease(operation)), KvResult::Done { .. })
     };
     let grant = |id| LeaseOperation::Grant(id, MIN_TTL);
-    assert!((1..=10_000).all(|id| is_done(10, 1, grant(id))));
-    assert!(!is_done(11, 1, grant(10_001)));
-    assert!(is_done(20, 2, grant(10_002)), "the client of another manager");
-    assert!(is_done(10, 1, LeaseOperation::Revoke(1)));
-    assert!(is_done(11, 1, grant(10_001)));
+    assert!((1..=10_000).all(|id| is_done(1, grant(id))));
+    assert!(!is_done(1, grant(10_001)));
+    assert!(is_done(2, grant(10_002)), "another client");
+    assert!(is_done(1, LeaseOperation::Revoke(1)));
+    assert!(is_done(1, grant(10_001)));
 }
 
 #[test]

@@ -7,9 +7,7 @@ pub use super::admins::MAX_ADMINS;
 use super::admins::Admins;
 use super::epoch::{Configuration, Contact, Member};
 use super::genesis::Parameters;
-use super::proposal::{
-    Applied, ClientChange, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing,
-};
+use super::proposal::{Applied, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing};
 use super::reject::Reject;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{Check, ClusterId, PublicKey};
@@ -54,8 +52,8 @@ impl Learner {
 pub enum Command {
     /// Opens a proposal, or adds votes to it. Any client may carry them.
     Vote(SignedProposal),
-    /// A change that the sending client makes itself (CM-6).
-    Client(ClientChange),
+    /// Revokes the sending client, which must have this name (CM-6).
+    RevokeSelf(Name),
     /// Asks for the members and administrators.
     Overview,
     /// Asks for a proposal.
@@ -136,22 +134,13 @@ pub enum CommandRefusal {
     Stale,
     #[error(
         "only the owner may do this: a party installs its own keys and those of its clients, and a \
-         manager changes the clients that it added. Administrators pass --admin-key"
+         client can only revoke itself. Administrators pass --admin-key"
     )]
     NotOwner,
     #[error(
         "this client signs with a previous key, which cannot make changes: use its current files"
     )]
     PreviousKey,
-    #[error(
-        "a manager can grant only what it has: no other keys, no higher --max-rate or --max-bytes, and \
-         no --max-clients; see 'quorate client list'"
-    )]
-    NotCovered,
-    #[error(
-        "this client may add {0} clients, revoked ones included: administrators can raise its --max-clients"
-    )]
-    TooManyClients(u16),
     #[error(
         "the change would leave no client, and every command needs one: add another client first"
     )]
@@ -236,8 +225,7 @@ impl Command {
     pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         match self {
             Command::Vote(signed) => signed.checks(cluster),
-            Command::Client(change) => Ok(change.checks(cluster)),
-            Command::Overview | Command::Show(_) => Ok(Vec::new()),
+            Command::RevokeSelf(_) | Command::Overview | Command::Show(_) => Ok(Vec::new()),
         }
     }
 }

@@ -44,18 +44,13 @@ pub fn right(Right { keys, read, write }: &Right) -> String {
 }
 
 /// What a client may do: `may read all keys, no rate limit, no quota`.
-pub fn rights(Rights { keys, max_clients, max_rate, max_bytes }: &Rights) -> String {
+pub fn rights(Rights { keys, max_rate, max_bytes }: &Rights) -> String {
     let mut parts: Vec<String> = keys.iter().map(|keys| format!("may {}", right(keys))).collect();
     parts.extend(keys.is_empty().then(|| "may access no keys".into()));
     parts.push(
         max_rate.map_or("no rate limit".into(), |rate| format!("at most {rate} writes a second")),
     );
     parts.push(max_bytes.map_or("no quota".into(), |bytes| format!("a quota of {bytes} bytes")));
-    if *max_clients > 0 {
-        parts.push(format!(
-            "may add {max_clients} clients that each get up to these rights, this rate and this quota in addition"
-        ));
-    }
     parts.join(", ")
 }
 
@@ -123,11 +118,7 @@ impl fmt::Display for ClientChange {
                     out,
                     "replace the keys of {request}; the previous keys stay valid for {}",
                     duration(*overlap)
-                )?;
-                if overlap.0 == 0 && request.name.manager.is_none() {
-                    write!(out, "; revokes all clients that it added")?;
-                }
-                Ok(())
+                )
             }
             ClientChange::SetRights { name, from, to } => {
                 write!(
@@ -135,14 +126,10 @@ impl fmt::Display for ClientChange {
                     "change the rights of client {name}; before: {}; after: {}",
                     rights(from),
                     rights(to)
-                )?;
-                if from.max_clients > 0 {
-                    write!(out, "; revokes its clients that have more rights")?;
-                }
-                Ok(())
+                )
             }
             ClientChange::Revoke { name, owner } => {
-                write!(out, "revoke client {name}, owned by {owner}, and all clients that it added")
+                write!(out, "revoke client {name}, owned by {owner}")
             }
         }
     }

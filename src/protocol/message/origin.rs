@@ -112,13 +112,8 @@ impl Genesis {
 
     /// Gives the restored clients to the new administrators, and revokes those whose owner is gone (CM-11).
     fn with_owners(&self, restored: &[ClientRecord]) -> Vec<ClientRecord> {
-        let mut active = BTreeSet::new();
-        // A manager has a lower number than its clients.
         let adopt = |record: &ClientRecord| {
             let owner = match (&record.owner, &self.admins.names[..]) {
-                (Owner::Manager(name), _) => {
-                    active.contains(name.as_str().as_bytes()).then(|| record.owner.clone())
-                }
                 (_, [only]) => Some(Owner::Party(only.clone())),
                 (Owner::Party(name), all) => all.contains(name).then(|| record.owner.clone()),
                 (Owner::Nobody, _) => Some(Owner::Nobody),
@@ -126,7 +121,6 @@ impl Genesis {
             let Some(owner) = owner.filter(|_| !record.is_revoked) else {
                 return record.clone().revoked();
             };
-            active.insert(record.name.to_vec());
             ClientRecord { owner, ..record.clone() }
         };
         restored.iter().map(adopt).collect()

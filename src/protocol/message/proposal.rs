@@ -10,7 +10,7 @@ use super::reject::Reject;
 use super::requests::{AdminRequest, ClientRequest, PartyRequest};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, statement};
-use quorate_core::name::{ClientName, Name};
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::{Owner, Rights};
@@ -94,20 +94,20 @@ pub enum ClientChange {
         overlap: Span,
     },
     SetRights {
-        name: ClientName,
+        name: Name,
         from: Rights,
         to: Rights,
     },
-    /// Revokes a client forever, with all clients that it added.
+    /// Revokes a client forever.
     Revoke {
-        name: ClientName,
+        name: Name,
         owner: Owner,
     },
 }
 
 impl ClientChange {
     /// The name of the changed client.
-    pub fn name(&self) -> &ClientName {
+    pub fn name(&self) -> &Name {
         match self {
             ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. } => {
                 &request.name
@@ -322,7 +322,7 @@ pub struct Applied {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Approvers {
     Admins(ProposalId, List<Name>),
-    /// A manager, or a client that revoked itself.
+    /// A client that revoked itself.
     Client(Blob),
 }
 

@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::{
     Check, ClusterId, PublicKey, Signature, Signer, SigningDomain, statement,
 };
-use quorate_core::name::{ClientName, Name};
+use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob};
 use quorate_state::{Owner, Rights};
@@ -29,7 +29,7 @@ fn checks(statement: &[u8], keys: &[PublicKey], proofs: &[Signature]) -> Vec<Che
 /// The keys of a new client, or the next keys of an existing one.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ClientRequest {
-    pub name: ClientName,
+    pub name: Name,
     pub owner: Owner,
     /// The signing key and the TLS key.
     pub keys: [PublicKey; 2],
@@ -38,12 +38,7 @@ pub struct ClientRequest {
 
 impl ClientRequest {
     /// Signs a request with the signing key and the TLS key.
-    pub fn new(
-        name: ClientName,
-        owner: Owner,
-        cluster: &ClusterId,
-        signers: [&dyn Signer; 2],
-    ) -> Self {
+    pub fn new(name: Name, owner: Owner, cluster: &ClusterId, signers: [&dyn Signer; 2]) -> Self {
         let keys = signers.map(Signer::key);
         let request = ClientRequest { name, owner, keys, proofs: [UNSIGNED; 2] };
         let statement = request.statement(cluster);

@@ -104,7 +104,7 @@ pub enum ReceiptFormatError {
 
 /// The key that signed the request in a receipt, and how it relates to the genesis.
 ///
-/// The key was one of the client's when the operation was executed. Managers and administrators can replace
+/// The key was one of the client's when the operation was executed. Its owner can replace
 /// a client's keys (CM-3), so only a [`SigningKey::Listed`] one identifies the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SigningKey {

@@ -171,7 +171,7 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
         if key == clients::client_key(ClientId(u32::try_from(records.len()).ok()?)) {
             let record: ClientRecord = wire::decode(&entry.value, MAX_BYTES).ok()?;
             let name = std::str::from_utf8(&record.name).ok()?;
-            name.parse::<quorate_core::name::ClientName>().ok()?;
+            name.parse::<quorate_core::name::Name>().ok()?;
             records.push(Some(record).filter(|record| record.rights.are_valid())?);
         } else {
             let timer: Timer = wire::decode(&entry.value, MAX_BYTES).ok()?;

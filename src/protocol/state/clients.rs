@@ -53,8 +53,6 @@ pub enum Owner {
     Nobody,
     /// The administrator with this name.
     Party(Name),
-    /// The client with this name, which added it.
-    Manager(Name),
 }
 
 impl std::fmt::Display for Owner {
@@ -62,7 +60,6 @@ impl std::fmt::Display for Owner {
         match self {
             Owner::Nobody => write!(out, "nobody"),
             Owner::Party(name) => write!(out, "{name}"),
-            Owner::Manager(name) => write!(out, "manager {name}"),
         }
     }
 }
@@ -138,12 +135,6 @@ impl ClientRecord {
 /// The record of a client.
 pub(super) fn client_in(tree: &Tree, client: ClientId) -> Option<ClientRecord> {
     tree.get(&client_key(client)).map(|entry| decode(&entry.value))
-}
-
-/// The manager that added a client.
-pub(super) fn manager_of(tree: &Tree, record: &ClientRecord) -> Option<ClientId> {
-    let Owner::Manager(name) = &record.owner else { return None };
-    tree.get(&by_name(name.as_str().as_bytes())).map(|entry| id_in(&entry.value))
 }
 
 /// When the record of a client last changed.

@@ -64,8 +64,6 @@ pub struct Context {
     pub may_do_everything: bool,
     /// Whether the client may write any key.
     pub may_write: bool,
-    /// The manager that added the client (CM-10).
-    pub manager: Option<ClientId>,
 }
 
 /// How much data a service may store. It refuses operations that would need more.

@@ -3,7 +3,7 @@
 use super::clients::{
     self, ClientKeys, ClientRecord, MAX_KEYS, Owner, client_in, id_in, put_client,
 };
-use super::rights::{MAX_MANAGED_CLIENTS, MAX_RANGES, Rights};
+use super::rights::{MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
@@ -27,8 +27,7 @@ pub enum ClientRefusal {
     )]
     Key,
     #[error(
-        "the rights of a client have at most {MAX_RANGES} ranges of keys and 16 KiB, a rate above 0, \
-         and at most {MAX_MANAGED_CLIENTS} clients"
+        "the rights of a client have at most {MAX_RANGES} ranges of keys and 16 KiB, and a rate above 0"
     )]
     Rights,
     #[error("the cluster has had {MAX_CLIENTS} clients, which is the maximum")]
@@ -216,7 +215,7 @@ mod tests {
     fn revoked_client_keeps_only_its_quota() {
         let (mut tree, client) = (Tree::new(), ClientId(0));
         let quota = Rights { max_bytes: Some(9), ..Rights::default() };
-        let rights = Rights { max_clients: 1, ..quota.clone() };
+        let rights = Rights { max_rate: Some(1), ..quota.clone() };
         put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
         let mut registry =
             Registry::new(&tree, Moment { seq: Seq(1), time: Timestamp(0) }, Span::ZERO);

@@ -1,5 +1,4 @@
-//! What a client may do: read and write ranges of keys, and manage other clients (CM-4). How often it may
-//! do so (WK-2).
+//! Which keys a client may read and write (CM-4), and how often (WK-2).
 
 use super::tree::KeyRange;
 use bincode::{Decode, Encode};
@@ -10,9 +9,6 @@ pub const MAX_RANGES: usize = 64;
 
 /// Maximum bytes of all bounds in the rights of a client.
 pub const MAX_BYTES: usize = 16 << 10;
-
-/// Maximum clients of a manager.
-pub const MAX_MANAGED_CLIENTS: u16 = 1_000;
 
 /// Keys that a client may read or write.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -30,8 +26,6 @@ pub struct Right {
 pub struct Rights {
     /// The keys that it may read or write. Others are forbidden.
     pub keys: List<Right>,
-    /// How many clients it may add, revoked ones included. Above 0, it is a manager (CM-10).
-    pub max_clients: u16,
     /// How many operations are executed for it in a second, on average; none if there is no limit.
     pub max_rate: Option<u32>,
     /// Maximum bytes of the data that it wrote; none if there is no limit.
@@ -41,7 +35,7 @@ pub struct Rights {
 impl Default for Rights {
     fn default() -> Rights {
         let everything = Right { keys: KeyRange::all(), read: true, write: true };
-        Rights { keys: vec![everything].into(), max_clients: 0, max_rate: None, max_bytes: None }
+        Rights { keys: vec![everything].into(), max_rate: None, max_bytes: None }
     }
 }
 
@@ -97,32 +91,12 @@ impl Rights {
         }
     }
 
-    /// Whether a manager with these rights may give the others to its clients (CM-10).
-    pub fn cover(&self, granted: &Rights) -> bool {
-        let has = |right: &Right| {
-            (!right.read || self.allow(&Touched::read(right.keys.clone())))
-                && (!right.write || self.allow(&Touched::written(right.keys.clone())))
-        };
-        let is_within = |own: Option<u64>, granted: Option<u64>| {
-            own.is_none_or(|own| granted.is_some_and(|granted| granted <= own))
-        };
-        self.max_clients > 0
-            && granted.max_clients == 0
-            && is_within(self.max_rate.map(u64::from), granted.max_rate.map(u64::from))
-            && is_within(self.max_bytes, granted.max_bytes)
-            // Unlimited rights also show the leases of others (CM-4).
-            && (self.are_unlimited() || !granted.are_unlimited() && granted.keys.iter().all(has))
-    }
-
-    /// Whether the ranges, the rate and the number of clients are within their limits.
+    /// Whether the ranges and the rate are within their limits.
     pub fn are_valid(&self) -> bool {
         let bytes =
             |keys: &KeyRange| keys.from.len() + keys.until.as_ref().map_or(0, |end| end.len());
         let bytes: usize = self.keys.iter().map(|right| bytes(&right.keys)).sum();
-        self.keys.len() <= MAX_RANGES
-            && bytes <= MAX_BYTES
-            && self.max_rate != Some(0)
-            && self.max_clients <= MAX_MANAGED_CLIENTS
+        self.keys.len() <= MAX_RANGES && bytes <= MAX_BYTES && self.max_rate != Some(0)
     }
 }
 

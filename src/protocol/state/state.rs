@@ -489,10 +489,9 @@ impl State {
         let record = self.client(client);
         let max_bytes = record.as_ref().and_then(|client| client.rights.max_bytes);
         let may_write = record.as_ref().is_some_and(|client| client.rights.allow_some_write());
-        let manager = record.as_ref().and_then(|client| clients::manager_of(&self.tree, client));
         let may_do_everything = record.is_some_and(|client| client.rights.are_unlimited());
         let space = Space { data: data_bytes, history: history_bytes, client: max_bytes };
-        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write, manager }
+        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.

@@ -3,7 +3,7 @@
 use super::init::write_new;
 use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, InitError, keys, template};
-use quorate_core::name::ClientName;
+use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use quorate_message::ClientRequest;
 use quorate_state::Owner;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// Creates a directory with new keys and a copy of the cluster file. Returns the public request.
 pub fn create(
     directory: &Path,
-    name: &ClientName,
+    name: &Name,
     owner: Owner,
     cluster: &ClusterFile,
 ) -> Result<ClientRequest, InitError> {
@@ -34,11 +34,7 @@ pub fn create(
 
 /// Writes the configuration of the client in a directory, once the cluster has given it a number. Returns its
 /// path. An existing configuration with this number is kept.
-pub fn write_config(
-    directory: &Path,
-    name: &ClientName,
-    id: ClientId,
-) -> Result<PathBuf, InitError> {
+pub fn write_config(directory: &Path, name: &Name, id: ClientId) -> Result<PathBuf, InitError> {
     let stem = name.to_string();
     let [path, key, _] = paths(directory, &stem);
     if !key.exists() {

@@ -1,4 +1,4 @@
-//! Attacks of a faulty party, a faulty manager and a thief on proposals and ownership (GV, CM-6, CM-10, CM-11).
+//! Attacks of a faulty party and a thief on proposals and ownership (GV, CM-6, CM-11).
 
 use crate::commands::{
     self, administer, key, keys_for, name, overview, party, revoke, send, send_as, set_rights,
@@ -7,9 +7,9 @@ use crate::commands::{
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_message::{
-    AdminRequest, Batch, Change, ClientChange, Command, CommandRefusal, CommandResult, FutureTime,
-    Item, Parameters, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef,
-    Response, TimerReport, Verdict,
+    AdminRequest, Batch, Change, ClientChange, Command, CommandRefusal, FutureTime, Item,
+    Parameters, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef, Response,
+    TimerReport, Verdict,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Right, Rights};
@@ -84,6 +84,11 @@ fn rotate(solo: &Solo, client: &str, owner: Owner, seed: u8) -> ClientChange {
         request: keys_for(solo, client, owner, seed),
         overlap: Span::seconds(60),
     }
+}
+
+fn rights(prefix: &str) -> Rights {
+    let right = Right { keys: KeyRange::prefix(prefix.as_bytes()), read: true, write: true };
+    Rights { keys: vec![right].into(), max_rate: Some(10), max_bytes: Some(1_000) }
 }
 
 fn is_listed(solo: &Solo, client: u32) -> bool {
@@ -186,7 +191,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
 #[test]
 fn showing_a_proposal_counts_against_the_rate_but_debt_blocks_no_revocation() {
     let mut solo = Solo::new(1);
-    let change = set_rights(&solo, 3, rights("a/", 0));
+    let change = set_rights(&solo, 3, rights("a/"));
     administer(&mut solo, change).expect("allowed");
     let show = Command::Show(ProposalId { proposer: name("admin-0"), serial: 1 });
     let mut flood = (0..20).map(|_| send_as(&mut solo, 3, &client_key(3), &show));
@@ -195,7 +200,7 @@ fn showing_a_proposal_counts_against_the_rate_but_debt_blocks_no_revocation() {
         Some(11)
     );
     send_as(&mut solo, 3, &client_key(3), &Command::Overview).expect("exempt");
-    manage(&mut solo, |_| revoke("client-3", party("admin-0"))).expect("exempt");
+    send_as(&mut solo, 3, &client_key(3), &Command::RevokeSelf(name("client-3"))).expect("exempt");
 }
 
 /// GV-4
@@ -272,7 +277,7 @@ fn proposal_that_misstates_anything_is_not_executed() {
     let as_owner = vec![Change::Client(revoke("client-3", party("dune")))];
     assert_eq!(pass(&mut solo, &["dune"], as_owner), Err(CommandRefusal::Stale));
     // This would be shown as a change of nothing.
-    let (to, none) = (Parameters { data_bytes: 1, ..solo.genesis.parameters }, rights("x", 0));
+    let (to, none) = (Parameters { data_bytes: 1, ..solo.genesis.parameters }, rights("x"));
     for lie in [
         Change::SetParameters { from: to, to },
         Change::Remove(replica(2, "dune")),
@@ -338,10 +343,12 @@ fn enough_parties_cannot_install_keys_under_the_name_of_another() {
 
 #[test]
 fn published_request_cannot_be_used_for_another_name_or_owner() {
-    let solo = Solo::new(1);
+    let mut solo = consortium();
     let mut request = keys_for(&solo, "billing", party("acme"), 60);
     request.owner = party("dune");
-    let command = Command::Client(ClientChange::Add { request, rights: Rights::default() });
+    let add = Change::Client(ClientChange::Add { request, rights: Rights::default() });
+    let proposal = write(&mut solo, "dune", vec![add]);
+    let command = signed(&solo, &proposal, Verdict::Approve, &[&admin_key("dune")]);
     let request = solo.request(1, 1, 0, &[&command.to_operation()]);
     assert_eq!(solo.verifier.request(request).err(), Some(Reject::BadSignature));
 }
@@ -350,7 +357,7 @@ fn published_request_cannot_be_used_for_another_name_or_owner() {
 fn owner_rotates_and_revokes_alone_but_grants_nothing_alone() {
     let mut solo = consortium();
     let rotation = Change::Client(rotate(&solo, "client-3", party("admin-0"), 60));
-    let grant = set_rights(&solo, 3, rights("", 5));
+    let grant = set_rights(&solo, 3, rights(""));
     let both = write(&mut solo, "admin-0", vec![rotation.clone(), grant]);
     assert_eq!(approve(&mut solo, &both, &["admin-0"]), Ok(ProposalStatus::Open));
     assert_eq!(
@@ -366,13 +373,11 @@ fn owner_rotates_and_revokes_alone_but_grants_nothing_alone() {
 fn removed_party_keeps_no_client_and_no_admitted_replica() {
     let mut solo = consortium();
     let with_dune = &["dune", "bolt", "cora"];
-    let manager = Change::Client(add(&solo, "ops", party("dune"), 60, rights("", 1)));
-    pass(&mut solo, with_dune, vec![manager, admit(7, "dune")]).expect("allowed");
-    let managed = add(&solo, "ops.worker", Owner::Manager(name("ops")), 70, rights("", 0));
-    send_as(&mut solo, 4, &key(60), &Command::Client(managed)).expect("a manager");
+    let ops = Change::Client(add(&solo, "ops", party("dune"), 60, Rights::default()));
+    pass(&mut solo, with_dune, vec![ops, admit(7, "dune")]).expect("allowed");
     let late = Change::Client(add(&solo, "late", party("dune"), 80, Rights::default()));
     pass(&mut solo, with_dune, vec![Change::RemoveAdmin(name("dune")), late]).expect("allowed");
-    assert_eq!([3, 4, 5, 6].map(|client| is_listed(&solo, client)), [true, false, false, false]);
+    assert_eq!([3, 4, 5].map(|client| is_listed(&solo, client)), [true, false, false]);
     assert_eq!(solo.replica().agreed().next_epoch.learners(), []);
 }
 
@@ -391,140 +396,20 @@ fn cluster_keeps_an_administrator_and_a_carrier() {
     echo.proofs = keys.each_ref().map(|key| key.sign(&echo.statement()));
     let add = Change::AddParty { party: Box::new(echo), replica: ReplicaId(4), replaces: None };
     pass(&mut solo, HONEST, vec![add]).expect("allowed");
-    let by_thief = send_as(&mut solo, 4, &key(63), &Command::Client(revoke("echo", party("echo"))));
+    let by_thief = send_as(&mut solo, 4, &key(63), &Command::RevokeSelf(name("echo")));
     assert_eq!(by_thief, Err(CommandRefusal::PartyClient));
-}
-
-/// Rights to the keys with a prefix.
-fn rights(prefix: &str, max_clients: u16) -> Rights {
-    let keys =
-        vec![Right { keys: KeyRange::prefix(prefix.as_bytes()), read: true, write: true }].into();
-    Rights { keys, max_clients, max_rate: Some(10), max_bytes: Some(1_000) }
-}
-
-fn managed() -> Owner {
-    Owner::Manager(name("client-3"))
-}
-
-/// Client 3 may add two clients with keys under `a/`.
-fn with_manager() -> Solo {
-    let mut solo = Solo::new(1);
-    let change = set_rights(&solo, 3, rights("a/", 2));
-    administer(&mut solo, change).expect("allowed");
-    solo
-}
-
-fn manage(solo: &mut Solo, change: impl Fn(&Solo) -> ClientChange) -> CommandResult {
-    let command = Command::Client(change(solo));
-    send_as(solo, 3, &client_key(3), &command)
-}
-
-#[test]
-fn manager_grants_only_what_it_has() {
-    let mut solo = with_manager();
-    let allowed = rights("a/x", 0);
-    for more in [
-        rights("a", 0),
-        rights("a/x", 1),
-        Rights { max_rate: None, ..allowed.clone() },
-        Rights { max_rate: Some(11), ..allowed.clone() },
-        Rights { max_bytes: Some(1_001), ..allowed.clone() },
-    ] {
-        let result = manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, more.clone()));
-        assert_eq!(result, Err(CommandRefusal::NotCovered), "{more:?}");
-    }
-    let add_as = |solo: &mut Solo, name, seed| {
-        manage(solo, |solo| add(solo, name, managed(), seed, allowed.clone()))
-    };
-    add_as(&mut solo, "client-3.x", 60).expect("covered");
-    let name = || "client-3.x".parse().expect("a name");
-    let raise = |_: &Solo| ClientChange::SetRights {
-        name: name(),
-        from: allowed.clone(),
-        to: rights("", 0),
-    };
-    assert_eq!(manage(&mut solo, raise), Err(CommandRefusal::NotCovered));
-    add_as(&mut solo, "client-3.y", 70).expect("covered");
-    manage(&mut solo, |_| revoke("client-3.y", managed())).expect("its own client");
-    assert_eq!(add_as(&mut solo, "client-3.z", 80), Err(CommandRefusal::TooManyClients(2)));
-
-    let one_way = |read| Right { keys: KeyRange::all(), read, write: !read };
-    let split = Rights {
-        keys: vec![one_way(true), one_way(false)].into(),
-        max_clients: 1,
-        ..Rights::default()
-    };
-    assert!(!split.cover(&Rights::default()), "that would show the leases of others");
-}
-
-#[test]
-fn manager_changes_only_its_own_clients() {
-    let mut solo = with_manager();
-    for change in [
-        rotate(&solo, "client-2", party("admin-0"), 60),
-        rotate(&solo, "client-3", party("admin-0"), 60),
-        revoke("client-2", party("admin-0")),
-        add(&solo, "billing", managed(), 60, rights("a/", 0)),
-        add(&solo, "client-2.x", managed(), 60, rights("a/", 0)),
-        add(&solo, "client-3.x", party("admin-0"), 60, rights("a/", 0)),
-        ClientChange::SetRights {
-            name: name("client-3").into(),
-            from: rights("a/", 2),
-            to: rights("a/", 0),
-        },
-    ] {
-        assert_eq!(
-            manage(&mut solo, |_| change.clone()),
-            Err(CommandRefusal::NotOwner),
-            "{change}"
-        );
-    }
-    // Refused commands count, too.
-    let mut flood = (0..100).map(|_| manage(&mut solo, |_| revoke("client-3.x", managed())));
-    assert!(flood.any(|result| matches!(result, Err(CommandRefusal::RateLimited { .. }))));
-}
-
-#[test]
-fn manager_keeps_no_copy_of_rights_that_it_loses() {
-    let mut solo = with_manager();
-    manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, rights("a/x", 0)))
-        .expect("covered");
-    manage(&mut solo, |solo| add(solo, "client-3.y", managed(), 70, rights("a/y", 0)))
-        .expect("covered");
-    let change = set_rights(&solo, 3, rights("a/y", 2));
-    assert_eq!(administer(&mut solo, change).map(|applied| applied.also_revoked), Ok(1));
-    assert_eq!([4, 5].map(|client| is_listed(&solo, client)), [false, true]);
-    administer(&mut solo, revoke_three().remove(0)).expect("allowed");
-    assert!(!is_listed(&solo, 5));
-}
-
-/// CM-11
-#[test]
-fn rotation_without_overlap_revokes_the_clients_of_a_manager() {
-    let mut solo = with_manager();
-    manage(&mut solo, |solo| add(solo, "client-3.x", managed(), 60, rights("a/x", 0)))
-        .expect("covered");
-    for (seed, overlap, is_kept) in [(70, Span::seconds(60), true), (80, Span::ZERO, false)] {
-        let request = keys_for(&solo, "client-3", party("admin-0"), seed);
-        let change = Change::Client(ClientChange::Rotate { request, overlap });
-        assert_eq!(change.to_string().contains("revokes all clients"), !is_kept);
-        administer(&mut solo, change).expect("the owner");
-        assert_eq!([3, 4].map(|client| is_listed(&solo, client)), [true, is_kept]);
-    }
 }
 
 #[test]
 fn stolen_key_can_only_revoke_itself_and_only_until_it_is_replaced() {
     let mut solo = Solo::new(1);
-    assert_eq!(
-        manage(&mut solo, |solo| rotate(solo, "client-3", party("admin-0"), 60)),
-        Err(CommandRefusal::NotOwner)
-    );
+    let [own, other] = ["client-3", "client-2"].map(name).map(Command::RevokeSelf);
+    assert_eq!(send_as(&mut solo, 3, &client_key(3), &other), Err(CommandRefusal::NotOwner));
+    assert!(is_listed(&solo, 2) && is_listed(&solo, 3));
     let rotation = Change::Client(rotate(&solo, "client-3", party("admin-0"), 70));
     administer(&mut solo, rotation).expect("the owner");
-    let own = revoke("client-3", party("admin-0"));
-    assert_eq!(manage(&mut solo, |_| own.clone()), Err(CommandRefusal::PreviousKey));
-    send_as(&mut solo, 3, &key(70), &Command::Client(own)).expect("its current key");
+    assert_eq!(send_as(&mut solo, 3, &client_key(3), &own), Err(CommandRefusal::PreviousKey));
+    send_as(&mut solo, 3, &key(70), &own).expect("its current key");
     assert!(!is_listed(&solo, 3));
 }
 

@@ -1,6 +1,6 @@
 //! What a correct primary proposes for one client (LI-6).
 
-use crate::commands::{administer, approved, order, party, revoke, set_rights};
+use crate::commands::{administer, approved, name, order, set_rights};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
 use quorate_kv::{KvOperation, LeaseOperation};
@@ -122,7 +122,7 @@ fn client_that_is_held_back_renews_leases_and_revokes_itself() {
     world.pass(Span::milliseconds(50));
     let leases = [LeaseOperation::KeepAlive(7), LeaseOperation::Revoke(7)];
     let leases = leases.map(|operation| KvOperation::Lease(operation).to_bytes());
-    let revocation = Command::Client(revoke("client-2", party("admin-0"))).to_operation().to_vec();
+    let revocation = Command::RevokeSelf(name("client-2")).to_operation().to_vec();
     for (number, operation) in (2..).zip(leases.iter().chain([&revocation])) {
         assert!(world.replica(0).memory_usage().waiting > 10);
         world.submit(&world.request(GUEST, number, 0, &[operation]), R0);

@@ -370,7 +370,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         &clients::question(ClientId(1)),
         "type: client list from client: 1",
         r#"type: clients first clients: - client: 1 record: name: "" owner: "nobody" keys: none rights: keys:
-        - keys: from: "" until excluding: no end read: yes write: yes max clients: 0 max rate: none
+        - keys: from: "" until excluding: no end read: yes write: yes max rate: none
         max bytes: none is revoked: no"#,
     );
     let size = store.state.reader().statistics();

@@ -1,10 +1,10 @@
-//! Who may make each change, and its effect (GV-5, CM-6, CM-10, CM-11).
+//! Who may make each change, and its effect (GV-5, CM-6, CM-11).
 
 use super::entries::{self, Author};
 use crate::next_epoch::NextEpoch;
 use quorate_core::crypto::PublicKey;
-use quorate_core::name::{ClientName, Name};
-use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::{
     Admins, Applied, Change, ClientChange, ClientRequest, CommandRefusal, Configuration,
     PartyRequest, Proposal, ReplicaRef,
@@ -17,28 +17,17 @@ fn ensure(holds: bool, refusal: impl Into<CommandRefusal>) -> Outcome {
     if holds { Ok(()) } else { Err(refusal.into()) }
 }
 
-/// What allows a change.
-#[derive(Clone, Copy)]
-pub(super) enum Authority<'a> {
-    /// A proposal with enough approvals.
-    Proposal(&'a Proposal),
-    /// A manager that changes a client under its name, or a client that revokes itself.
-    Client(&'a ClientRecord),
-}
-
 /// The state as some changes leave it. It is dropped if one of them is refused.
 pub(super) struct Draft<'a, 'tree> {
     registry: Registry<'tree>,
     plan: NextEpoch,
     admins: Admins,
     current: &'a Configuration,
-    authority: Authority<'a>,
+    /// The proposal with enough approvals. None if a client revokes itself.
+    proposal: Option<&'a Proposal>,
     /// The clients that got keys.
     keyed: Vec<ClientId>,
-    /// The owners that were removed or revoked, or whose rights changed.
-    weakened: Vec<Owner>,
-    /// The managers whose keys were replaced without overlap. A thief may have the keys of their clients.
-    compromised: Vec<Name>,
+    removed_parties: Vec<Name>,
 }
 
 impl<'a, 'tree> Draft<'a, 'tree> {
@@ -46,7 +35,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         registry: Registry<'tree>,
         plan: NextEpoch,
         current: &'a Configuration,
-        authority: Authority<'a>,
+        proposal: Option<&'a Proposal>,
     ) -> Self {
         let (admins, _) = entries::admins(&registry);
         Draft {
@@ -54,15 +43,14 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             plan,
             admins,
             current,
-            authority,
+            proposal,
             keyed: Vec::new(),
-            weakened: Vec::new(),
-            compromised: Vec::new(),
+            removed_parties: Vec::new(),
         }
     }
 
     fn is_proposer(&self, name: &Name) -> bool {
-        matches!(self.authority, Authority::Proposal(proposal) if proposal.id.proposer == *name)
+        self.proposal.is_some_and(|proposal| proposal.id.proposer == *name)
     }
 
     /// Requires that the name is no party's, or the proposer's own (GV-5). That includes removed parties.
@@ -96,7 +84,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 let index = self.admins.position(name).ok_or(CommandRefusal::NotAnAdmin)?;
                 self.admins.names.0.remove(index);
                 self.admins.keys.0.remove(index);
-                self.weakened.push(Owner::Party(name.clone()));
+                self.removed_parties.push(name.clone());
                 self.plan.cancel_admission(name);
                 Ok(())
             }
@@ -142,51 +130,29 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         )
     }
 
-    fn find(&self, name: &ClientName) -> Result<(ClientId, ClientRecord), ClientRefusal> {
+    fn find(&self, name: &Name) -> Result<(ClientId, ClientRecord), ClientRefusal> {
         self.registry.find(&name.to_blob()).ok_or(ClientRefusal::Unknown)
     }
 
-    /// Requires that the owner installs these keys. A manager's name is part of its clients' names.
-    fn require_owner(&self, ClientRequest { name, owner, .. }: &ClientRequest) -> Outcome {
-        let is_owner = match (self.authority, owner, &name.manager) {
-            (Authority::Proposal(_), Owner::Party(party), None) => self.is_proposer(party),
-            (Authority::Client(_), Owner::Manager(owner), Some(manager)) => owner == manager,
-            _ => false,
-        };
+    /// Requires that the owner installs these keys.
+    fn require_owner(&self, request: &ClientRequest) -> Outcome {
+        let is_owner = matches!(&request.owner, Owner::Party(party) if self.is_proposer(party));
         ensure(is_owner, CommandRefusal::NotOwner)
-    }
-
-    /// Requires that these rights may be given to the client with this name.
-    fn require_grant(&self, name: &ClientName, rights: &Rights) -> Outcome {
-        // Comparing invalid rights could take long.
-        ensure(rights.are_valid(), ClientRefusal::Rights)?;
-        match self.authority {
-            Authority::Proposal(_) => ensure(name.manager.is_none(), CommandRefusal::NotOwner),
-            Authority::Client(manager) => {
-                ensure(manager.rights.cover(rights), CommandRefusal::NotCovered)
-            }
-        }
     }
 
     fn change_client(&mut self, change: &ClientChange) -> Outcome {
         match change {
-            ClientChange::Add { request, rights } => return self.add_client(request, rights),
+            ClientChange::Add { request, rights } => self.add_client(request, rights)?,
             ClientChange::Rotate { request, overlap } => {
                 self.require_owner(request)?;
                 let (client, record) = self.find(&request.name)?;
                 // A rotation that waits for approvals could undo a later one.
-                let waits =
-                    matches!(self.authority, Authority::Proposal(it) if !it.is_owners_decision());
+                let waits = !self.proposal.is_some_and(Proposal::is_owners_decision);
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);
                 self.registry.replace_keys(client, request.keys, *overlap)?;
-                if *overlap > Span::ZERO || request.name.manager.is_some() {
-                    return Ok(());
-                }
-                self.compromised.push(request.name.name.clone());
             }
             ClientChange::SetRights { name, from, to } => {
-                self.require_grant(name, to)?;
                 let (client, record) = self.find(name)?;
                 ensure(!record.is_revoked, ClientRefusal::Unknown)?;
                 ensure(record.rights == *from, CommandRefusal::Stale)?;
@@ -200,23 +166,13 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 self.registry.revoke(client);
             }
         }
-        let ClientName { manager, name } = change.name();
-        self.weakened.extend(manager.is_none().then(|| Owner::Manager(name.clone())));
         Ok(())
     }
 
     fn add_client(&mut self, request: &ClientRequest, rights: &Rights) -> Outcome {
         self.require_owner(request)?;
         let ClientRequest { name, owner, keys, .. } = request;
-        self.require_grant(name, rights)?;
-        match self.authority {
-            Authority::Proposal(_) => self.require_own_name(&name.name, ClientRefusal::NameUsed)?,
-            Authority::Client(manager) => {
-                let (added, max) =
-                    (self.registry.owned_by(owner).len(), manager.rights.max_clients);
-                ensure(added < usize::from(max), CommandRefusal::TooManyClients(max))?;
-            }
-        }
+        self.require_own_name(name, ClientRefusal::NameUsed)?;
         self.keyed.push(self.registry.add(name.to_blob(), owner.clone(), *keys, rights.clone())?);
         Ok(())
     }
@@ -245,26 +201,13 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok((self.registry, plan, applied))
     }
 
-    /// Revokes the clients whose owner is gone, is compromised, or no longer has their rights (CM-11). Returns their number.
+    /// Revokes the clients of the removed parties (CM-11). Returns their number.
     fn revoke_orphans(&mut self) -> u32 {
         let mut count = 0;
-        while let Some(owner) = self.weakened.pop() {
-            let manager = match &owner {
-                Owner::Manager(name) if self.compromised.contains(name) => None,
-                Owner::Manager(name) => self.registry.find(name.as_str().as_bytes()),
-                Owner::Party(_) | Owner::Nobody => None,
-            };
-            let manager = manager.map(|(_, record)| record).filter(|record| !record.is_revoked);
-            for client in self.registry.owned_by(&owner) {
-                let Ok(record) = self.registry.client(client) else { continue };
-                if manager.as_ref().is_some_and(|manager| manager.rights.cover(&record.rights)) {
-                    continue;
-                }
+        for party in self.removed_parties.drain(..) {
+            for client in self.registry.owned_by(&Owner::Party(party)) {
+                count += u32::from(self.registry.client(client).is_ok());
                 self.registry.revoke(client);
-                count += 1;
-                let name =
-                    std::str::from_utf8(&record.name).ok().and_then(|name| name.parse().ok());
-                self.weakened.extend(name.map(Owner::Manager));
             }
         }
         count

@@ -4,7 +4,6 @@
 //! | --- | --- |
 //! | `governance/admins` | the administrators, and their version |
 //! | `governance/author/NAME` | the [`Author`] of an administrator; it stays, so the name is not used again |
-//! | `governance/manager/NAME` | the same for a manager |
 //! | `governance/proposal/NAME/SLOT` | one of a proposer's last proposals |
 //! | `governance/changes` | the number of changes that needed enough administrators |
 //! | `governance/change/SLOT` | one of the last of these |
@@ -26,7 +25,7 @@ const CHANGES: &str = "governance/changes";
 /// The changes that the state keeps for replicas that skip them (GV-7).
 const KEPT_CHANGES: u64 = 64;
 
-/// The agreed time that one proposal, or one command of a manager, uses up (GV-6).
+/// The agreed time that one proposal uses up (GV-6).
 const COST: Span = Span::seconds(1);
 
 /// How many of them an author may make together.
@@ -70,7 +69,7 @@ fn author_entry(name: &Name) -> String {
     format!("governance/author/{name}")
 }
 
-/// Someone who starts changes.
+/// An administrator as a proposer.
 #[derive(Encode, Decode)]
 pub(super) struct Author {
     pub(super) next_serial: u64,
@@ -96,18 +95,6 @@ impl Author {
             0 => self.paid_until = paid_until,
             excess => return Err(CommandRefusal::RateLimited { retry_after: Span(excess) }),
         }
-        Ok(())
-    }
-
-    /// Counts one command of a manager, whether or not it then succeeds.
-    pub(super) fn charge_manager(
-        registry: &mut Registry<'_>,
-        manager: &Name,
-    ) -> Result<(), CommandRefusal> {
-        let entry = format!("governance/manager/{manager}");
-        let mut author = load(registry, &entry).unwrap_or(Author::NEW);
-        author.pay(registry.moment().time)?;
-        store(registry, &entry, &author);
         Ok(())
     }
 }
@@ -139,12 +126,10 @@ impl StoredProposal {
 /// The expiry of a proposal is signed, and cannot move. So all proposals so far are superseded, also
 /// those that were never opened.
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
-    for prefix in ["governance/author/", "governance/manager/"] {
-        registry.update_system(prefix.as_bytes(), |value| {
-            let author: Author = decode(value);
-            wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
-        });
-    }
+    registry.update_system(b"governance/author/", |value| {
+        let author: Author = decode(value);
+        wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
+    });
     let (admins, version) = admins(registry);
     set_admins(registry, &admins, version + 1);
 }

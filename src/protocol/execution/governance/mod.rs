@@ -4,7 +4,7 @@
 //!
 //! - A proposal is executed at most once, and only with approvals of the current administrators.
 //! - Only its owner installs keys under a name, and no name is used twice.
-//! - Each client that is not revoked has an owner that is neither removed nor revoked.
+//! - All clients of a removed party are revoked.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -16,7 +16,7 @@ mod changes;
 pub(crate) mod entries;
 
 use crate::next_epoch::NextEpoch;
-use changes::{Authority, Draft};
+use changes::Draft;
 use entries::{Author, StoredProposal};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
@@ -25,8 +25,8 @@ use quorate_core::wire::List;
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
     Applied, Approvers, Change, ChangeRecord, ClientChange, Command, CommandRefusal, CommandResult,
-    Configuration, Overview, ProposalId, ProposalStatus, Response, SignedProposal, Standing,
-    Verdict,
+    Configuration, Overview, Proposal, ProposalId, ProposalStatus, Response, SignedProposal,
+    Standing, Verdict,
 };
 use quorate_state::{ClientRecord, Owner, Registry};
 
@@ -55,7 +55,7 @@ impl Governance<'_, '_> {
         let sender = self.registry.client(from)?;
         Ok(match command {
             Command::Vote(signed) => Response::Voted(self.vote(signed, &sender, key)?),
-            Command::Client(change) => Response::Changed(self.change_client(change, &sender, key)?),
+            Command::RevokeSelf(name) => Response::Changed(self.revoke_sender(name, &sender, key)?),
             Command::Overview => Response::Overview(Box::new(self.overview())),
             Command::Show(id) => {
                 self.registry
@@ -191,7 +191,7 @@ impl Governance<'_, '_> {
     fn decide(&mut self, signed: &SignedProposal, approvers: List<Name>) -> ProposalStatus {
         let proposal = &signed.proposal;
         let by = Approvers::Admins(proposal.id.clone(), approvers);
-        match self.apply(proposal.changes.clone(), Authority::Proposal(proposal), by) {
+        match self.apply(proposal.changes.clone(), Some(proposal), by) {
             Ok(record) => {
                 // No single party can push these out of the state (GV-7).
                 if !proposal.is_owners_decision() {
@@ -204,40 +204,34 @@ impl Governance<'_, '_> {
         }
     }
 
-    /// Executes the change of a manager, or of a client that revokes itself (CM-6).
-    fn change_client(
+    /// The only change that needs no proposal (CM-6).
+    fn revoke_sender(
         &mut self,
-        change: ClientChange,
+        name: Name,
         sender: &ClientRecord,
         key: PublicKey,
     ) -> Result<Applied, CommandRefusal> {
         if !sender.is_current_key(&key) {
             return Err(CommandRefusal::PreviousKey);
         }
-        let revokes_itself =
-            matches!(&change, ClientChange::Revoke { name, .. } if name.to_blob() == sender.name);
-        if !revokes_itself {
-            let is_sender = |manager: &&Name| manager.as_str().as_bytes() == &*sender.name;
-            let manager = change.name().manager.as_ref().filter(is_sender);
-            let manager = manager
-                .filter(|_| sender.rights.max_clients > 0)
-                .ok_or(CommandRefusal::NotOwner)?;
-            Author::charge_manager(self.registry, manager)?;
+        if name.to_blob() != sender.name {
+            return Err(CommandRefusal::NotOwner);
         }
+        let change = ClientChange::Revoke { name, owner: sender.owner.clone() };
         let (changes, by) =
             (vec![Change::Client(change)].into(), Approvers::Client(sender.name.clone()));
-        Ok(self.apply(changes, Authority::Client(sender), by)?.applied)
+        Ok(self.apply(changes, None, by)?.applied)
     }
 
     /// Executes all changes or none.
     fn apply(
         &mut self,
         changes: List<Change>,
-        authority: Authority<'_>,
+        proposal: Option<&Proposal>,
         by: Approvers,
     ) -> Result<ChangeRecord, CommandRefusal> {
         let mut draft =
-            Draft::new(self.registry.clone(), self.plan.clone(), self.current, authority);
+            Draft::new(self.registry.clone(), self.plan.clone(), self.current, proposal);
         changes.iter().try_for_each(|change| draft.apply(change))?;
         let (registry, plan, applied) = draft.finish(self.plan.clone(), *self.count + 1)?;
         (*self.registry, *self.plan, *self.count) = (registry, plan, applied.number);

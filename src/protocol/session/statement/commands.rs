@@ -39,7 +39,7 @@ fn text(value: &impl ToString) -> Blob {
 fn describe_command(command: &Command) -> Fields {
     match command {
         Command::Vote(signed) => fields! { type: "vote" }.and(describe_proposal(signed)),
-        Command::Client(change) => fields! { type: "change client", change: text(change) },
+        Command::RevokeSelf(name) => fields! { type: "revoke self", name },
         Command::Overview => fields! { type: "member list" },
         Command::Show(id) => fields! { type: "proposal show", proposal: text(id) },
     }
@@ -126,6 +126,6 @@ describe_structs! {
     }
     Right { keys, read, write }
     Rights {
-        keys, max_clients, max_rate: or_else(max_rate, "none"), max_bytes: or_else(max_bytes, "none"),
+        keys, max_rate: or_else(max_rate, "none"), max_bytes: or_else(max_bytes, "none"),
     }
 }

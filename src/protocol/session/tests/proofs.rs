@@ -255,7 +255,6 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         space,
         may_do_everything,
         may_write: true,
-        manager: None,
     };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();

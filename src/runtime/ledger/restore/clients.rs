@@ -2,7 +2,7 @@
 
 use quorate_core::types::ClientId;
 use quorate_core::wire::List;
-use quorate_state::{ClientRecord, KeyRange, Right, Rights};
+use quorate_state::{ClientRecord, KeyRange, Right, Rights, Touched};
 
 /// A later change of a client that the restore keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,9 +38,7 @@ pub(super) fn reapply(
 
 /// What both allow. If that takes too many ranges, no keys at all.
 fn common_rights(earlier: &Rights, later: &Rights) -> Rights {
-    // A manager may pass on exactly the keys that it has.
-    let as_manager = Rights { keys: later.keys.clone(), max_clients: 1, ..Rights::default() };
-    let keys = if as_manager.cover(&Rights { keys: earlier.keys.clone(), ..Rights::default() }) {
+    let keys = if keeps_all_keys(earlier, later) {
         earlier.keys.clone()
     } else {
         let pairs = earlier.keys.iter().flat_map(|one| later.keys.iter().map(move |it| (one, it)));
@@ -48,11 +46,19 @@ fn common_rights(earlier: &Rights, later: &Rights) -> Rights {
     };
     let common = Rights {
         keys,
-        max_clients: earlier.max_clients.min(later.max_clients),
         max_rate: lower_limit(earlier.max_rate, later.max_rate),
         max_bytes: lower_limit(earlier.max_bytes, later.max_bytes),
     };
     if common.are_valid() { common } else { Rights { keys: List::default(), ..common } }
+}
+
+fn keeps_all_keys(earlier: &Rights, later: &Rights) -> bool {
+    let is_kept = |right: &Right| {
+        (!right.read || later.allow(&Touched::read(right.keys.clone())))
+            && (!right.write || later.allow(&Touched::written(right.keys.clone())))
+    };
+    // Unlimited rights also show the leases of others (CM-4).
+    later.are_unlimited() || !earlier.are_unlimited() && earlier.keys.iter().all(is_kept)
 }
 
 fn common_right(one: &Right, other: &Right) -> Option<Right> {
@@ -82,6 +88,15 @@ mod tests {
             rights: Rights { keys: vec![right].into(), ..Rights::default() },
             ..ClientRecord::default()
         }
+    }
+
+    /// CM-4: separate rights to read and to write all keys do not show the leases of others.
+    #[test]
+    fn unlimited_rights_do_not_come_back() {
+        let one_way = |read| Right { keys: KeyRange::all(), read, write: !read };
+        let split =
+            Rights { keys: vec![one_way(true), one_way(false)].into(), ..Rights::default() };
+        assert_eq!(common_rights(&Rights::default(), &split), split);
     }
 
     /// RS-4

@@ -8,9 +8,7 @@ use quorate_core::wire::Blob;
 use quorate_kv::model::{Caller, is_within};
 use quorate_kv::{Action, KvOperation};
 use quorate_message::{ClientChange, ClientRequest, CommandRefusal, Genesis, Request};
-use quorate_state::{
-    ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Right, Rights,
-};
+use quorate_state::{ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Rights};
 use std::collections::BTreeMap;
 
 /// All clients that ever existed, by number.
@@ -105,7 +103,7 @@ impl Clients {
         Ok(ClientKeys { signing, tls, until: None })
     }
 
-    /// Makes a change that `by` has started (CM-6, CM-10). Returns the client if it got keys.
+    /// Makes a change that `by` has started (CM-6). Returns the client if it got keys.
     pub fn change(
         &mut self,
         change: &ClientChange,
@@ -114,13 +112,6 @@ impl Clients {
     ) -> Result<Option<ClientId>, CommandRefusal> {
         let name = change.name().to_blob();
         let index = self.position(&name);
-        let manager = self.manager(by).cloned();
-        let require_covered = |rights: &Rights| match &manager {
-            Some(manager) if !is_covered(rights, &manager.rights) => {
-                Err(CommandRefusal::NotCovered)
-            }
-            _ => Ok(()),
-        };
         let id = |index: usize| u32::try_from(index).ok().map(ClientId);
         match change {
             ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. }
@@ -129,12 +120,6 @@ impl Clients {
                 Err(CommandRefusal::NotOwner)
             }
             ClientChange::Add { request, rights } => {
-                require_covered(rights)?;
-                let added = self.records.iter().filter(|record| record.owner == *by).count();
-                let max = manager.as_ref().map(|manager| manager.rights.max_clients);
-                if let Some(max) = max.filter(|max| added >= usize::from(*max)) {
-                    return Err(CommandRefusal::TooManyClients(max));
-                }
                 if index.is_some() {
                     return Err(ClientRefusal::NameUsed.into());
                 }
@@ -167,7 +152,6 @@ impl Clients {
                 Ok(id(index))
             }
             ClientChange::SetRights { from, to, .. } => {
-                require_covered(to)?;
                 let record =
                     index.map(|index| &mut self.records[index]).filter(|it| !it.is_revoked);
                 let record = record.ok_or(ClientRefusal::Unknown)?;
@@ -188,28 +172,15 @@ impl Clients {
         }
     }
 
-    fn manager(&self, owner: &Owner) -> Option<&ClientRecord> {
-        let Owner::Manager(name) = owner else { return None };
-        Some(&self.records[self.position(name.as_str().as_bytes())?])
-    }
-
-    /// Revokes each client whose owner is gone or has fewer rights (CM-11). Returns their number.
+    /// Revokes each client whose owner is gone (CM-11). Returns their number.
     ///
     /// It looks at all clients, so it also finds orphans that the replicas overlook.
     pub fn revoke_orphans(&mut self, admins: &[quorate_core::name::Name]) -> u32 {
         let mut count = 0;
-        // A manager comes before its clients.
-        for index in 0..self.records.len() {
-            let record = &self.records[index];
-            let is_orphan = match &record.owner {
-                Owner::Nobody => false,
-                Owner::Party(name) => !admins.contains(name),
-                owner => self
-                    .manager(owner)
-                    .is_none_or(|it| it.is_revoked || !is_covered(&record.rights, &it.rights)),
-            };
+        for record in &mut self.records {
+            let is_orphan = matches!(&record.owner, Owner::Party(name) if !admins.contains(name));
             if is_orphan && !record.is_revoked {
-                revoke(&mut self.records[index]);
+                revoke(record);
                 count += 1;
             }
         }
@@ -221,15 +192,6 @@ fn revoke(record: &mut ClientRecord) {
     (record.is_revoked, record.rights) = (true, Rights::default());
     record.rights.keys.0.clear();
     record.keys.0.clear();
-}
-
-/// Whether a manager may grant these rights (CM-10). Simulated managers have no rate limit and no quota.
-fn is_covered(granted: &Rights, manager: &Rights) -> bool {
-    let is_held = |right: &Right| {
-        (!right.read || is_allowed(manager, &right.keys, Access::Read))
-            && (!right.write || is_allowed(manager, &right.keys, Access::Write))
-    };
-    manager.max_clients > 0 && granted.max_clients == 0 && granted.keys.iter().all(is_held)
 }
 
 /// How an operation uses keys.

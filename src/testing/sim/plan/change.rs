@@ -37,7 +37,7 @@ pub enum ClientEdit {
     Revoke,
     /// Replaces its keys. It then signs with the new ones or the previous ones, which expire.
     ReplaceKeys,
-    /// Allows it to read some keys and to write others. It may become a manager.
+    /// Allows it to read some keys and to write others.
     Restrict,
     /// Limits the rate of its operations.
     Slow,

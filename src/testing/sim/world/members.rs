@@ -7,7 +7,7 @@ use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
 use crate::plan::{ClientEdit, MemberChange, Plan};
 use quorate_core::model::public_keys;
-use quorate_core::name::{ClientName, Name};
+use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
@@ -32,8 +32,8 @@ const FIRST_NEW_KEY: usize = 32;
 /// Index of the first key of a client that is added, or gets new keys.
 const FIRST_CLIENT_KEY: usize = 64;
 
-/// Index of the first key of the clients that hostile managers add.
-const FIRST_MANAGED_KEY: usize = 112;
+/// Index of the first key that the faulty administrator tries to install.
+const FIRST_HOSTILE_KEY: usize = 112;
 
 /// How long a proposal stays open.
 const LIFETIME: Span = Span::seconds(7 * 86_400);
@@ -91,7 +91,7 @@ fn first_admins() -> Admins {
     Admins::numbered(ADMIN_KEYS[..3].iter().map(|key| public_keys(key + 1)[*key]).collect(), 2)
 }
 
-fn first_client(id: ClientId) -> ClientName {
+fn first_client(id: ClientId) -> Name {
     Name::numbered("client", id.0).into()
 }
 
@@ -100,7 +100,7 @@ fn owner_of_clients() -> Owner {
 }
 
 /// Draws rights to a few keys.
-pub(super) fn draw_rights(random: &mut Random, may_manage: bool) -> Rights {
+pub(super) fn draw_rights(random: &mut Random) -> Rights {
     let may_write = random.in_thousand(800);
     let right = |prefix, read, write| Right {
         keys: KeyRange::prefix(prefix),
@@ -113,8 +113,7 @@ pub(super) fn draw_rights(random: &mut Random, may_manage: bool) -> Rights {
         right(b"h/c", false, true),
     ];
     keys.extend(random.in_thousand(150).then(|| right(b"", true, false)));
-    let max_clients = if may_manage && random.in_thousand(600) { 2 } else { 0 };
-    Rights { keys: keys.into(), max_clients, ..Rights::default() }
+    Rights { keys: keys.into(), ..Rights::default() }
 }
 
 fn proposer_key(proposal: &Proposal) -> usize {
@@ -138,7 +137,7 @@ impl World {
         signed
     }
 
-    fn client_request(&self, name: ClientName, owner: Owner, key: usize) -> Box<ClientRequest> {
+    fn client_request(&self, name: Name, owner: Owner, key: usize) -> Box<ClientRequest> {
         let [signing, tls] = [key, key + 1].map(|key| self.plan.signatures.signer(key));
         Box::new(ClientRequest::new(
             name,
@@ -159,53 +158,39 @@ impl World {
         Some(self.sign_votes(proposal, Verdict::Approve, &keys))
     }
 
-    /// Draws a command with which a client tries to get more rights, for itself or for a client that it adds.
+    /// Draws a command with which a client tries to get more rights: an old vote, or that of one faulty administrator.
     pub(super) fn draw_probe(&mut self, client: ClientId) -> Command {
         if self.links.random.in_thousand(250)
             && let Some(replay) = self.draw_replay()
         {
             return Command::Vote(replay);
         }
-        let (random, own) = (&mut self.links.random, first_client(client));
-        let may_manage = random.in_thousand(200);
-        let (rights, number) = (draw_rights(random, may_manage), random.below(3));
-        if random.in_thousand(200) {
-            let from =
-                self.checker.client_record(client).map(|it| it.rights.clone()).unwrap_or_default();
-            return Command::Client(ClientChange::SetRights {
-                name: own,
-                from,
-                to: Rights::default(),
-            });
-        }
-        let name =
-            ClientName { manager: Some(own.name.clone()), name: Name::numbered("managed", number) };
-        let key = FIRST_MANAGED_KEY + 2 * usize::try_from(number).unwrap_or(0);
-        Command::Client(ClientChange::Add {
-            request: self.client_request(name, Owner::Manager(own.name), key),
-            rights,
-        })
+        let from =
+            self.checker.client_record(client).map(|it| it.rights.clone()).unwrap_or_default();
+        let name = first_client(client);
+        self.draw_faulty_vote(ClientChange::SetRights { name, from, to: Rights::default() })
     }
 
     /// Draws a command that attacks another client: directly, or as a proposal of one faulty administrator,
     /// which may claim to be the owner.
     pub(super) fn draw_attack_on(&mut self, victim: ClientId) -> Command {
-        let (random, admins) = (&mut self.links.random, first_admins());
-        let id = ProposalId { proposer: admins.names[1].clone(), serial: random.between(1, 3) };
-        let (name, faulty) = (first_client(victim), Owner::Party(id.proposer.clone()));
-        let (kind, is_direct) = (random.below(3), random.in_thousand(250));
-        let verdict = if random.in_thousand(200) { Verdict::Withdraw } else { Verdict::Approve };
-        let change = match kind {
+        let (name, faulty) = (first_client(victim), Owner::Party(first_admins().names[1].clone()));
+        let change = match self.links.random.below(4) {
             0 => ClientChange::Revoke { name, owner: owner_of_clients() },
             1 => ClientChange::Revoke { name, owner: faulty },
+            2 => return Command::RevokeSelf(name),
             _ => ClientChange::Rotate {
-                request: self.client_request(name, faulty, FIRST_MANAGED_KEY + 6),
+                request: self.client_request(name, faulty, FIRST_HOSTILE_KEY),
                 overlap: Span::ZERO,
             },
         };
-        if is_direct {
-            return Command::Client(change);
-        }
+        self.draw_faulty_vote(change)
+    }
+
+    fn draw_faulty_vote(&mut self, change: ClientChange) -> Command {
+        let (random, admins) = (&mut self.links.random, first_admins());
+        let id = ProposalId { proposer: admins.names[1].clone(), serial: random.between(1, 3) };
+        let verdict = if random.in_thousand(200) { Verdict::Withdraw } else { Verdict::Approve };
         let expires =
             Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
         let changes = vec![Change::Client(change)].into();
@@ -327,11 +312,9 @@ impl World {
                 request: self.client_request(name, owner, key),
                 overlap: Span::milliseconds(300),
             },
-            ClientEdit::Restrict => ClientChange::SetRights {
-                name,
-                from,
-                to: draw_rights(&mut self.links.random, true),
-            },
+            ClientEdit::Restrict => {
+                ClientChange::SetRights { name, from, to: draw_rights(&mut self.links.random) }
+            }
             ClientEdit::Slow => ClientChange::SetRights {
                 name,
                 from,

@@ -43,7 +43,7 @@ pub(super) struct Governance {
     version: u64,
     /// The proposals of each administrator, in order.
     opened: BTreeMap<Name, Vec<Opened>>,
-    /// The time that the changes of each administrator and manager have used up (GV-6).
+    /// The time that the changes of each administrator have used up (GV-6).
     paid: BTreeMap<Name, u64>,
     executed: u64,
 }
@@ -119,7 +119,7 @@ impl Members {
     ) -> CommandResult {
         match command {
             Command::Vote(signed) => self.vote(signed, at).map(Response::Voted),
-            Command::Client(change) => self.act_as_client(change, from, at).map(Response::Changed),
+            Command::RevokeSelf(name) => self.revoke_sender(name, from, at).map(Response::Changed),
             Command::Overview => Ok(Response::Overview(Box::new(self.overview(at.1)))),
             Command::Show(_) => unreachable!("no simulated operator asks for a proposal"),
         }
@@ -209,9 +209,9 @@ impl Members {
     }
 
     /// CM-6
-    fn act_as_client(
+    fn revoke_sender(
         &mut self,
-        change: &ClientChange,
+        name: &Name,
         (client, key): (ClientId, PublicKey),
         at: At,
     ) -> Result<Applied, CommandRefusal> {
@@ -219,21 +219,11 @@ impl Members {
         if sender.keys[0].signing != key {
             return Err(CommandRefusal::PreviousKey);
         }
-        let name = change.name();
-        let by = match &name.manager {
-            _ if matches!(change, ClientChange::Revoke { .. }) && name.to_blob() == sender.name => {
-                Owner::Nobody
-            }
-            Some(manager)
-                if *sender.name == *manager.as_str().as_bytes()
-                    && sender.rights.max_clients > 0 =>
-            {
-                self.governance.pay(manager, at.1)?;
-                Owner::Manager(manager.clone())
-            }
-            _ => return Err(CommandRefusal::NotOwner),
-        };
-        self.apply(&[Change::Client(change.clone())], &by, at)
+        if name.to_blob() != sender.name {
+            return Err(CommandRefusal::NotOwner);
+        }
+        let change = ClientChange::Revoke { name: name.clone(), owner: sender.owner.clone() };
+        self.apply(&[Change::Client(change)], &Owner::Nobody, at)
     }
 
     /// Makes all changes or none.
