@@ -1,4 +1,4 @@
-//! Executes decided batches on the replicated state (NC-9, NC-10).
+//! Executes decided batches on the replicated state (NC-9, CM-2).
 //!
 //! The protocol keeps data of its own in the state: the agreed time, the hash chain of executed
 //! batches, the configuration of the epoch, and the plan for the next one. Each checkpoint writes them

@@ -5,7 +5,7 @@ use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use quorate_core::crypto::{Signer, SigningDomain};
 use std::ops::Deref;
 
-/// A value whose signatures and stateless rules were checked (ID-4).
+/// A value whose signatures and stateless rules were checked.
 ///
 /// Only the [`super::Verifier`] and a replica's own signing create one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -35,7 +35,7 @@ const REPLIES: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Kept {
     /// The digest of the executed operation (CL-2). If a client signed several operations with this
-    /// number, it is the first one ordered (CL-6).
+    /// number, it is the first one ordered (CL-1).
     pub operation: Digest,
     /// The sequence number at which the operation was executed.
     pub seq: Seq,

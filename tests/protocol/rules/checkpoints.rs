@@ -78,7 +78,7 @@ fn checkpoint_is_stable_only_with_quorum_of_votes() {
     }
 }
 
-/// EV-4: the digest of replica 2 differs from the others'.
+/// EV-1: the digest of replica 2 differs from the others'.
 #[test]
 fn different_checkpoints_of_two_replicas_are_no_evidence() {
     let mut solo = Solo::new(1);

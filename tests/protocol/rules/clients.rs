@@ -59,7 +59,7 @@ fn refusal_of_unlisted_key_waits_for_committed_batches() {
     assert!(solo.decide(0, 9, &batch).to_clients().contains(&(ClientId(3), refused)));
 }
 
-/// CL-6: the queue place belongs to the number, not to the operation.
+/// CL-1: the queue place belongs to the number, not to the operation.
 #[test]
 fn request_stops_waiting_when_its_number_is_executed() {
     let mut solo = Solo::new(1);
@@ -88,7 +88,7 @@ fn request_stops_waiting_when_its_number_is_acknowledged() {
     assert_eq!(solo.replica().memory_usage().waiting, 0);
 }
 
-/// NC-10: the request is refused at execution.
+/// CM-2: the request is refused at execution.
 #[test]
 fn request_stops_waiting_when_it_is_refused_at_execution() {
     let mut solo = Solo::with(4, 1, world::room_for_one_result(), Settings::default());
@@ -214,7 +214,7 @@ fn waiting_requests_of_one_client_are_limited() {
     assert_eq!(solo.submit(&request).reject(), None);
 }
 
-/// NC-10, K7.
+/// CM-2, K7.
 #[test]
 fn request_of_unlisted_client_is_refused_with_reason() {
     let mut solo = without_client_three(1);

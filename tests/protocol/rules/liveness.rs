@@ -490,7 +490,7 @@ fn view_changes_of(world: &World, id: ReplicaId) -> usize {
     world.notices_of(id).filter(|notice| matches!(notice, Notice::Complains { .. })).count()
 }
 
-/// CL-6: a client has the primary order a request without room again and again. The backups hold
+/// CL-1: a client has the primary order a request without room again and again. The backups hold
 /// another request with that number, which acknowledges more: a renewal, or other operations.
 #[test]
 fn client_with_two_requests_of_one_number_causes_no_view_change() {

@@ -358,7 +358,7 @@ fn accepts_batch_with_request_already_executed_or_proposed() {
     assert!(has_prepared(&solo.propose(0, 3, &again)));
 }
 
-/// NC-10, CM-2: the replica prepares and decides the batch. At execution, the request has no effect.
+/// CM-2: the replica prepares and decides the batch. At execution, the request has no effect.
 #[test]
 fn request_of_revoked_client_has_no_effect_at_execution_only() {
     let mut solo = crate::clients::without_client_three(1);
@@ -461,7 +461,7 @@ fn rejects_null_batch_outside_new_view() {
     assert!(out.prepares().is_empty());
 }
 
-/// NC-12, ST-1.
+/// ST-1.
 #[test]
 fn prepare_leaves_after_sync_of_its_record() {
     let mut solo = Solo::new(1);
@@ -476,7 +476,7 @@ fn prepare_leaves_after_sync_of_its_record() {
     assert!(recorded, "the same step records the prepare");
 }
 
-/// NC-12, ST-1: the record holds the pre-prepare and its batch.
+/// ST-1: the record holds the pre-prepare and its batch.
 #[test]
 fn proposal_leaves_after_sync_of_its_record() {
     let mut solo = Solo::new(0);
@@ -548,7 +548,7 @@ fn prepare_received_before_proposal_counts() {
     assert_eq!(solo.propose(0, 1, &batch).commits().len(), 1);
 }
 
-/// NC-12, ST-1: the record holds the prepared certificate and the batch.
+/// ST-1: the record holds the prepared certificate and the batch.
 #[test]
 fn commit_leaves_after_sync_of_certificate_and_batch() {
     let mut solo = Solo::new(1);
@@ -662,7 +662,7 @@ fn batches_execute_in_order_of_numbers() {
     assert_eq!(solo.decide(0, 1, &batches[0]).executed(), [1, 2, 3]);
 }
 
-/// NC-12.
+/// ST-1.
 #[test]
 fn reply_leaves_after_decision_and_sync() {
     let mut solo = Solo::new(1);

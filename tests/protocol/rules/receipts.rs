@@ -98,7 +98,7 @@ fn acknowledged_operation_has_no_receipt() {
     assert_eq!(receipt_of(&mut solo, 0, 2).body.seq, Seq(2));
 }
 
-/// CL-6, K3.
+/// CL-1, K3.
 #[test]
 fn receipt_names_executed_operation_if_client_reuses_number() {
     let mut solo = Solo::new(1);

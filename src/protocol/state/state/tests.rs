@@ -35,7 +35,7 @@ fn repeated_request_executes_once_and_keeps_its_reply() {
     assert_eq!(stored_operations(&state), ["a"]);
 }
 
-/// CL-6, K3
+/// CL-1, K3
 #[test]
 fn second_operation_with_same_number_is_not_executed() {
     let mut state = journal();
