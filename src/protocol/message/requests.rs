@@ -86,6 +86,29 @@ impl AdminRequest {
     }
 }
 
+/// One value for each key of a party.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct PartyKeys<T> {
+    /// The replica's first voting key.
+    pub voting: T,
+    pub replica_tls: T,
+    pub admin: T,
+    pub client_signing: T,
+    pub client_tls: T,
+}
+
+impl<T> PartyKeys<T> {
+    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> PartyKeys<U> {
+        let [voting, replica_tls, admin, client_signing, client_tls] =
+            self.into_array().map(convert);
+        PartyKeys { voting, replica_tls, admin, client_signing, client_tls }
+    }
+
+    fn into_array(self) -> [T; 5] {
+        [self.voting, self.replica_tls, self.admin, self.client_signing, self.client_tls]
+    }
+}
+
 /// The content of a party file (ID-7).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct PartyRequest {
@@ -95,9 +118,8 @@ pub struct PartyRequest {
     pub address: Blob,
     /// The rights of its first client.
     pub rights: Rights,
-    /// The replica's first voting key and TLS key, the admin key, and the client's signing key and TLS key.
-    pub keys: [PublicKey; 5],
-    pub proofs: [Signature; 5],
+    pub keys: PartyKeys<PublicKey>,
+    pub proofs: PartyKeys<Signature>,
 }
 
 impl PartyRequest {
@@ -106,9 +128,9 @@ impl PartyRequest {
         name: Name,
         address: Blob,
         rights: Rights,
-        keys: [PublicKey; 5],
+        keys: PartyKeys<PublicKey>,
     ) -> PartyRequest {
-        PartyRequest { name, address, rights, keys, proofs: [UNSIGNED; 5] }
+        PartyRequest { name, address, rights, keys, proofs: keys.map(|_| UNSIGNED) }
     }
 
     /// The bytes that each key signs.
@@ -118,7 +140,7 @@ impl PartyRequest {
 
     /// The signatures that must be valid.
     pub fn checks(&self) -> Vec<Check> {
-        checks(&self.statement(), &self.keys, &self.proofs)
+        checks(&self.statement(), &self.keys.into_array(), &self.proofs.into_array())
     }
 
     pub fn fingerprint(&self) -> Digest {

@@ -7,7 +7,7 @@ use super::{ConfigError, Grant, read, wrong};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::name::Name;
-use quorate_message::PartyRequest;
+use quorate_message::{PartyKeys, PartyRequest};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,8 +50,14 @@ impl Founder {
 
     /// What each key signs.
     fn unsigned(&self) -> PartyRequest {
-        let (address, keys) =
-            (self.replica.address.as_str().into(), self.keys().map(|(_, key)| key));
+        let address = self.replica.address.as_str().into();
+        let keys = PartyKeys {
+            voting: self.replica.key,
+            replica_tls: self.replica.tls_key,
+            admin: self.admin_key,
+            client_signing: self.client.key,
+            client_tls: self.client.tls_key,
+        };
         PartyRequest::unsigned(self.name().clone(), address, self.client.rights(), keys)
     }
 
@@ -120,11 +126,13 @@ impl PartyFile {
 
     /// The file as part of a proposal. None if the admin key has not signed it.
     pub fn to_request(&self) -> Option<PartyRequest> {
-        let mut request = self.founder.unsigned();
-        for (key, proof) in request.keys.iter().zip(&mut request.proofs) {
-            *proof = *self.signatures.get(key)?;
-        }
-        Some(request)
+        let request = self.founder.unsigned();
+        let is_signed =
+            self.founder.keys().iter().all(|(_, key)| self.signatures.contains_key(key));
+        is_signed.then(|| PartyRequest {
+            proofs: request.keys.map(|key| self.signatures[&key]),
+            ..request
+        })
     }
 
     /// Adds the signature of the admin key. None if the file lists another admin key.

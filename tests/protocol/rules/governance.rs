@@ -8,8 +8,8 @@ use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_message::{
     AdminRequest, Batch, Change, ClientChange, Command, CommandRefusal, FutureTime, Item,
-    Parameters, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef, Response,
-    TimerReport, Verdict,
+    Parameters, PartyKeys, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef,
+    Response, TimerReport, Verdict,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Right, Rights};
@@ -390,10 +390,11 @@ fn cluster_keeps_an_administrator_and_a_carrier() {
         pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("admin-0"))]),
         Err(CommandRefusal::LastClient)
     );
-    let keys = [60, 61, 62, 63, 64].map(key);
-    let public = keys.each_ref().map(SecretKey::public);
+    let seeds =
+        PartyKeys { voting: 60, replica_tls: 61, admin: 62, client_signing: 63, client_tls: 64 };
+    let public = seeds.map(|seed| key(seed).public());
     let mut echo = PartyRequest::unsigned(name("echo"), "host:1".into(), Rights::default(), public);
-    echo.proofs = keys.each_ref().map(|key| key.sign(&echo.statement()));
+    echo.proofs = seeds.map(|seed| key(seed).sign(&echo.statement()));
     let add = Change::AddParty { party: Box::new(echo), replica: ReplicaId(4), replaces: None };
     pass(&mut solo, HONEST, vec![add]).expect("allowed");
     let by_thief = send_as(&mut solo, 4, &key(63), &Command::RevokeSelf(name("echo")));

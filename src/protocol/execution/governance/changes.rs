@@ -113,17 +113,16 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         replaces: Option<&ReplicaRef>,
     ) -> Outcome {
         let PartyRequest { name, address, rights, keys, .. } = party;
-        let [_, identity, admin_key, signing, tls] = *keys;
-        self.add_admin(name, admin_key)?;
+        self.add_admin(name, keys.admin)?;
         let owner = Owner::Party(name.clone());
         self.keyed.push(self.registry.add(
             name.as_str().into(),
             owner,
-            [signing, tls],
+            [keys.client_signing, keys.client_tls],
             rights.clone(),
         )?);
         self.plan.admit(
-            &ReplicaRef { id, name: name.clone(), identity },
+            &ReplicaRef { id, name: name.clone(), identity: keys.replica_tls },
             address,
             replaces,
             self.current,
