@@ -1,0 +1,24 @@
+//! Untrusted bytes as one line of text.
+
+/// Maximum characters of a value in text output.
+const MAX_DISPLAYED: usize = 60;
+
+/// Escapes and truncates bytes for one line, so they cannot control the terminal.
+pub fn display_bytes(bytes: &[u8]) -> String {
+    let (text, mark) = truncate(bytes);
+    format!("{text}{mark}")
+}
+
+/// Quotes and truncates bytes. The truncation mark is outside the quotes, so no value can fake it.
+pub fn quote_truncated(bytes: &[u8]) -> String {
+    let (text, mark) = truncate(bytes);
+    format!("\"{text}\"{mark}")
+}
+
+/// The escaped beginning of a text, and a mark if it was truncated.
+fn truncate(bytes: &[u8]) -> (String, String) {
+    let text = String::from_utf8_lossy(bytes);
+    let begin = text.chars().take(MAX_DISPLAYED).flat_map(char::escape_debug).collect();
+    let is_truncated = text.chars().count() > MAX_DISPLAYED;
+    (begin, if is_truncated { format!("… ({} bytes)", bytes.len()) } else { String::new() })
+}
