@@ -1,7 +1,7 @@
 //! `quorate client`: the clients of a running cluster.
 
 use super::proposal::exchange::{self, PublicFile};
-use super::proposal::{Proposing, carry, view};
+use super::proposal::{Printed, Proposing, carry};
 use crate::globals::Globals;
 use crate::output::Output;
 use crate::{Exit, Failure, files};
@@ -499,7 +499,7 @@ fn text(bytes: &Blob) -> String {
 /// One line for each key that may sign for a client.
 fn describe_keys(record: &ClientRecord) -> String {
     let lines = record.keys.iter().enumerate().map(|(index, keys)| match keys.until {
-        Some(end) => format!("{} until {}", keys.signing, view::date(end)),
+        Some(end) => format!("{} until {}", keys.signing, end.to_string()),
         None if index == 0 => keys.signing.to_string(),
         // A restore has kept it (RS-5).
         None => format!("{} until the next rotation", keys.signing),

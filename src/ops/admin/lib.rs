@@ -3,4 +3,5 @@
 //! The command line and the console both use this crate, so they give the same verdicts. It returns data
 //! and typed errors, and prints nothing.
 
+pub mod governance;
 pub mod items;

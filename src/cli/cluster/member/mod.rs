@@ -1,12 +1,13 @@
 //! `quorate member`: the replicas of a running cluster.
 
 use super::proposal::exchange::{self, PublicFile};
-use super::proposal::{Context, Proposing, overview};
+use super::proposal::{Context, Proposing};
 use crate::globals::Globals;
 use crate::output::print;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::governance::overview;
 use quorate_config as config;
 use quorate_config::{ClusterFile, keys};
 use quorate_core::crypto::{Ed25519, PublicKey, Scheme};
@@ -354,7 +355,7 @@ impl New {
 }
 
 fn ask(common: &Globals) -> Result<Overview, Failure> {
-    common.with_client(async |client| overview(client).await)
+    common.with_client(async |client| Ok(overview(client).await?))
 }
 
 impl ShowMembers {

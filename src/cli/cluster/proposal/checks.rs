@@ -6,6 +6,7 @@ use crate::cluster::member::{address_of, admin_quorum};
 use crate::cluster::status::Problem;
 use crate::globals::Globals;
 use crate::output::now_us;
+use quorate_admin::governance::admins_after;
 use quorate_client::Client;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
@@ -20,27 +21,6 @@ use std::time::{Duration, Instant};
 
 /// Maximum time for which a command waits until enough members take part: after a change, they need a moment.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-
-/// The number of administrators after a proposal, and how many of them must approve.
-pub(super) fn admins_after(proposal: &Proposal) -> (usize, u16) {
-    let (mut admins, mut needed) = (proposal.admins.names.len(), proposal.admins.needed);
-    for change in &proposal.changes {
-        match change {
-            Change::AddParty { .. } => admins += 1,
-            Change::SetAdmin(request) => {
-                admins += usize::from(!proposal.admins.names.contains(&request.name))
-            }
-            Change::RemoveAdmin(_) => admins = admins.saturating_sub(1),
-            Change::SetNeeded(count) => needed = *count,
-            Change::Admit { .. }
-            | Change::Remove(_)
-            | Change::Move(..)
-            | Change::SetParameters { .. }
-            | Change::Client(_) => {}
-        }
-    }
-    (admins, needed)
-}
 
 /// The checks that need no connection.
 pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {

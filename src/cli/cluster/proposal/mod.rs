@@ -3,7 +3,6 @@
 mod checks;
 pub mod exchange;
 mod proposing;
-pub mod view;
 
 pub use proposing::{Context, Proposing};
 
@@ -13,6 +12,7 @@ use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use exchange::PublicFile;
+use quorate_admin::governance::{ProposalReport, QueryError, fetch, fetch_all, overview};
 use quorate_client::{Client, Error};
 use quorate_config::{ClusterFile, keys};
 use quorate_core::crypto::{Ed25519, Scheme};
@@ -22,10 +22,9 @@ use quorate_message::{
     ProposalId, ProposalStatus, Response, SignedProposal, Verdict,
 };
 use quorate_state::Owner;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use view::View;
 
 /// How often a command without a reply checks whether its client is still listed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -145,54 +144,6 @@ impl Command {
     }
 }
 
-/// Sends a command that changes nothing.
-async fn query(client: &Client, command: ClusterCommand) -> Result<Response, Failure> {
-    let unanswered = |error| match error {
-        Error::Unknown { declined: None, missing } => Error::NoQuorum { missing },
-        error => error,
-    };
-    client.command(&command).await.map_err(unanswered)?.map_err(Failure::refused)
-}
-
-/// Queries the current members and administrators. This needs no admin key.
-pub async fn overview(client: &Client) -> Result<Overview, Failure> {
-    match query(client, ClusterCommand::Overview).await? {
-        Response::Overview(overview) => Ok(*overview),
-        _ => Err(Error::Unreadable.into()),
-    }
-}
-
-async fn fetch(
-    client: &Client,
-    id: &ProposalId,
-) -> Result<(SignedProposal, ProposalStatus), Failure> {
-    match query(client, ClusterCommand::Show(id.clone())).await? {
-        Response::Proposal(signed, status) => Ok((signed, status)),
-        _ => Err(Error::Unreadable.into()),
-    }
-}
-
-/// Queries all proposals that the cluster keeps, open or closed.
-pub async fn fetch_all(
-    client: &Client,
-) -> Result<(Overview, Vec<(SignedProposal, ProposalStatus)>), Failure> {
-    let (overview, mut kept) = (overview(client).await?, Vec::new());
-    for (proposer, next) in overview.admins.names.iter().zip(&overview.next_serials) {
-        for serial in next.saturating_sub(KEPT_PROPOSALS).max(1)..*next {
-            let show = ClusterCommand::Show(ProposalId { proposer: proposer.clone(), serial });
-            let response = match client.command(&show).await? {
-                // The proposer skipped the number, or has replaced the proposal meanwhile.
-                Err(CommandRefusal::NoProposal) => continue,
-                result => result.map_err(Failure::refused)?,
-            };
-            if let Response::Proposal(signed, status) = response {
-                kept.push((signed, status));
-            }
-        }
-    }
-    Ok((overview, kept))
-}
-
 /// Sends a command that may revoke this client or its keys. None if they have become invalid: replicas then
 /// close the connections without a reply, and only a new connection shows why.
 pub async fn carry(
@@ -249,7 +200,7 @@ async fn send_votes(
     client: &Client,
     common: &Globals,
     signed: SignedProposal,
-) -> Result<View, Failure> {
+) -> Result<ProposalReport, Failure> {
     let proposal = signed.proposal.clone();
     let (id, is_withdrawal) = (&proposal.id, !signed.voters(Verdict::Withdraw).is_empty());
     let own_loss = own_loss(client, common, &proposal).await;
@@ -259,7 +210,7 @@ async fn send_votes(
             failure
         })?;
     match result {
-        Some(Ok(Response::Voted(standing))) => Ok(View::after_vote(proposal, standing)),
+        Some(Ok(Response::Voted(standing))) => Ok(ProposalReport::after_vote(proposal, standing)),
         Some(Ok(_)) => Err(Error::Unreadable.into()),
         Some(Err(CommandRefusal::WrongSerial { next })) if id.serial > next => {
             let what = if is_withdrawal { "NOT withdrawn" } else { "no vote was recorded" };
@@ -267,7 +218,7 @@ async fn send_votes(
                 "{what}: {id} is not open yet, because its proposer's next serial number is {next}. It can \
                  still be executed until {}, unless the administrators change: submit this file again as \
                  soon as 'quorate proposal list' shows it",
-                view::date(proposal.expires)
+                proposal.expires.to_string()
             )))
         }
         Some(Err(refusal)) => Err(Failure::refused(refusal)),
@@ -310,7 +261,7 @@ impl Source {
         Ok(Globals::of(config).with(self.timeout, self.output))
     }
 
-    fn load(&self) -> Result<(ClusterFile, SignedProposal, View), Failure> {
+    fn load(&self) -> Result<(ClusterFile, SignedProposal, ProposalReport), Failure> {
         let file = match &self.cluster {
             Some(path) if self.id().is_none() => ClusterFile::load(path)?,
             _ => self.common()?.config()?.cluster,
@@ -318,12 +269,12 @@ impl Source {
         let (signed, status) = match self.id() {
             Some(id) => {
                 let (signed, status) =
-                    self.common()?.with_client(async |client| fetch(client, &id).await)?;
+                    self.common()?.with_client(async |client| Ok(fetch(client, &id).await?))?;
                 (signed, Some(status))
             }
             None => (load_file(&self.proposal, &file)?, None),
         };
-        let mut view = View::new(&signed, status);
+        let mut view = ProposalReport::new(&signed, status);
         view.warnings
             .extend(checks::offline(&signed.proposal, false).err().map(|failure| failure.message));
         if view.status.is_none() && signed.proposal.admins != file.admins {
@@ -401,7 +352,7 @@ impl Voting {
         signed.vote(verdict, &file.id(), &key).ok_or_else(|| not_an_admin(admin_key))?;
         if source.id().is_none() {
             files::replace(&source.proposal, signed.to_text().as_bytes())?;
-            return View::new(&signed, None).print(file, source.output);
+            return ProposalReport::new(&signed, None).print(file, source.output);
         }
         let common = source.common()?;
         let view = common.with_client(async |client| {
@@ -445,19 +396,17 @@ impl Submit {
 
 impl ListProposals {
     fn run(&self) -> Result<(), Failure> {
-        let (_, kept) = self.common.with_client(async |client| fetch_all(client).await)?;
+        let (_, kept) = self.common.with_client(async |client| Ok(fetch_all(client).await?))?;
         let shown = kept.into_iter().filter(|(_, status)| self.all || status.is_open());
-        let views: Vec<View> =
-            shown.map(|(signed, status)| View::new(&signed, Some(status))).collect();
+        let views: Vec<ProposalReport> =
+            shown.map(|(signed, status)| ProposalReport::new(&signed, Some(status))).collect();
         let text =
             if views.is_empty() { "no proposals\n".into() } else { format!("{}\n", table(&views)) };
-        self.common
-            .output()
-            .print(&text, &json!({ "proposals": Value::from_iter(views.iter().map(View::json)) }))
+        self.common.output().print(&text, &json!({ "proposals": views }))
     }
 }
 
-fn table(views: &[View]) -> Table {
+fn table(views: &[ProposalReport]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(["ID", "STATUS", "APPROVED BY", "EXPIRES", "CHANGES"]);
     for view in views {
@@ -465,7 +414,7 @@ fn table(views: &[View]) -> Table {
         let summary = |text: String| text.split("; ").next().unwrap_or_default().to_owned();
         let changes: Vec<String> =
             proposal.changes.iter().map(|change| summary(change.to_string())).collect();
-        let (id, expires) = (proposal.id.to_string(), view::date(proposal.expires));
+        let (id, expires) = (proposal.id.to_string(), proposal.expires.to_string());
         table.add_row([
             id,
             view.status_word().into(),
@@ -475,4 +424,28 @@ fn table(views: &[View]) -> Table {
         ]);
     }
     table
+}
+
+impl From<QueryError> for Failure {
+    fn from(error: QueryError) -> Failure {
+        match error {
+            QueryError::Client(error) => error.into(),
+            QueryError::Refused(refusal) => Failure::refused(refusal),
+        }
+    }
+}
+
+pub trait Printed: Sized {
+    fn print(&self, file: &ClusterFile, output: Output) -> Result<(), Failure>;
+    fn require_success(self) -> Result<Self, Failure>;
+}
+
+impl Printed for ProposalReport {
+    fn print(&self, file: &ClusterFile, output: Output) -> Result<(), Failure> {
+        output.print(&format!("{}{}\n", self.text(file), self.outcome()), self)
+    }
+
+    fn require_success(self) -> Result<Self, Failure> {
+        if self.is_success() { Ok(self) } else { Err(Failure::refused(self.outcome())) }
+    }
 }

@@ -1,11 +1,12 @@
 //! The options and steps of every command that proposes a change.
 
+use super::Printed;
 use super::exchange::PublicFile;
-use super::view::View;
 use super::{checks, not_an_admin, overview, send_votes};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;
+use quorate_admin::governance::ProposalReport;
 use quorate_client::Client;
 use quorate_config::{ClusterFile, keys};
 use quorate_core::crypto::SecretKey;
@@ -71,7 +72,7 @@ impl Proposing {
     pub fn propose(
         &self,
         changes: impl FnOnce(Context<'_>) -> Result<Vec<Change>, Failure>,
-    ) -> Result<View, Failure> {
+    ) -> Result<ProposalReport, Failure> {
         let keys: Vec<SecretKey> =
             self.admin_keys.iter().map(|path| keys::load(path, false)).collect::<Result<_, _>>()?;
         if keys.is_empty() && self.proposer.is_none() {
@@ -102,7 +103,7 @@ impl Proposing {
                 return send_votes(client, &self.common, signed).await;
             };
             files::write_new(path, signed.to_text().as_bytes())?;
-            Ok(View::new(&signed, None))
+            Ok(ProposalReport::new(&signed, None))
         })
     }
 

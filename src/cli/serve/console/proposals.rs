@@ -1,10 +1,9 @@
 //! The proposals that the cluster keeps, with their changes as diffs.
 
 use super::{ApiError, Context};
-use crate::cluster::proposal::fetch_all;
-use crate::cluster::proposal::view::{View, date};
 use axum::Json;
 use axum::extract::State;
+use quorate_admin::governance::{ProposalReport, fetch_all};
 use quorate_core::name::Name;
 use quorate_message::describe::{changed_parameters, rights};
 use quorate_message::{Change, ClientChange, ProposalStatus, SignedProposal, Verdict};
@@ -39,7 +38,8 @@ pub(super) async fn list_proposals(
     {
         return Ok(Json(response.clone()));
     }
-    let (overview, mut kept) = fetch_all(context.store.client()).await?;
+    let (overview, mut kept) =
+        fetch_all(context.store.client()).await.map_err(crate::Failure::from)?;
     let queries = u32::try_from(kept.len() + 1).unwrap_or(u32::MAX);
     kept.sort_by_key(|(signed, status)| Reverse((status.is_open(), signed.proposal.expires)));
     let response = json!({
@@ -56,12 +56,12 @@ fn names(names: &[Name]) -> Value {
 }
 
 fn describe_proposal((signed, status): (SignedProposal, ProposalStatus)) -> Value {
-    let (proposal, view) = (&signed.proposal, View::new(&signed, Some(status)));
+    let (proposal, view) = (&signed.proposal, ProposalReport::new(&signed, Some(status)));
     json!({
         "id": proposal.id.to_string(),
         "proposer": proposal.id.proposer.as_str(),
         "state": view.status_word(),
-        "expires": date(proposal.expires),
+        "expires": proposal.expires.to_string(),
         "approvals": names(&signed.voters(Verdict::Approve)),
         "withdrawals": names(&signed.voters(Verdict::Withdraw)),
         "needed": proposal.needed(),

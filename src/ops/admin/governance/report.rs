@@ -1,20 +1,14 @@
 //! Shows a proposal. The text about its content depends only on the bytes that votes sign.
 
-use super::checks::admins_after;
-use crate::Failure;
-use crate::output::Output;
 use quorate_config::ClusterFile;
+use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::names;
 use quorate_message::{
     Applied, Change, ClientChange, Proposal, ProposalStatus, SignedProposal, Standing, Verdict,
 };
 use quorate_state::KeyRange;
-use serde_json::{Value, json};
-use std::time::{Duration, UNIX_EPOCH};
-
-/// The start of the year 9999, in seconds. Later times have no date.
-const LAST_DATE: u64 = 253_370_764_800;
+use serde::{Serialize, Serializer};
 
 /// Changes with a longer description may scroll out of sight, so they are repeated in short.
 const SCREEN_BYTES: usize = 1_000;
@@ -22,32 +16,27 @@ const SCREEN_BYTES: usize = 1_000;
 /// Maximum length of a line in that repetition.
 const SHORT_LINE_BYTES: usize = 160;
 
-pub fn date(time: Timestamp) -> String {
-    match time.0 / 1_000_000 {
-        LAST_DATE.. => "never".into(),
-        seconds => {
-            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
-        }
-    }
-}
-
 /// A proposal, with what is known about it.
-pub struct View {
-    pub(super) proposal: Proposal,
-    pub(super) approvers: Vec<quorate_core::name::Name>,
+#[derive(Debug)]
+pub struct ProposalReport {
+    pub proposal: Proposal,
+    pub approvers: Vec<Name>,
     /// None for a file.
     pub status: Option<ProposalStatus>,
     pub warnings: Vec<String>,
 }
 
-impl View {
-    pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> View {
+impl ProposalReport {
+    pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> ProposalReport {
         let (proposal, approvers) = (signed.proposal.clone(), signed.voters(Verdict::Approve).0);
-        View { warnings: warnings(&proposal), proposal, approvers, status }
+        ProposalReport { warnings: warnings(&proposal), proposal, approvers, status }
     }
 
-    pub(super) fn after_vote(proposal: Proposal, Standing { status, approvers }: Standing) -> View {
-        View {
+    pub fn after_vote(
+        proposal: Proposal,
+        Standing { status, approvers }: Standing,
+    ) -> ProposalReport {
+        ProposalReport {
             warnings: warnings(&proposal),
             proposal,
             approvers: approvers.0,
@@ -69,7 +58,7 @@ impl View {
     }
 
     /// As in `acme, bolt: 2 of 3`.
-    pub(super) fn approvals(&self) -> String {
+    pub fn approvals(&self) -> String {
         format!(
             "{}: {} of {}",
             names(&self.approvers),
@@ -79,9 +68,9 @@ impl View {
     }
 
     /// The proposal, and who has approved it.
-    pub(super) fn text(&self, file: &ClusterFile) -> String {
+    pub fn text(&self, file: &ClusterFile) -> String {
         let Proposal { id, expires, admins, admins_version, changes } = &self.proposal;
-        let mut text = format!("Proposal {id}, expires {}\n", date(*expires));
+        let mut text = format!("Proposal {id}, expires {expires}\n");
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
         for change in changes {
@@ -123,7 +112,7 @@ impl View {
     }
 
     /// What has become of the proposal, and what to do next.
-    fn outcome(&self) -> String {
+    pub fn outcome(&self) -> String {
         let (id, digest) = (&self.proposal.id, self.proposal.digest());
         match &self.status {
             None => format!(
@@ -160,39 +149,60 @@ impl View {
         }
     }
 
-    pub(super) fn json(&self) -> Value {
-        let (applied, refusal) = match &self.status {
-            Some(ProposalStatus::Executed(applied)) => (Some(applied), None),
-            Some(ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal)) => {
-                (None, Some(refusal))
-            }
-            _ => (None, None),
-        };
-        json!({
-            "id": self.proposal.id.to_string(),
-            "digest": self.proposal.digest().to_string(),
-            "status": self.status_word(),
-            "expires_ms": self.proposal.expires.0 / 1_000,
-            "changes": Value::from_iter(self.proposal.changes.iter().map(Change::to_string)),
-            "approved_by": Value::from_iter(self.approvers.iter().map(|name| name.as_str())),
-            "needed": self.proposal.needed(),
-            "change_number": applied.map(|applied| applied.number),
-            "client_ids": Value::from_iter(applied.iter().flat_map(|it| &it.clients).map(|id| id.0)),
-            "refusal": refusal.map(ToString::to_string),
-            "warnings": self.warnings,
-        })
+    /// Whether an approval has executed the proposal, or left it waiting for others.
+    pub fn is_success(&self) -> bool {
+        matches!(self.status, None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)))
     }
 
-    pub fn print(&self, file: &ClusterFile, output: Output) -> Result<(), Failure> {
-        output.print(&format!("{}{}\n", self.text(file), self.outcome()), &self.json())
+    pub fn is_open(&self) -> bool {
+        self.status.as_ref().is_some_and(ProposalStatus::is_open)
     }
 
-    /// Fails if an approval has neither executed the proposal nor left it waiting for others.
-    pub fn require_success(self) -> Result<View, Failure> {
-        match self.status {
-            None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)) => Ok(self),
-            Some(_) => Err(Failure::refused(self.outcome())),
+    /// The effect of the proposal, if it was executed.
+    pub fn applied(&self) -> Option<&Applied> {
+        match &self.status {
+            Some(ProposalStatus::Executed(applied)) => Some(applied),
+            _ => None,
         }
+    }
+}
+
+#[derive(Serialize)]
+struct ProposalJson<'a> {
+    id: String,
+    digest: String,
+    status: &'static str,
+    expires: Timestamp,
+    changes: Vec<String>,
+    approved_by: Vec<&'a str>,
+    needed: u16,
+    change_number: Option<u64>,
+    client_ids: Vec<u32>,
+    refusal: Option<String>,
+    warnings: &'a [String],
+}
+
+impl Serialize for ProposalReport {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (proposal, applied) = (&self.proposal, self.applied());
+        let refusal = match &self.status {
+            Some(ProposalStatus::Blocked(why) | ProposalStatus::Refused(why)) => Some(why),
+            _ => None,
+        };
+        let json = ProposalJson {
+            id: proposal.id.to_string(),
+            digest: proposal.digest().to_string(),
+            status: self.status_word(),
+            expires: proposal.expires,
+            changes: proposal.changes.iter().map(Change::to_string).collect(),
+            approved_by: self.approvers.iter().map(Name::as_str).collect(),
+            needed: proposal.needed(),
+            change_number: applied.map(|applied| applied.number),
+            client_ids: applied.iter().flat_map(|it| &it.clients).map(|id| id.0).collect(),
+            refusal: refusal.map(ToString::to_string),
+            warnings: &self.warnings,
+        };
+        json.serialize(serializer)
     }
 }
 
@@ -265,4 +275,25 @@ pub fn next_step(change: &Change, applied: &Applied) -> Option<String> {
             return None;
         }
     })
+}
+
+/// The number of administrators after a proposal, and how many of them must approve.
+pub fn admins_after(proposal: &Proposal) -> (usize, u16) {
+    let (mut admins, mut needed) = (proposal.admins.names.len(), proposal.admins.needed);
+    for change in &proposal.changes {
+        match change {
+            Change::AddParty { .. } => admins += 1,
+            Change::SetAdmin(request) => {
+                admins += usize::from(!proposal.admins.names.contains(&request.name))
+            }
+            Change::RemoveAdmin(_) => admins = admins.saturating_sub(1),
+            Change::SetNeeded(count) => needed = *count,
+            Change::Admit { .. }
+            | Change::Remove(_)
+            | Change::Move(..)
+            | Change::SetParameters { .. }
+            | Change::Client(_) => {}
+        }
+    }
+    (admins, needed)
 }
