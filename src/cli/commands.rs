@@ -88,11 +88,11 @@ impl ClusterCommand {
             ClusterCommand::Party(command) => command.run(&*service),
             ClusterCommand::Config(Config::Check(command)) => command.run(),
             ClusterCommand::Node(command) => command.run(service),
-            ClusterCommand::Status(command) => command.run(None),
+            ClusterCommand::Status(command) => command.run(globals, None),
             ClusterCommand::Member(command) => command.run(),
             ClusterCommand::Client(command) => command.run(),
             ClusterCommand::Proposal(command) => command.run(),
-            ClusterCommand::Evidence(command) => command.run(),
+            ClusterCommand::Evidence(command) => command.run(globals),
             ClusterCommand::Snapshot(command) => command.run(service),
             ClusterCommand::Ledger(command) => command.run(service, Encoding::Bytes),
         }
@@ -155,7 +155,7 @@ pub fn run_store() -> ExitCode {
     let (command, globals) = parse(store_definition());
     let result = match command {
         StoreCommand::Cluster(ClusterCommand::Status(command)) => {
-            command.run(Some(KvOperation::Size.to_bytes().into()))
+            command.run(&globals, Some(KvOperation::Size.to_bytes().into()))
         }
         StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
             command.run(Arc::new(KeyValue), Encoding::Store)

@@ -18,7 +18,6 @@ mod output;
 mod audit;
 mod cluster;
 mod commands;
-mod duration;
 mod failure;
 mod files;
 mod globals;

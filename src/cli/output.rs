@@ -1,10 +1,9 @@
 //! Prints results, as text or as JSON.
 
 use crate::Failure;
-use crate::duration::span;
 use clap::ValueEnum;
 use quorate_core::hex::hex;
-use quorate_core::types::Timestamp;
+use quorate_core::types::{Span, Timestamp};
 use quorate_kv::Item;
 use quorate_session::ReadSource;
 use serde::Serialize;
@@ -170,7 +169,7 @@ pub fn json_how(how: &ReadSource) -> Value {
 /// Prints the age of a proved result to standard error.
 pub fn print_age(how: &ReadSource) {
     if let ReadSource::Proved(proved) = how {
-        let age = span(age_ms(proved.time));
+        let age = Span::milliseconds(age_ms(proved.time)).rounded();
         note!("quorate: value proved at checkpoint {}, {age} ago", proved.seq());
     }
 }

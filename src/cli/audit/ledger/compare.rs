@@ -2,9 +2,9 @@
 
 use super::offline::{OfflineArgs, progress_bar};
 use super::summary::stretches;
-use crate::audit::evidence;
 use crate::{Failure, files};
 use clap::Args;
+use quorate_admin::evidence;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Digest, Seq};
 use quorate_ledger::{Audit, Comparison, Fork, Status, compare};

@@ -3,10 +3,10 @@
 
 use crate::Failure;
 use crate::cluster::member::{address_of, admin_quorum};
-use crate::cluster::status::Problem;
 use crate::globals::Globals;
 use crate::output::now_us;
 use quorate_admin::governance::admins_after;
+use quorate_admin::health::Problem;
 use quorate_client::Client;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;

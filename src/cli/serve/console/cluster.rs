@@ -1,12 +1,11 @@
 //! The response to `/api/cluster`. What the console has verified and what replicas report are separate objects.
 
 use super::Context;
-use crate::audit::evidence::{self, Found};
-use crate::cluster::status::Problem;
-use crate::cluster::status::health::{Health, Verdict};
-use crate::cluster::status::replicas::Replicas;
-use crate::cluster::status::row::Row;
 use crate::output::now_us;
+use quorate_admin::evidence::Record;
+use quorate_admin::health::Problem;
+use quorate_admin::health::Row;
+use quorate_admin::health::{Health, Verdict};
 use quorate_core::types::{ReplicaId, View};
 use quorate_message::ActiveEpoch;
 use quorate_net::status::{Status, highest_credible};
@@ -18,10 +17,8 @@ use std::sync::Arc;
 /// The result of one survey.
 pub(super) struct Findings {
     pub(super) health: Health,
-    pub(super) replicas: Replicas,
     pub(super) epoch: Arc<ActiveEpoch>,
-    pub(super) evidence: Arc<[Found]>,
-    pub(super) is_probe_executed: bool,
+    pub(super) evidence: Arc<[Record]>,
     pub(super) revision: Option<u64>,
 }
 
@@ -39,7 +36,7 @@ pub(super) fn describe(
     findings: &Findings,
     history: &VecDeque<Sample>,
 ) -> Value {
-    let Findings { health, replicas, epoch, evidence, is_probe_executed, revision } = findings;
+    let Findings { health, epoch, evidence, revision } = findings;
     let client = health.clients().map(|clients| clients.own_name.clone());
     let views = (0..).take(health.committee.replicas().count());
     json!({
@@ -57,15 +54,15 @@ pub(super) fn describe(
             "summary": health.headline(),
             "failures_tolerated": health.failures_tolerated(),
         },
-        "advice": advice(health, replicas),
+        "advice": advice(health),
         "verified": {
-            "is_available": is_probe_executed,
+            "is_available": health.is_probe_executed,
             "stable_checkpoint": health.rows.iter().filter_map(verified_checkpoint).max(),
             "revision": revision,
         },
         "reported": reported_view(health, epoch),
         "replicas": Value::from_iter(health.rows.iter().map(|row| describe_replica(row, findings))),
-        "evidence": Value::from_iter(evidence.iter().map(describe_evidence)),
+        "evidence": Vec::from_iter(evidence.iter().map(Record::summary)),
         "history": history,
     })
 }
@@ -80,10 +77,9 @@ fn level(verdict: Verdict) -> &'static str {
 }
 
 /// All lines that `status` prints besides its table.
-fn advice(health: &Health, replicas: &Replicas) -> Value {
-    let causes = health.causes.iter().map(|cause| (None, cause.describe(replicas)));
-    let mut affected = health.rows.iter().filter(|row| row.problem.is_some()).map(|row| row.id.0);
-    let actions = health.advice.iter().map(|text| (affected.next(), text.clone()));
+fn advice(health: &Health) -> Value {
+    let causes = health.causes.iter().map(|cause| (None, cause.describe(&health.replicas)));
+    let actions = health.advice.iter().map(|it| (it.replica().map(|id| id.0), it.describe(health)));
     let details = health.change.iter().chain(&health.diagnosis).map(|text| (None, text.clone()));
     let all = causes.chain(actions).chain(details);
     all.map(|(replica, text)| json!({ "replica": replica, "text": text })).collect()
@@ -108,7 +104,7 @@ fn reported_view(health: &Health, epoch: &ActiveEpoch) -> Value {
     })
 }
 
-fn describe_replica(row: &Row, Findings { health, replicas, .. }: &Findings) -> Value {
+fn describe_replica(row: &Row, Findings { health, .. }: &Findings) -> Value {
     let reported = row.answer.as_ref().ok().map(|status| {
         let is_connected =
             |id: &ReplicaId| status.peers.iter().any(|peer| peer.id == id.0 && peer.connected);
@@ -127,8 +123,8 @@ fn describe_replica(row: &Row, Findings { health, replicas, .. }: &Findings) -> 
     });
     json!({
         "id": row.id.0,
-        "name": replicas.names.get(&row.id).map(ToString::to_string),
-        "address": replicas.addresses.get(&row.id),
+        "name": health.replicas.names.get(&row.id).map(ToString::to_string),
+        "address": health.replicas.addresses.get(&row.id),
         "is_reachable": row.answer.is_ok(),
         "problem": row.problem.map(|problem| problem.to_string()),
         "verified": {
@@ -148,13 +144,4 @@ fn describe_state(status: &Status) -> String {
     } else {
         status.participation.to_string().replace('_', " ")
     }
-}
-
-fn describe_evidence(Found { conflict, .. }: &Found) -> Value {
-    json!({
-        "id": evidence::id(&conflict.evidence),
-        "replica": conflict.evidence.accused().0,
-        "name": conflict.name.as_str(),
-        "description": evidence::describe(conflict),
-    })
 }

@@ -30,7 +30,6 @@ pub use command::Serve;
 pub use error::ApiError;
 
 use crate::Failure;
-use crate::cluster::status::observer::Observer;
 use crate::globals::Globals;
 use crate::kv::writers::Writers;
 use axum::Router;
@@ -38,6 +37,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use guard::Guard;
 use monitor::Monitor;
+use quorate_admin::health::Observer;
 use quorate_client::{Client, KeyValueClient};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId};

@@ -7,12 +7,12 @@ use super::attention::Attention;
 use super::cluster::{self, Findings, Sample};
 use super::{ApiError, Context};
 use crate::Failure;
-use crate::audit::evidence::Found;
-use crate::cluster::status::health::Observations;
-use crate::cluster::status::observer::{compare_answers, reports_evidence};
 use crate::output::now_us;
 use axum::Json;
 use axum::extract::State;
+use quorate_admin::evidence::{Accused, Record};
+use quorate_admin::health::Observations;
+use quorate_admin::health::{compare_answers, reports_evidence};
 use quorate_client::internal::probe;
 use quorate_core::sync::Mutex;
 use quorate_kv::KvOperation;
@@ -47,7 +47,7 @@ pub(super) struct Monitor {
     probes: watch::Sender<Probes>,
     is_evidence_reported: watch::Sender<bool>,
     /// The verified records that the replicas last presented.
-    evidence: Mutex<Arc<[Found]>>,
+    evidence: Mutex<Arc<[Record]>>,
     history: Mutex<VecDeque<Sample>>,
 }
 
@@ -131,15 +131,15 @@ async fn survey(context: &Context) {
             && answers.values().flatten().count() < epoch.committee().quorum();
         let is_probe_executed = latest.is_executed == Some(true) && !is_doomed;
         let evidence = monitor.evidence.lock().clone();
-        let (health, replicas) = observer.judge(Observations {
+        let health = observer.judge(Observations {
             is_probe_executed,
-            accused: observer.weigh_evidence(&evidence),
+            accused: Accused::new(&evidence, &epoch),
             wrong_answers: context.wrong_answers.of_members(&epoch),
             answers,
             clocks,
         });
         let revision = latest.revision.map(|(revision, _)| revision);
-        let findings = Findings { health, replicas, epoch, evidence, is_probe_executed, revision };
+        let findings = Findings { health, epoch, evidence, revision };
         let report = cluster::describe(context, &findings, &monitor.history.lock());
         monitor.report.send_replace(Some(Arc::new(report)));
         sleep_until(began + INTERVAL).await;

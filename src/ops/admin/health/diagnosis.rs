@@ -1,9 +1,7 @@
 //! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
-//! No I/O; it relies on what the replicas report. Their texts are quoted, so that they cannot pass for findings.
+//! It relies on what the replicas report. Their texts are quoted, so that they cannot pass for findings.
 
-use super::replicas::Replicas;
-use super::row::Row;
-use crate::duration::span;
+use super::{Replicas, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{Participation, RunState, Status};
 
@@ -40,7 +38,7 @@ fn pending_step(
     let (quorum, next) = (committee.quorum(), view.saturating_add(1));
     let timeout = status.view_change_timer.as_ref().map(|timer| match timer.expires_in_ms {
         0 => "now".to_owned(),
-        ms => format!("in {}", span(ms)),
+        ms => format!("in {}", rounded_span(ms)),
     });
     let requests = match status.memory.waiting_requests {
         0 => "no client requests pending".to_owned(),
@@ -51,13 +49,13 @@ fn pending_step(
         return format!("replica {id} processes nothing: {:?}", status.run_state.to_string());
     }
     if status.is_stalled() {
-        return format!("replica {id} has processed nothing for {}", span(status.age_ms));
+        return format!("replica {id} has processed nothing for {}", rounded_span(status.age_ms));
     }
     if status.participation == Participation::AwaitingNextEpoch {
         return format!("replica {id} has no voting key, and needs a quorum of others to get one");
     }
     if !status.is_voting() {
-        let retry = span(status.next_deadline_ms);
+        let retry = rounded_span(status.next_deadline_ms);
         return format!(
             "replica {id} is {}; it queries the others again in {retry}",
             status.participation
@@ -68,7 +66,7 @@ fn pending_step(
             "replica {id} has requested view {} for {} ({:?}), and waits for {quorum} replicas to \
              request it; {requests}",
             complaint.view,
-            span(complaint.ago_ms),
+            rounded_span(complaint.ago_ms),
             complaint.reason
         );
     }
@@ -115,7 +113,7 @@ fn lost_connections(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::status::Problem;
+    use crate::health::Problem;
     use quorate_client::internal::NoResponse;
     use quorate_net::status::status_with;
     use serde_json::{Value, json};
@@ -130,7 +128,6 @@ mod tests {
             problem: None,
             clock: None,
             wrong_answers: 0,
-            view_change: None,
             lag: None,
             last_seen_ago_ms: None,
         }
@@ -173,7 +170,7 @@ mod tests {
         );
         assert_eq!(
             lines[2],
-            "replica 1 has requested view 1 for 3.0 s (\"nothing was executed\"), and waits for 3 \
+            "replica 1 has requested view 1 for 3s (\"nothing was executed\"), and waits for 3 \
              replicas to request it; 2 client requests pending"
         );
     }
@@ -188,7 +185,7 @@ mod tests {
         let rows =
             [row(0, requests_view(800)), unreachable(1), row(2, requests_view(0)), unreachable(3)];
         let lines = diagnosis(&rows);
-        for (line, when) in [(1, "in 800 ms"), (2, "now")] {
+        for (line, when) in [(1, "in 800ms"), (2, "now")] {
             let expected = format!(
                 "waits for the new-view message of replica 1 for view 1; it requests view 2 {when}"
             );
@@ -204,8 +201,7 @@ mod tests {
         assert!(lines[1].contains("without a timeout"), "{lines:?}");
         assert!(
             lines[2].contains(
-                "1 client request pending; unless a request is executed, it requests view 1 in 1.2 \
-                 s"
+                "1 client request pending; unless a request is executed, it requests view 1 in 1.2s"
             ),
             "{lines:?}"
         );
@@ -217,7 +213,7 @@ mod tests {
         let stalled = json!({"memory": pending(1), "view_change_timer": timer, "age_ms": 12_000, "next_deadline_ms": 0});
         let lines =
             diagnosis(&[row(0, json!({})), row(1, stalled), unreachable(2), unreachable(3)]);
-        assert_eq!(lines[2], "replica 1 has processed nothing for 12.0 s");
+        assert_eq!(lines[2], "replica 1 has processed nothing for 12s");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! How many replicas can be stopped now, whichever they are. No I/O.
+//! How many replicas can be stopped now, whichever they are.
 //!
 //! A spare replica hides a cut link or a slow replica. Without it, a quorum needs every vote of its members. So only a
 //! group counts in which each replica is current, and works with each other one.

@@ -1,101 +1,95 @@
-//! Why one replica does not participate, and what to do about it. No I/O.
+//! What the operator should do.
 
-use super::replicas::Replicas;
-use super::row::Row;
-use crate::duration::span;
-use quorate_client::internal::NoResponse;
+use super::{Cause, Health, Problem, Row, Verdict, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{DiskProblem, NotReady, Participation, Status};
-use std::fmt;
+use quorate_net::status::{DiskProblem, NotReady, Participation};
 
-/// Why a replica does not participate.
+/// A recommended action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Problem {
-    Unreachable,
-    /// Its host accepts connections, but the replica does not respond.
-    Unresponsive,
-    /// The replica and this client refuse each other.
-    Refused,
-    /// There is valid evidence against it.
-    ProvenFaulty,
-    /// It gave this client an answer that contradicts the agreed history.
-    WrongAnswers,
-    InvalidCertificate,
-    /// It reports the number of another replica.
-    WrongId,
-    /// It reports that someone else has announced a key in its name.
-    Impersonated,
-    /// It is ready by its own report, but `W` peers report that they cannot connect to it.
-    UnreachableForPeers,
-    /// `W` peers report that it is at least this many milliseconds behind them.
-    Behind(u64),
-    /// The first reason that its `/readyz` gives.
-    NotReady(NotReady),
+pub enum Advice {
+    /// This replica does not participate.
+    Replica(ReplicaId, Problem),
+    /// A quorum participates, and the reports show no reason why nothing is executed.
+    Stalled,
+    /// No replica responds at all.
+    OldClusterFile,
+    /// So many replicas are unreachable or have no voting key that the rest is no quorum.
+    LostQuorum,
 }
 
-impl Problem {
-    /// The problem that shows in a replica's own response.
-    pub fn reported(
-        id: ReplicaId,
-        answer: &Result<Status, NoResponse>,
-        committee: Committee,
-    ) -> Option<Problem> {
-        match answer {
-            Err(NoResponse { is_refusal: true, .. }) => Some(Problem::Refused),
-            Err(NoResponse { is_hung: true, .. }) => Some(Problem::Unresponsive),
-            Err(_) => Some(Problem::Unreachable),
-            Ok(status) if status.id != id.0 => Some(Problem::WrongId),
-            Ok(status) if status.foreign_key.is_some() => Some(Problem::Impersonated),
-            Ok(status) => {
-                status.not_ready_reasons(committee.quorum()).first().copied().map(Problem::NotReady)
-            }
+impl Advice {
+    /// The name in the JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Advice::Replica(..) => "replica",
+            Advice::Stalled => "stalled",
+            Advice::OldClusterFile => "old_cluster_file",
+            Advice::LostQuorum => "lost_quorum",
         }
     }
 
-    /// Whether this client has seen the replica misbehave. Reports of other replicas never suffice.
-    pub(super) fn is_byzantine(self) -> bool {
-        use Problem::{InvalidCertificate, ProvenFaulty, WrongAnswers, WrongId};
-        matches!(self, ProvenFaulty | WrongAnswers | InvalidCertificate | WrongId)
+    /// The replica to repair; `None` if the advice is about the whole cluster.
+    pub fn replica(self) -> Option<ReplicaId> {
+        match self {
+            Advice::Replica(id, _) => Some(id),
+            Advice::Stalled | Advice::OldClusterFile | Advice::LostQuorum => None,
+        }
     }
-}
 
-impl fmt::Display for Problem {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Problem::Unreachable => "unreachable",
-            Problem::Unresponsive => "unresponsive",
-            Problem::Behind(_) => "behind",
-            Problem::Refused => "connection refused",
-            Problem::ProvenFaulty => "proven faulty",
-            Problem::WrongAnswers => "wrong answers",
-            Problem::InvalidCertificate => "invalid certificate",
-            Problem::WrongId => "wrong id",
-            Problem::Impersonated => "impersonated",
-            Problem::UnreachableForPeers | Problem::NotReady(NotReady::CutOff { .. }) => "cut off",
-            Problem::NotReady(NotReady::Stopped) => "stopped",
-            Problem::NotReady(NotReady::Hangs(_)) => "stalled",
-            Problem::NotReady(NotReady::Diverged) => "diverged",
-            Problem::NotReady(NotReady::FetchingState) => "fetching state",
-            Problem::NotReady(NotReady::NoProgress(_)) => "no progress",
-            Problem::NotReady(NotReady::NotVoting(participation)) => return participation.fmt(out),
-            Problem::NotReady(
-                NotReady::CannotWriteLog(disk) | NotReady::CannotWriteCheckpoints(disk),
-            ) => return disk.fmt(out),
+    /// The advice as a sentence. `health` must be the one that it came from.
+    pub fn describe(self, health: &Health) -> String {
+        String::from(match self {
+            Advice::Replica(id, problem) => return describe_repair(id, problem, health),
+            Advice::Stalled => {
+                "check the load, the disks and the logs of the replicas, and the network between them"
+            }
+            Advice::OldClusterFile => {
+                "if replicas were replaced or moved, this cluster.toml may be too old: replace it \
+                 with that of a running replica"
+            }
+            Advice::LostQuorum => {
+                "if the data of these replicas is gone for good, do not touch the other disks, and \
+                 follow \"Lost quorum\" in docs/operations.md"
+            }
         })
     }
 }
 
-/// The recommended action for a replica that does not participate. `is_available` tells whether the cluster
-/// executes requests: without that, some problems never end by themselves.
-pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Option<String> {
-    let name = replicas.name(row.id);
+pub(super) fn advise(
+    rows: &[Row],
+    causes: &[Cause],
+    verdict: Verdict,
+    committee: Committee,
+) -> Vec<Advice> {
+    let repairs = rows.iter().filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
+    let may_be_lost = |row: &&Row| match &row.answer {
+        Ok(status) => status.participation == Participation::AwaitingNextEpoch,
+        Err(silence) => !silence.is_refusal,
+    };
+    let lost = rows.iter().filter(may_be_lost).count();
+    let for_cluster = match verdict {
+        _ if rows.iter().all(|row| row.answer.is_err()) => Some(Advice::OldClusterFile),
+        Verdict::Stalled if !causes.iter().any(Cause::may_explain_stall) => Some(Advice::Stalled),
+        Verdict::NoQuorum if lost + committee.quorum() > committee.size() => {
+            Some(Advice::LostQuorum)
+        }
+        _ => None,
+    };
+    repairs.chain(for_cluster).collect()
+}
+
+fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
+    let row = health.rows.iter().find(|row| row.id == id).expect("advice comes from a row");
+    // Some problems end by themselves only while the cluster executes requests.
+    let (is_available, replicas) = (health.is_probe_executed, &health.replicas);
+    let name = replicas.name(id);
     let error = row.answer.as_ref().err().map_or("", |it| it.cause.as_ref().unwrap_or(&it.why));
     let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);
     let inspect = "stop it, and check whether its host is compromised";
-    Some(match row.problem? {
+    match problem {
         Problem::Refused => format!("replica {name} and this client refuse each other: {error}"),
         Problem::Unreachable => {
-            let address = replicas.addresses.get(&row.id).map_or("its address", String::as_str);
+            let address = replicas.addresses.get(&id).map_or("its address", String::as_str);
             format!("start replica {name}, or restore the network to {address}: {error}")
         }
         Problem::Unresponsive => format!(
@@ -105,7 +99,7 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
         Problem::Behind(ms) => format!(
             "replica {name} is {} behind the others: unless that shrinks, check its bandwidth, disk \
              and CPU",
-            span(ms)
+            rounded_span(ms)
         ),
         Problem::ProvenFaulty => format!(
             "replica {name} signed conflicting messages: run 'quorate evidence list', {inspect} or \
@@ -116,7 +110,7 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
              was outvoted: {inspect}"
         ),
         Problem::InvalidCertificate => {
-            let error = row.verified.as_ref().err().map_or("", String::as_str);
+            let error = row.verified.as_ref().err().map(ToString::to_string).unwrap_or_default();
             format!("replica {name} reports an invalid checkpoint certificate ({error}): {inspect}")
         }
         Problem::WrongId => format!("replica {name} claims to be another replica: {inspect}"),
@@ -134,13 +128,13 @@ pub(super) fn advise(row: &Row, is_available: bool, replicas: &Replicas) -> Opti
             format!(
                 "replica {name} has lost its disk again within recovery_spacing, and gets a new \
                  voting key in {}: wait, or run 'quorate member replace'",
-                span(recovery_wait_ms)
+                rounded_span(recovery_wait_ms)
             )
         }
         Problem::NotReady(reason) => {
             format!("replica {name} {}", advise_not_ready(reason, is_available))
         }
-    })
+    }
 }
 
 fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {

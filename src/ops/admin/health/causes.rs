@@ -1,9 +1,6 @@
-//! Conditions of the whole cluster that stop it, or soon will. No I/O.
+//! Conditions of the whole cluster that stop it, or soon will.
 
-use super::problem::Problem;
-use super::replicas::Replicas;
-use super::row::Row;
-use crate::duration::span;
+use super::{Problem, Replicas, Row, rounded_span};
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::Parameters;
@@ -102,7 +99,7 @@ impl Cause {
             Cause::SlowSyncs { replica, ms } => format!(
                 "replica {} takes {} to sync its log, which delays writes: check its disk",
                 replicas.name(*replica),
-                span(*ms)
+                rounded_span(*ms)
             ),
             Cause::ClocksSplit => {
                 "no majority of the clocks agrees, so the named ones may be right: \
@@ -113,9 +110,9 @@ impl Cause {
                 "the clock of replica {} is {} {} the median, and clocks must agree within {}: \
                  synchronise them",
                 replicas.name(*replica),
-                span(ms.unsigned_abs()),
+                rounded_span(ms.unsigned_abs()),
                 if *ms < 0 { "behind" } else { "ahead of" },
-                span(*tolerance_ms)
+                rounded_span(*tolerance_ms)
             ),
             Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
                 "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
@@ -134,7 +131,10 @@ impl Cause {
                 replicas.names(holders.iter().copied())
             ),
             Cause::NoProgress(ms) => {
-                format!("nothing has been executed for {} although requests are pending", span(*ms))
+                format!(
+                    "nothing has been executed for {} although requests are pending",
+                    rounded_span(*ms)
+                )
             }
         }
     }

@@ -1,0 +1,101 @@
+//! The health of the cluster as text.
+
+use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
+use quorate_admin::items::{display_bytes, quote_truncated};
+
+pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
+    let replicas = &health.replicas;
+    let mut text = format!("Cluster {}: {}\n", cluster.0.short(), health.headline());
+    health.causes.iter().for_each(|cause| text += &format!("  - {}\n", cause.describe(replicas)));
+    text += &format!("\n{}\n", table(health));
+    text += &format!(
+        "\nVERIFIED is the checkpoint that {} replicas signed; its signatures were checked here. \
+         CLOCK is relative to the median.\nThe other numbers are reported by the replicas.\n",
+        health.committee.quorum()
+    );
+    if let Some(ms) = *probe_ms {
+        text += &format!("\nTest request: executed in {}\n", rounded_span(ms));
+    }
+    if !health.service.is_empty() {
+        let numbers = health.service.iter().map(|(name, value)| format!("{name} {value}"));
+        text += &format!("\nService: {}\n", numbers.collect::<Vec<_>>().join(", "));
+    }
+    if let Some(clients) = health.clients() {
+        text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
+    }
+    let advice = health.advice.iter().map(|advice| advice.describe(health)).collect();
+    let sections = [
+        ("Change in progress:", &health.change),
+        ("Diagnosis:", &health.diagnosis),
+        ("Recommended actions:", &advice),
+    ];
+    for (title, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
+        text += &format!("\n{title}\n");
+        lines.iter().for_each(|line| text += &format!("  {line}\n"));
+    }
+    text
+}
+
+fn table(health: &Health) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header([
+        "REPLICA",
+        "STATE",
+        "ROLE",
+        "VIEW",
+        "EXECUTED",
+        "LAG",
+        "CHECKPOINT",
+        "VERIFIED",
+        "CLOCK",
+        "SYNC",
+        "LAST SEEN",
+        "VERSION",
+        "LAST VIEW CHANGE",
+    ]);
+    for row in &health.rows {
+        table.add_row(cells(row, &health.replicas));
+    }
+    table
+}
+
+fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
+    let none = || "-".to_owned();
+    let seen = match row.last_seen_ago_ms {
+        Some(0) => "now".to_owned(),
+        Some(ms) => format!("{} ago", rounded_span(ms)),
+        None => "never".to_owned(),
+    };
+    let state =
+        row.problem.map_or_else(|| "participating".to_owned(), |problem| problem.to_string());
+    let Ok(status) = &row.answer else {
+        let unknown = std::iter::repeat_with(none).take(8);
+        let first = [replicas.name(row.id), state];
+        return first.into_iter().chain(unknown).chain([seen, none(), none()]).collect();
+    };
+    let view = if status.active {
+        status.view.to_string()
+    } else {
+        format!("{} (requested)", status.view)
+    };
+    let view_change = status.last_view_change.as_ref().map_or_else(none, |request| {
+        let reason = quote_truncated(request.reason.as_bytes());
+        format!("view {}, {} ago: {reason}", request.view, rounded_span(request.ago_ms))
+    });
+    vec![
+        replicas.name(row.id),
+        state,
+        status.role.to_string(),
+        view,
+        status.executed.to_string(),
+        row.lag.map_or_else(none, |lag| lag.to_string()),
+        status.stable.to_string(),
+        row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
+        row.clock.map_or_else(none, |clock| format!("{:+.1} s", (clock.ms / 100) as f64 / 10.0)),
+        status.sync_ms.map_or_else(none, |ms| rounded_span(ms).to_string()),
+        seen,
+        display_bytes(status.version.as_bytes()),
+        view_change,
+    ]
+}

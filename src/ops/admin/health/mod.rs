@@ -1,0 +1,228 @@
+//! Derives the health of the cluster from a probe and from the status reports of its replicas.
+//!
+//! Only the probe decides whether the cluster is available. The reports, of which `f` may be false, explain why
+//! not, and how close the cluster is to failing. Only the [`Observer`] does I/O.
+
+mod advice;
+mod causes;
+mod diagnosis;
+mod observer;
+mod problem;
+mod replicas;
+mod report;
+mod row;
+#[cfg(test)]
+mod tests;
+mod tolerance;
+
+pub use advice::Advice;
+pub use causes::Cause;
+pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
+pub use problem::Problem;
+pub use replicas::Replicas;
+pub use row::{CertificateError, Row};
+
+use crate::evidence::Accused;
+use quorate_client::internal::{ClockOffset, Responses};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_message::{ActiveEpoch, Verifier};
+use quorate_net::status::{ChangeStatus, ClientsStatus, Status, highest_credible};
+use quorate_session::WrongAnswers;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The health of the cluster in one word.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// Requests are executed, and nothing needs attention.
+    Healthy,
+    /// Requests are executed, but a replica has a problem, or there is a [`Cause`].
+    Degraded,
+    /// Requests are executed, but writes that add data are refused.
+    Full,
+    /// No request is executed, although a quorum participates.
+    Stalled,
+    /// No request is executed, and fewer replicas than a quorum participate.
+    NoQuorum,
+    /// This client has seen more than `f` replicas misbehave.
+    FaultLimitExceeded,
+}
+
+impl Verdict {
+    pub fn is_available(self) -> bool {
+        matches!(self, Verdict::Healthy | Verdict::Degraded)
+    }
+}
+
+/// What this client has observed.
+#[derive(Default)]
+pub struct Observations {
+    /// Whether the cluster has executed a request in time.
+    pub is_probe_executed: bool,
+    pub answers: Responses<Status>,
+    pub clocks: BTreeMap<ReplicaId, ClockOffset>,
+    pub accused: Accused,
+    pub wrong_answers: WrongAnswers,
+}
+
+/// Health of the cluster.
+pub struct Health {
+    pub verdict: Verdict,
+    pub causes: Vec<Cause>,
+    pub is_probe_executed: bool,
+    pub committee: Committee,
+    pub replicas: Replicas,
+    /// Number of participating replicas.
+    pub participating: usize,
+    spare_replicas: usize,
+    pub rows: Vec<Row>,
+    /// The change of members or parameters in progress; empty if there is none.
+    pub change: Vec<String>,
+    /// Numbers about the service's data, which at least one correct replica has reached.
+    pub service: BTreeMap<String, u64>,
+    /// What each replica waits for; empty if the cluster is available and a quorum participates.
+    pub diagnosis: Vec<String>,
+    pub advice: Vec<Advice>,
+}
+
+impl Health {
+    /// Derives the health. `verifier` is that of the first epoch, and `epoch` is the latest one.
+    fn new(
+        observed: Observations,
+        verifier: &Verifier<Ed25519>,
+        epoch: &ActiveEpoch,
+        replicas: Replicas,
+    ) -> Health {
+        let (committee, is_probe_executed) = (epoch.committee(), observed.is_probe_executed);
+        let rows = row::assess_replicas(&observed, verifier, committee);
+        let service = service_numbers(&observed.answers, committee);
+        let participating = rows.iter().filter(|row| row.problem.is_none()).count();
+        let data_bytes = service.get("data_bytes").copied();
+        let mut causes =
+            causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+        let past = observed.accused.past.into_iter();
+        causes.extend(past.map(|(accused, holders)| Cause::PastEvidence { accused, holders }));
+        let byzantine = rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine));
+        let has_quorum = participating >= committee.quorum();
+        let verdict = match is_probe_executed {
+            _ if byzantine.count() > committee.faults() => Verdict::FaultLimitExceeded,
+            true if causes.iter().any(|cause| matches!(cause, Cause::Full { .. })) => Verdict::Full,
+            true if participating == committee.size() && causes.is_empty() => Verdict::Healthy,
+            true => Verdict::Degraded,
+            false if has_quorum => Verdict::Stalled,
+            false => Verdict::NoQuorum,
+        };
+        let diagnosis = if is_probe_executed && has_quorum {
+            Vec::new()
+        } else {
+            diagnosis::diagnose(&rows, committee, &replicas)
+        };
+        Health {
+            advice: advice::advise(&rows, &causes, verdict, committee),
+            change: describe_change(&observed.answers, committee, &replicas),
+            spare_replicas: tolerance::count_spare_replicas(
+                &rows,
+                committee,
+                epoch.parameters.time_tolerance,
+            ),
+            verdict,
+            causes,
+            is_probe_executed,
+            committee,
+            replicas,
+            participating,
+            rows,
+            service,
+            diagnosis,
+        }
+    }
+
+    /// The clients, if the reports of a weak quorum match.
+    pub fn clients(&self) -> Option<&ClientsStatus> {
+        let reports =
+            || self.rows.iter().filter_map(|row| row.answer.as_ref().ok()?.clients.as_ref());
+        let needed = self.committee.weak_quorum();
+        reports().find(|report| reports().filter(|other| other == report).count() >= needed)
+    }
+
+    /// Number of replicas that can be stopped now, whichever they are.
+    pub fn failures_tolerated(&self) -> usize {
+        if self.verdict.is_available() || self.verdict == Verdict::Full {
+            self.spare_replicas
+        } else {
+            0
+        }
+    }
+
+    /// The health in one line.
+    pub fn headline(&self) -> String {
+        let (size, quorum) = (self.committee.size(), self.committee.quorum());
+        let participating = self.participating;
+        let tolerates = match self.failures_tolerated() {
+            0 => "tolerates no further failure".to_owned(),
+            1 => "tolerates 1 further failure".to_owned(),
+            count => format!("tolerates {count} further failures"),
+        };
+        let count = format!("{participating} of {size} replicas participating");
+        match self.verdict {
+            Verdict::Healthy => format!("healthy: all {size} replicas participating; {tolerates}"),
+            Verdict::Degraded if participating < quorum => format!(
+                "degraded: {count}; requests are still executed, but depend on a replica with a problem"
+            ),
+            Verdict::Degraded => format!("degraded: {count}; {tolerates}"),
+            Verdict::Full => {
+                format!("FULL: reads and deletes work, but large writes are refused; {count}")
+            }
+            Verdict::Stalled => {
+                format!("STALLED: {count}, but a test request was not executed in time")
+            }
+            Verdict::NoQuorum => format!("UNAVAILABLE: {count}, {quorum} required"),
+            Verdict::FaultLimitExceeded => format!(
+                "FAULT LIMIT EXCEEDED: more than {} of {size} replicas are faulty; answers may be wrong",
+                self.committee.faults()
+            ),
+        }
+    }
+}
+
+/// Describes the change in progress that enough replicas report for one of them to be correct.
+fn describe_change(
+    answers: &Responses<Status>,
+    committee: Committee,
+    replicas: &Replicas,
+) -> Vec<String> {
+    let changes: Vec<&ChangeStatus> =
+        answers.values().flatten().filter_map(|status| status.change.as_ref()).collect();
+    let is_credible = |change: &&&ChangeStatus| {
+        changes.iter().filter(|other| other == change).count() >= committee.weak_quorum()
+    };
+    let Some(change) = changes.iter().find(is_credible) else { return Vec::new() };
+    let waiting = change.may_join.iter().map(|id| {
+        let name = replicas.name(ReplicaId(*id));
+        format!("replica {name} may join: start it. 'quorate member remove {id}' cancels that")
+    });
+    let mut lines: Vec<String> = waiting.collect();
+    if let Some(end) = change.end {
+        lines.push(format!("the next epoch begins after number {end}"));
+    } else if change.is_ending {
+        let ids = replicas.names(change.missing_keys.iter().copied().map(ReplicaId));
+        lines.push(format!("the next epoch waits about two minutes for a key of replica {ids}"));
+    }
+    lines
+}
+
+fn service_numbers(answers: &Responses<Status>, committee: Committee) -> BTreeMap<String, u64> {
+    let reports = || answers.values().flatten().map(|status| &status.service);
+    let credible = |name: &String| {
+        let values = reports().filter_map(|numbers| numbers.get(name).copied());
+        Some((name.clone(), highest_credible(values, committee.faults())?))
+    };
+    reports().flat_map(BTreeMap::keys).filter_map(credible).collect()
+}
+
+/// Reported milliseconds, for display.
+pub fn rounded_span(ms: u64) -> Span {
+    Span::milliseconds(ms).rounded()
+}

@@ -1,0 +1,112 @@
+//! The JSON form of a [`Checkup`].
+
+use super::{Checkup, Replicas, Row, Verdict};
+use quorate_core::name::Name;
+use quorate_core::types::{Digest, ReplicaId};
+use quorate_net::status::{ClientsStatus, Status};
+use serde::{Serialize, Serializer};
+use std::collections::BTreeMap;
+
+#[derive(Serialize)]
+struct CheckupJson<'a> {
+    cluster: Digest,
+    health: Verdict,
+    available: bool,
+    test_request_ms: Option<u64>,
+    causes: Vec<CauseJson>,
+    failures_tolerated: usize,
+    participating: usize,
+    replicas: usize,
+    quorum: usize,
+    change: &'a [String],
+    clients: Option<&'a ClientsStatus>,
+    service: &'a BTreeMap<String, u64>,
+    diagnosis: &'a [String],
+    advice: Vec<AdviceJson>,
+    members: Vec<RowJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct CauseJson {
+    cause: &'static str,
+    message: String,
+}
+
+#[derive(Serialize)]
+struct AdviceJson {
+    advice: &'static str,
+    replica: Option<ReplicaId>,
+    message: String,
+}
+
+#[derive(Serialize)]
+struct RowJson<'a> {
+    id: ReplicaId,
+    name: Option<&'a Name>,
+    address: Option<&'a String>,
+    participating: bool,
+    problem: Option<String>,
+    clock_offset_ms: Option<i64>,
+    wrong_answers: u64,
+    reachable: bool,
+    connection_error: Option<String>,
+    last_seen_ago_ms: Option<u64>,
+    lag: Option<u64>,
+    verified_checkpoint: Option<u64>,
+    certificate_error: Option<String>,
+    status: Option<&'a Status>,
+}
+
+impl Serialize for Checkup {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (health, replicas) = (&self.health, &self.health.replicas);
+        let causes = health
+            .causes
+            .iter()
+            .map(|cause| CauseJson { cause: cause.name(), message: cause.describe(replicas) });
+        let advice = health.advice.iter().map(|advice| AdviceJson {
+            advice: advice.name(),
+            replica: advice.replica(),
+            message: advice.describe(health),
+        });
+        let json = CheckupJson {
+            cluster: self.cluster.0,
+            health: health.verdict,
+            available: health.verdict.is_available(),
+            test_request_ms: self.probe_ms,
+            causes: causes.collect(),
+            failures_tolerated: health.failures_tolerated(),
+            participating: health.participating,
+            replicas: health.committee.size(),
+            quorum: health.committee.quorum(),
+            change: &health.change,
+            clients: health.clients(),
+            service: &health.service,
+            diagnosis: &health.diagnosis,
+            advice: advice.collect(),
+            members: health.rows.iter().map(|row| RowJson::new(row, replicas)).collect(),
+        };
+        json.serialize(serializer)
+    }
+}
+
+impl<'a> RowJson<'a> {
+    fn new(row: &'a Row, replicas: &'a Replicas) -> RowJson<'a> {
+        RowJson {
+            id: row.id,
+            name: replicas.names.get(&row.id),
+            address: replicas.addresses.get(&row.id),
+            participating: row.problem.is_none(),
+            problem: row.problem.map(|problem| problem.to_string()),
+            clock_offset_ms: row.clock.map(|clock| clock.ms),
+            wrong_answers: row.wrong_answers,
+            reachable: row.answer.is_ok(),
+            connection_error: row.answer.as_ref().err().map(ToString::to_string),
+            last_seen_ago_ms: row.last_seen_ago_ms,
+            lag: row.lag,
+            verified_checkpoint: row.verified.as_ref().ok().copied(),
+            certificate_error: row.verified.as_ref().err().map(ToString::to_string),
+            status: row.answer.as_ref().ok(),
+        }
+    }
+}

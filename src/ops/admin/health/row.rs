@@ -1,0 +1,170 @@
+//! The findings about one replica.
+
+use super::causes::offsets_from_median;
+use super::{Observations, Problem};
+use quorate_client::internal::{ClockOffset, NoResponse, Responses};
+use quorate_core::crypto::Ed25519;
+use quorate_core::hex::unhex;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::wire::{self, List, Malformed, Wire};
+use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
+use quorate_net::status::{MAX_REQUEST_WAIT, NotReady, PeerStatus, Status, highest_credible};
+use quorate_session::epoch_proofs::verifier_after;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A quorum that has to wait this long for a replica exceeds the default view-change timeout.
+const MAX_BEHIND_MS: u64 = 2_000;
+
+/// Why the checkpoint certificate that a replica reports proves nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("the certificate is not hexadecimal")]
+    NotHex,
+    #[error("the certificate cannot be decoded: {0}")]
+    Decode(#[from] Malformed),
+    #[error("the certificate is invalid: {0:?}")]
+    Rejected(Reject),
+}
+
+/// One replica in the report.
+pub struct Row {
+    pub id: ReplicaId,
+    /// The status that the replica reports, or why there is no answer.
+    pub answer: Result<Status, NoResponse>,
+    /// Checkpoint number proved by the reported certificate, or why the certificate is invalid.
+    pub verified: Result<u64, CertificateError>,
+    /// Why the replica does not participate; `None` if it does.
+    pub problem: Option<Problem>,
+    /// Its clock, relative to the median of all clocks.
+    pub clock: Option<ClockOffset>,
+    /// Its answers to this client that contradicted the agreed history.
+    pub wrong_answers: u64,
+    /// Sequence numbers behind a correct replica; `None` if too few replicas answer to tell.
+    pub lag: Option<u64>,
+    /// Time since any replica received a message from this one, in milliseconds.
+    pub last_seen_ago_ms: Option<u64>,
+}
+
+impl Row {
+    /// What this replica reports about a peer.
+    pub fn peer(&self, other: ReplicaId) -> Option<&PeerStatus> {
+        self.answer.as_ref().ok()?.peers.iter().find(|peer| peer.id == other.0)
+    }
+
+    /// Whether both replicas confirm the link between them, so that a faulty one cannot make it up.
+    pub fn is_linked_to(&self, other: &Row) -> bool {
+        self.confirms_link(other.id) && other.confirms_link(self.id)
+    }
+
+    /// A connection stays open for a while after a firewall drops its packets, so messages must arrive, too.
+    fn confirms_link(&self, other: ReplicaId) -> bool {
+        let seen =
+            self.peer(other).filter(|peer| peer.connected).and_then(|it| it.last_seen_ago_ms);
+        // The report says nothing about the time after it was made.
+        let age_ms = self.answer.as_ref().map_or(0, |status| status.age_ms);
+        seen.is_some_and(|ms| Duration::from_millis(ms.saturating_sub(age_ms)) < MAX_REQUEST_WAIT)
+    }
+
+    pub fn sync_ms(&self) -> Option<u64> {
+        self.answer.as_ref().ok()?.sync_ms
+    }
+
+    /// Whether this replica reports that it has no connection to a peer.
+    pub fn cannot_reach(&self, other: ReplicaId) -> bool {
+        self.peer(other).is_some_and(|peer| !peer.connected)
+    }
+}
+
+/// Returns a row for each replica that was queried.
+pub(super) fn assess_replicas(
+    observed: &Observations,
+    verifier: &Verifier<Ed25519>,
+    committee: Committee,
+) -> Vec<Row> {
+    let Observations { is_probe_executed, answers, clocks, accused, wrong_answers } = observed;
+    let clocks = offsets_from_median(clocks, committee);
+    let executed = answers.values().flatten().map(|status| status.executed);
+    let furthest = highest_credible(executed, committee.faults());
+    let lag = |(status, furthest): (&Status, u64)| furthest.saturating_sub(status.executed);
+    let last_seen = last_seen_by_peers(answers, committee);
+    let mut rows = Vec::from_iter(answers.iter().map(|(&id, answer)| {
+        let verified = answer.as_ref().map_or(Ok(0), |status| verify_checkpoint(status, verifier));
+        let problem = if accused.proven_faulty.contains(&id) {
+            Some(Problem::ProvenFaulty)
+        } else if wrong_answers.contains_key(&id) {
+            Some(Problem::WrongAnswers)
+        } else if verified.is_err() {
+            Some(Problem::InvalidCertificate)
+        } else {
+            Problem::reported(id, answer, committee)
+        };
+        Row {
+            id,
+            answer: answer.clone(),
+            verified,
+            problem,
+            clock: clocks.get(&id).copied(),
+            wrong_answers: wrong_answers.get(&id).copied().unwrap_or(0),
+            lag: answer.as_ref().ok().zip(furthest).map(lag),
+            last_seen_ago_ms: answer.as_ref().map_or(last_seen.get(&id).copied(), |_| Some(0)),
+        }
+    }));
+    for index in 0..rows.len() {
+        rows[index].problem = cross_check(&rows[index], &rows, *is_probe_executed, committee);
+    }
+    rows
+}
+
+/// Returns a replica's problem in the light of the other reports. It is not blamed for an outage of the others.
+fn cross_check(
+    row: &Row,
+    rows: &[Row],
+    is_probe_executed: bool,
+    committee: Committee,
+) -> Option<Problem> {
+    let others = || rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
+    let problem = row.problem.filter(|problem| match problem {
+        Problem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
+        Problem::NotReady(NotReady::CutOff { .. }) => others().count() + 1 >= committee.quorum(),
+        _ => true,
+    });
+    let witnesses = others().filter(|other| other.cannot_reach(row.id)).count();
+    let delays = others().filter_map(|other| other.peer(row.id)?.behind_ms);
+    let delay = highest_credible(delays, committee.faults());
+    problem
+        .or((witnesses >= committee.weak_quorum()).then_some(Problem::UnreachableForPeers))
+        .or(delay.filter(|ms| *ms >= MAX_BEHIND_MS).map(Problem::Behind))
+}
+
+/// The time within which a correct peer has received a message from each replica.
+fn last_seen_by_peers(
+    answers: &Responses<Status>,
+    committee: Committee,
+) -> BTreeMap<ReplicaId, u64> {
+    let last_seen = |id: ReplicaId| {
+        let reported =
+            |status: &Status| status.peers.iter().find(|peer| peer.id == id.0)?.last_seen_ago_ms;
+        let mut times: Vec<u64> = answers.values().flatten().filter_map(reported).collect();
+        times.sort_unstable();
+        Some((id, *times.get(committee.faults())?))
+    };
+    committee.replicas().filter_map(last_seen).collect()
+}
+
+fn verify_checkpoint(
+    status: &Status,
+    verifier: &Verifier<Ed25519>,
+) -> Result<u64, CertificateError> {
+    let Some(certificate) = &status.stable_certificate else { return Ok(0) };
+    let certificate: CheckpointCertificate = decode_hex(certificate)?;
+    let epoch_proofs: Option<List<EpochProof>> =
+        status.epoch_proofs.as_deref().map(decode_hex).transpose()?;
+    let verifier = verifier_after(verifier, &epoch_proofs.unwrap_or_default());
+    let certificate = verifier.and_then(|verifier| verifier.certificate(certificate));
+    Ok(certificate.map_err(CertificateError::Rejected)?.seq().0)
+}
+
+fn decode_hex<T: Wire>(hex: &str) -> Result<T, CertificateError> {
+    Ok(wire::decode(&unhex(hex).ok_or(CertificateError::NotHex)?, wire::MAX_BYTES)?)
+}
