@@ -2,35 +2,27 @@
 
 use crate::Failure;
 use quorate_config::regular;
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use quorate_durable::{self as durable, Access, OtherOwner, PartialFile};
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Writes a new file; fails if it exists.
 pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let written = create_new(path).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    written.map_err(|error| write_failure(path, &error, ""))
+    durable::create(path, Access::Public, bytes).map_err(|error| write_failure(path, &error, ""))
 }
 
 /// Writes a file, or replaces it atomically.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    regular::replace(path, bytes, regular::OtherOwner::Allowed)
+    durable::replace(path, bytes, OtherOwner::Allowed)
         .map_err(|error| write_failure(path, &error, ""))
 }
 
 /// Fails unless a new file can be created here. Checked before the request is sent.
 pub fn require_new(path: &Path) -> Result<(), Failure> {
-    let created = create_new(path).and_then(|_| std::fs::remove_file(path));
+    let created = PartialFile::creating(path, Access::Public).map(drop);
     created.map_err(|error| write_failure(path, &error, "; the request was not sent"))
-}
-
-fn create_new(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).open(path)
 }
 
 fn write_failure(path: &Path, error: &io::Error, effect: &str) -> Failure {

@@ -8,7 +8,7 @@ use crate::signals::Stops;
 use crate::{Failure, files};
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_config::paths::{CONFIG, KEYS};
-use quorate_config::{ClusterFile, base_file, keys, regular};
+use quorate_config::{ClusterFile, base_file, keys};
 use quorate_core::crypto::SecretKey;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -113,7 +113,7 @@ impl Volume {
         let is_in_use = own.exists() && (self.has_data()? || self.first_key().exists());
         if !is_in_use {
             let text = files::read(source)?;
-            regular::replace_private(&own, |out| out.write_all(&text))
+            quorate_durable::replace_private(&own, |out| out.write_all(&text))
                 .map_err(|error| unusable(&own, &error))?;
         }
         let installed = update_cluster_file(&own, given)?;
@@ -159,13 +159,13 @@ impl Volume {
             Content::FirstKey => {
                 let (path, text) = (self.first_key(), files::read_file_or_stdin("-".as_ref())?);
                 self.check_first_key(&text, founder)?;
-                let written = regular::replace_private(&path, |out| out.write_all(&text));
+                let written = quorate_durable::replace_private(&path, |out| out.write_all(&text));
                 (path, written)
             }
             // The replica compares it with the digest in the cluster file.
             Content::BaseState => {
                 let path = base_file::path(&self.cluster());
-                let written = regular::replace_private(&path, |out| {
+                let written = quorate_durable::replace_private(&path, |out| {
                     io::copy(&mut io::stdin(), out).map(drop)
                 });
                 (path, written)

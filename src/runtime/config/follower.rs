@@ -1,7 +1,8 @@
 //! Saves verified epoch proofs in `cluster.toml`, so that the next process starts in the latest epoch (EP-9).
 
-use super::{ClusterFile, regular};
+use super::ClusterFile;
 use quorate_core::crypto::ClusterId;
+use quorate_durable::{self as durable, OtherOwner};
 use quorate_message::{ActiveEpoch, EpochProof, Member};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -96,7 +97,7 @@ pub fn install_epochs(
     // A rename would ignore that the file is read-only.
     OpenOptions::new().write(true).open(&path)?;
     let text = ClusterFile { epoch_proofs, ..current }.to_text();
-    Ok(regular::replace(&path, text.as_bytes(), regular::OtherOwner::Refused)?)
+    Ok(durable::replace(&path, text.as_bytes(), OtherOwner::Refused)?)
 }
 
 /// Excludes other writers. It locks the directory, because the file itself is replaced.

@@ -6,9 +6,9 @@
 //! No step overwrites a file, and each can be repeated.
 
 use super::cluster::{ClientEntry, ReplicaEntry, canonical_address, require_address};
-use super::init::{require_free_number, write_new};
+use super::init::{create_key_directory, require_free_number, write_new};
 use super::party::{Founder, PartyFile};
-use super::paths::{CONFIG, KEYS, paths};
+use super::paths::{CONFIG, paths};
 use super::{ClusterFile, ConfigError, Grant, InitError, KeyError, keys, template};
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::name::{Name, NameError};
@@ -16,7 +16,6 @@ use quorate_core::types::{Committee, MIN_REPLICAS};
 use quorate_message::command::MAX_ADMINS;
 use quorate_message::{Admins, Parameters};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A party's own copy of its party file, in the directory of its configuration.
@@ -152,10 +151,7 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
 fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
     let PartyOptions { directory, name, address, allow, max_rate, max_bytes, admin_key } =
         options.clone();
-    let folder = directory.join(KEYS);
-    let created = fs::create_dir_all(&directory).and_then(|()| keys::make_folder(&folder));
-    created.map_err(|error| InitError::Write { path: folder.clone(), error })?;
-    keys::require_private_folder(&folder)?;
+    let folder = create_key_directory(&directory)?;
     let mut secrets = Vec::new();
     let mut create = |path: PathBuf| -> Result<PublicKey, FoundingError> {
         if !path.exists() {

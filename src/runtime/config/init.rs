@@ -6,13 +6,14 @@ use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
 use quorate_core::types::{MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
+use quorate_durable::{self as durable, Access};
 use quorate_message::address::is_host;
 use quorate_message::genesis::Parameters;
 use quorate_message::origin::ClientConflict;
 use quorate_message::{Admins, EpochProof, Origin};
 use quorate_state::ClientRecord;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Options for a new cluster.
@@ -214,12 +215,7 @@ pub fn init_with(
     if let Some(existing) = [cluster.clone()].into_iter().chain(all).find(|path| path.exists()) {
         return Err(InitError::Exists(existing));
     }
-    let failed = |path: PathBuf| |error| InitError::Write { path, error };
-    let (configs, folder) = (directory.join(CONFIG), directory.join(KEYS));
-    fs::create_dir_all(&configs).map_err(failed(configs))?;
-    keys::make_folder(&folder).map_err(failed(folder.clone()))?;
-    // The folder may have existed before, with other permissions.
-    keys::require_private_folder(&folder)?;
+    create_key_directory(directory)?;
     write_new(&cluster, &text)?;
     let mut layout = Layout {
         directory: directory.clone(),
@@ -266,11 +262,7 @@ pub fn init_replica(
     if let Some(existing) = new.into_iter().find(|path| path.exists()) {
         return Err(InitError::Exists(existing.clone()));
     }
-    let folder = directory.join(KEYS);
-    fs::create_dir_all(directory)
-        .map_err(|error| InitError::Write { path: directory.to_path_buf(), error })?;
-    keys::make_folder(&folder).map_err(|error| InitError::Write { path: folder.clone(), error })?;
-    keys::require_private_folder(&folder)?;
+    create_key_directory(directory)?;
     keys::store(&key, &secret)?;
     // The first start deletes this file. So a later one with an empty data folder is noticed.
     keys::store(&first_key, &keys::generate().map_err(InitError::Randomness)?)?;
@@ -345,16 +337,21 @@ impl InitOptions {
     }
 }
 
+/// Creates a directory with a private subdirectory for keys, and returns the latter.
+pub(super) fn create_key_directory(directory: &Path) -> Result<PathBuf, InitError> {
+    let path = directory.join(KEYS);
+    durable::create_dir_all(directory, Access::Public)
+        .and_then(|()| keys::make_folder(&path))
+        .map_err(|error| InitError::Write { path: path.clone(), error })?;
+    // It may have existed before, with other permissions.
+    keys::require_private_folder(&path)?;
+    Ok(path)
+}
+
 pub(super) fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
-    let written = || -> io::Result<()> {
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    written().map_err(|error| match error.kind() {
+    let written = durable::create_dir_all(path.parent().unwrap_or(path), Access::Public)
+        .and_then(|()| durable::create(path, Access::Public, text.as_bytes()));
+    written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => InitError::Exists(path.to_path_buf()),
         _ => InitError::Write { path: path.to_path_buf(), error },
     })

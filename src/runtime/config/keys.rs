@@ -7,10 +7,11 @@ use super::paths::paths;
 use super::regular;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::types::{ClientId, ReplicaId};
+use quorate_durable::{self as durable, Access};
 use quorate_net::{Directory, Identity, Party};
-use std::fs::{self, DirBuilder, Metadata, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::fs::{self, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -252,15 +253,11 @@ pub fn generate() -> Result<SecretKey, getrandom::Error> {
 
 /// Writes a private key to a new file, to which no other user has access.
 pub fn store(path: &Path, secret: &SecretKey) -> Result<(), KeyError> {
-    let written = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        file.write_all(secret.to_pem().as_bytes())?;
-        file.sync_all()
-    };
-    written().map_err(|error| KeyError::Write { path: path.to_path_buf(), error })
+    durable::create(path, Access::Private, secret.to_pem().as_bytes())
+        .map_err(|error| KeyError::Write { path: path.to_path_buf(), error })
 }
 
 /// Creates a folder for keys, to which no other user has access.
 pub fn make_folder(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    durable::create_dir_all(path, Access::Private)
 }

@@ -5,9 +5,9 @@ use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, InitError, keys, template};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
+use quorate_durable::{self as durable, Access};
 use quorate_message::ClientRequest;
 use quorate_state::Owner;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Creates a directory with new keys and a copy of the cluster file. Returns the public request.
@@ -23,7 +23,7 @@ pub fn create(
         std::io::ErrorKind::AlreadyExists => InitError::Exists(directory.to_path_buf()),
         _ => InitError::Write { path: directory.to_path_buf(), error },
     };
-    fs::create_dir(directory).map_err(failed)?;
+    durable::create_dir(directory, Access::Public).map_err(failed)?;
     keys::make_folder(&directory.join(KEYS)).map_err(failed)?;
     let [_, key_path, tls_key_path] = paths(directory, &name.to_string());
     keys::store(&key_path, &key)?;

@@ -7,7 +7,7 @@ use crate::NodeError;
 use quorate_replica::Record;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The path of the key file.
 pub(super) struct FirstKey(pub(super) PathBuf);
@@ -53,15 +53,9 @@ impl FirstKey {
         fs::rename(&self.0, &other).and_then(|()| fs::rename(&other, &self.0)).is_ok()
     }
 
-    fn directory(&self) -> &Path {
-        self.0.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-    }
-
     /// Deletes the file. Call this when the key is on disk in the log.
     pub(super) fn erase(&self) {
-        // After a power failure, the file must not be there again.
-        let sync = || fs::File::open(self.directory())?.sync_all();
-        match fs::remove_file(&self.0).and_then(|()| sync()) {
+        match quorate_durable::remove(&self.0) {
             Ok(()) => tracing::info!(
                 path = %self.0.display(),
                 "deleted the key file of the first start: the data directory has the voting key"

@@ -5,7 +5,6 @@
 //! erase one. An operator dismisses an incident on the replica's host, and the node notices that the file is gone.
 
 use super::report::{epoch_of, evidence_record, saved_evidence};
-use quorate_config::regular;
 use quorate_core::hex::hex;
 use quorate_core::types::ReplicaId;
 use quorate_message::{ActiveEpoch, Evidence, SavedEvidence};
@@ -42,7 +41,7 @@ impl Incident {
     }
 
     fn write(&self, path: &Path) -> io::Result<()> {
-        regular::replace_private(path, |file| file.write_all(&self.to_bytes()))
+        quorate_durable::replace_private(path, |file| file.write_all(&self.to_bytes()))
     }
 }
 
@@ -209,7 +208,7 @@ pub fn dismiss(data: &Path, what: Dismissal) -> Result<Vec<PathBuf>, DismissErro
             _ => continue,
         }
         let target = path.with_extension("dismissed");
-        fs::rename(&path, &target)?;
+        quorate_durable::rename(&path, &target)?;
         dismissed.push(target);
     }
     if dismissed.is_empty() { Err(refusal) } else { Ok(dismissed) }

@@ -144,10 +144,12 @@ fn describe(fork: Fork) -> Fields {
 }
 
 fn save(directory: &Path, comparison: &Comparison) -> Result<(), Failure> {
-    std::fs::create_dir_all(directory).map_err(|error| {
-        let directory = directory.display();
-        Failure::local(format!("cannot create {directory} ({error}): check the permissions"))
-    })?;
+    quorate_durable::create_dir_all(directory, quorate_durable::Access::Public).map_err(
+        |error| {
+            let directory = directory.display();
+            Failure::local(format!("cannot create {directory} ({error}): check the permissions"))
+        },
+    )?;
     comparison.evidence.iter().try_for_each(|(replica, record)| {
         files::write_new(&directory.join(format!("replica-{replica}.evidence")), &record.to_bytes())
     })

@@ -2,7 +2,6 @@
 
 use crate::Failure;
 use crate::output::Output;
-use quorate_config::regular;
 use quorate_core::crypto::ClusterId;
 use quorate_ledger::LedgerRecord;
 use quorate_ledger::format::{Condition, DiskLabel, Writer};
@@ -34,7 +33,7 @@ pub(super) fn save(
     let disk = disk.map_err(|error| unusable(data, &error))?;
     warn(&disk, condition);
     let label = DiskLabel { replica: identity.replica, condition };
-    let written = regular::replace_private(path, |out| {
+    let written = quorate_durable::replace_private(path, |out| {
         let bar = indicatif::ProgressBar::new_spinner();
         let mut writer = Writer::for_disk(bar.wrap_write(out), identity.cluster, label)?;
         disk.records().try_for_each(|record| writer.write(&record))?;

@@ -6,7 +6,7 @@ use crate::signals::Stops;
 use crate::{Failure, files};
 use axum::Router;
 use clap::Args;
-use quorate_config::{keys, regular};
+use quorate_config::keys;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -64,12 +64,14 @@ impl Serve {
 fn load_token(path: &Path) -> Result<String, Failure> {
     if !path.exists() {
         let token = guard::random_token()?;
-        regular::replace_private(path, |file| writeln!(file, "{token}")).map_err(|error| {
-            let path = path.display();
-            Failure::local(format!(
-                "cannot write {path} ({error}): check the path and the permissions"
-            ))
-        })?;
+        quorate_durable::replace_private(path, |file| writeln!(file, "{token}")).map_err(
+            |error| {
+                let path = path.display();
+                Failure::local(format!(
+                    "cannot write {path} ({error}): check the path and the permissions"
+                ))
+            },
+        )?;
     }
     let token = String::from_utf8_lossy(&files::read(path)?).trim().to_owned();
     keys::require_private(path, &path.metadata().map_err(Failure::local)?)?;

@@ -2,7 +2,6 @@
 //! [`quorate_ledger::Replay`] has verified it.
 
 mod batches;
-mod file;
 mod follower;
 mod queries;
 mod snapshot;

@@ -1,14 +1,15 @@
 //! Saves a snapshot of a running cluster (LG-6).
 
 use super::batches::Batches;
-use super::file::PartialFile;
 use super::sources::Sources;
 use super::{LedgerError, MAX_ATTEMPTS, Pace, Replay, new_replay, state};
 use crate::Client;
 use crate::health::current_epoch;
 use quorate_core::types::{Epoch, Seq, Timestamp};
+use quorate_durable::{Access, PartialFile};
 use quorate_ledger::LedgerRecord;
-use quorate_ledger::format::{Header, Kind};
+use quorate_ledger::format::{Header, Kind, Writer};
+use std::io::{self, BufWriter};
 use std::path::Path;
 
 /// What a saved snapshot contains.
@@ -37,13 +38,13 @@ pub async fn save_snapshot(
     let mut sources = Sources::new(client);
     let present = sources.present().await?;
     for _ in 0..MAX_ATTEMPTS {
-        let mut file = PartialFile::create(path, header)?;
+        let mut file = SnapshotFile::create(path, header)?;
         let mut replay = new_replay(client);
         if let Some(checkpoint) = fetch(&mut sources, &mut replay, present, &mut file, pace).await?
         {
             let (seq, time) = (replay.reached(), replay.executor()?.agreed().time);
             let epoch = replay.verifier().epoch().number();
-            return Ok(SavedSnapshot { checkpoint, seq, time, epoch, bytes: file.finish(path)? });
+            return Ok(SavedSnapshot { checkpoint, seq, time, epoch, bytes: file.finish()? });
         }
     }
     Err(LedgerError::StateDeleted)
@@ -55,7 +56,7 @@ async fn fetch(
     sources: &mut Sources,
     replay: &mut Replay,
     present: Seq,
-    file: &mut PartialFile,
+    file: &mut SnapshotFile<'_>,
     pace: &Pace,
 ) -> Result<Option<Seq>, LedgerError> {
     let checkpoint = state::find_checkpoint(sources, replay).await?;
@@ -71,7 +72,32 @@ async fn fetch(
     while replay.reached() < present {
         let Some((record, _)) = batches.next(sources, replay, true).await? else { return Ok(None) };
         file.write(&record)?;
-        (pace.on_progress)(file.bytes());
+        (pace.on_progress)(file.writer.bytes());
     }
     Ok(Some(seq))
+}
+
+struct SnapshotFile<'a> {
+    path: &'a Path,
+    writer: Writer<BufWriter<PartialFile>>,
+}
+
+impl SnapshotFile<'_> {
+    /// The file is private, because it has all data of the cluster.
+    fn create(path: &Path, header: Header) -> Result<SnapshotFile<'_>, LedgerError> {
+        let file = PartialFile::replacing(path, Access::Private);
+        let writer = file.and_then(|file| Writer::new(BufWriter::new(file), header));
+        Ok(SnapshotFile { path, writer: writer.map_err(LedgerError::at(path))? })
+    }
+
+    fn write(&mut self, record: &LedgerRecord) -> Result<(), LedgerError> {
+        self.writer.write(record).map_err(LedgerError::at(self.path))
+    }
+
+    /// Returns the size of the file.
+    fn finish(self) -> Result<u64, LedgerError> {
+        let finish =
+            || -> io::Result<_> { self.writer.finish()?.into_inner()?.commit()?.metadata() };
+        Ok(finish().map_err(LedgerError::at(self.path))?.len())
+    }
 }

@@ -5,15 +5,15 @@ use crate::LedgerRecord;
 use crate::file::{BUFFER_BYTES, FileError, Problem};
 use crate::format::{Header, Kind, Writer};
 use quorate_core::crypto::ClusterId;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use quorate_durable::{self as durable, Access};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The size above which a segment is ended.
 const SEGMENT_BYTES: u64 = 256 << 20;
 
-/// The name of a segment that readers must not see yet.
+/// The name of a segment that readers must not see yet. It is fixed, so crashes leave at most one.
 const HIDDEN: &str = "next.tmp";
 
 type FileWriter = Writer<BufWriter<File>>;
@@ -29,7 +29,7 @@ impl Resume {
     pub fn open(directory: &Path, cluster: ClusterId) -> Result<Resume, FileError> {
         let lock = lock(directory).map_err(|problem| FileError::new(directory, problem))?;
         if measure(directory).is_err_and(|error| matches!(error.problem, Problem::NoSegments)) {
-            let create = || publish(directory, &lock, 0, &mut create_hidden(directory, cluster)?);
+            let create = || publish(directory, 0, &mut create_hidden(directory, cluster)?);
             create().map_err(|error| FileError::new(directory, error))?;
         }
         Ok(Resume { lock, reader: DirectoryReader::open(directory, cluster)? })
@@ -54,7 +54,7 @@ impl Resume {
         let writer = writer.map_err(|error| FileError::new(&path, error))?;
         Ok(Appender {
             directory,
-            lock: self.lock,
+            _lock: self.lock,
             cluster,
             number,
             writer,
@@ -68,7 +68,7 @@ impl Resume {
 /// Appends verified records to a ledger. After an error, all calls fail: a record may be missing.
 pub struct Appender {
     directory: PathBuf,
-    lock: File,
+    _lock: File,
     cluster: ClusterId,
     /// The number of the last visible segment.
     number: u64,
@@ -122,7 +122,7 @@ impl Appender {
     pub fn sync(&mut self) -> Result<(), FileError> {
         self.unless_failed(|this| match &mut this.writer {
             Some(writer) if this.is_hidden => {
-                publish(&this.directory, &this.lock, this.number + 1, writer)?;
+                publish(&this.directory, this.number + 1, writer)?;
                 (this.number, this.is_hidden) = (this.number + 1, false);
                 Ok(())
             }
@@ -153,7 +153,7 @@ impl Appender {
 
 /// Creates and locks the directory. Only its owner may enter it, because a ledger has all the data.
 fn lock(directory: &Path) -> Result<File, Problem> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    durable::create_dir_all(directory, Access::Private)?;
     let handle = File::open(directory)?;
     match handle.try_lock() {
         Ok(()) => Ok(handle),
@@ -170,15 +170,9 @@ fn create_hidden(directory: &Path, cluster: ClusterId) -> io::Result<FileWriter>
     Writer::new(file, Header { kind: Kind::Ledger, cluster })
 }
 
-fn publish(
-    directory: &Path,
-    handle: &File,
-    number: u64,
-    hidden: &mut FileWriter,
-) -> io::Result<()> {
+fn publish(directory: &Path, number: u64, hidden: &mut FileWriter) -> io::Result<()> {
     sync(hidden)?;
-    fs::rename(directory.join(HIDDEN), directory.join(segment_name(number)))?;
-    handle.sync_all()
+    durable::rename(&directory.join(HIDDEN), &directory.join(segment_name(number)))
 }
 
 fn sync(writer: &mut FileWriter) -> io::Result<()> {
