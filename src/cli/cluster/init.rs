@@ -12,6 +12,7 @@ use quorate_config::{ClusterFile, InitError, InitOptions, Ports, base_file, foun
 use quorate_core::name::Name;
 use quorate_core::types::Committee;
 use quorate_message::Parameters;
+use quorate_message::parameters::Assignment;
 use quorate_state::RawService;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -71,7 +72,7 @@ pub struct Init {
     admin_signatures: Option<u16>,
     /// Parameter that differs from its default, e.g. window=1024; may be repeated
     #[arg(long, value_name = "NAME=VALUE")]
-    set: Vec<String>,
+    set: Vec<Assignment>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -132,7 +133,7 @@ impl Init {
             ..InitOptions::default()
         };
         let set_parameters = |file: &mut ClusterFile| {
-            file.parameters = file.changed_parameters(&file.parameters, &self.set)?;
+            file.parameters = file.parameters.with(&self.set);
             Ok(())
         };
         let layout = config::init_with(&options, set_parameters).map_err(|error| match error {
@@ -172,8 +173,13 @@ impl Init {
     fn assemble(&self, service: &Arc<dyn RawService>) -> Result<(String, Value), Failure> {
         let parties = self.party.iter().map(|path| PartyFile::load(path).map_err(party::unusable));
         let parties = parties.collect::<Result<Vec<_>, _>>()?;
-        let assemble = |parameters| {
-            founding::assemble(self.name(), &parties, self.admin_signatures, parameters, &self.set)
+        let assemble = |parameters: Parameters| {
+            founding::assemble(
+                self.name(),
+                &parties,
+                self.admin_signatures,
+                parameters.with(&self.set),
+            )
         };
         let restore = self.restore.run(service)?;
         let mut file = assemble(parameters(restore.as_ref()))?;

@@ -507,11 +507,9 @@ pub fn describe(file: &ClusterFile, own: Option<&Name>, restored: Option<&str>) 
         warnings.push("bundle_bytes or result_bytes is so low that proposals may not fit".into());
     }
 
-    let defaults = file.table_of(&Parameters::default());
-    let parameters = file.table_of(&file.parameters);
-    let changed = parameters.iter().filter(|(name, value)| defaults[*name] != **value);
-    let changed: Vec<String> = changed
-        .map(|(name, value)| format!("  {name} = {value} (default: {})\n", defaults[name]))
+    let changed: Vec<String> = Parameters::default()
+        .diff(file.parameters)
+        .map(|it| format!("  {} = {} (default: {})\n", it.name, it.to, it.from))
         .collect();
     if changed.is_empty() {
         text += "\nAll parameters have their defaults.\n";

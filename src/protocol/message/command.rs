@@ -6,7 +6,7 @@ pub use super::admins::MAX_ADMINS;
 
 use super::admins::Admins;
 use super::epoch::{Configuration, Contact, Member};
-use super::genesis::Parameters;
+use super::parameters::Parameters;
 use super::proposal::{Applied, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing};
 use super::reject::Reject;
 use bincode::{Decode, Encode};

@@ -3,7 +3,7 @@
 //! A description depends only on the change, destructures all of it, and is one line of printable ASCII.
 //! Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
 
-use super::genesis::Parameters;
+use super::parameters::Parameters;
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
 use super::requests::{AdminRequest, ClientRequest, PartyRequest};
 use quorate_core::name::Name;
@@ -54,34 +54,8 @@ pub fn rights(Rights { keys, max_rate, max_bytes }: &Rights) -> String {
     parts.join(", ")
 }
 
-fn parameter_values(parameters: &Parameters) -> Vec<(&'static str, String)> {
-    macro_rules! values {
-        ($($number:ident),*; $($span:ident),*) => {{
-            let Parameters { $($number,)* $($span),* } = *parameters;
-            vec![$((stringify!($number), $number.to_string()),)* $((stringify!($span), duration($span))),*]
-        }};
-    }
-    values!(
-        protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,
-        bundle_bytes, client_window, client_kept_bytes, client_sessions, result_bytes, data_bytes,
-        history_bytes; time_tolerance, recovery_spacing
-    )
-}
-
-/// The parameters that differ: the name, and the value before and after.
-pub fn changed_parameters(
-    from: &Parameters,
-    to: &Parameters,
-) -> Vec<(&'static str, String, String)> {
-    let pairs = parameter_values(from).into_iter().zip(parameter_values(to));
-    let changed = pairs.filter(|(from, to)| from != to);
-    changed.map(|((name, from), (_, to))| (name, from, to)).collect()
-}
-
 fn parameter_changes(from: &Parameters, to: &Parameters) -> String {
-    let changed = changed_parameters(from, to).into_iter();
-    let changed: Vec<_> =
-        changed.map(|(name, from, to)| format!("{name}: {from} -> {to}")).collect();
+    let changed = Vec::from_iter(from.diff(*to).map(|difference| difference.to_string()));
     if changed.is_empty() { "no parameter".into() } else { changed.join(", ") }
 }
 

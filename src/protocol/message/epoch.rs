@@ -5,7 +5,8 @@
 //! from one epoch to the next. All epoch proofs since the genesis form the **chain**.
 
 use super::certificate::CheckpointCertificate;
-use super::genesis::{Parameters, VerifiedGenesis};
+use super::genesis::VerifiedGenesis;
+use super::parameters::Parameters;
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};

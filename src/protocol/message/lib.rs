@@ -23,6 +23,7 @@ pub mod genesis;
 mod ledger;
 pub mod new_view;
 pub mod origin;
+pub mod parameters;
 pub mod proposal;
 mod reject;
 mod requests;
@@ -53,9 +54,10 @@ pub use envelope::{
 pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, VerifiedEpochProof};
 pub use evidence::SavedEvidence;
 pub use executed::ExecutedOperation;
-pub use genesis::{ClientProfile, Genesis, Parameters, VerifiedGenesis};
+pub use genesis::{ClientProfile, Genesis, VerifiedGenesis};
 pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, state_records};
 pub use origin::Origin;
+pub use parameters::Parameters;
 pub use proposal::{
     AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,
     ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,

@@ -5,7 +5,7 @@
 
 use super::admins::{Admins, MAX_ADMINS};
 use super::command::CommandRefusal;
-use super::genesis::Parameters;
+use super::parameters::Parameters;
 use super::reject::Reject;
 use super::requests::{AdminRequest, ClientRequest, PartyRequest};
 use bincode::{Decode, Encode};

@@ -1,7 +1,7 @@
 //! `cluster.toml`: the replicas, clients and parameters of a cluster.
 
+use super::parameter_table::ParameterTable;
 use super::parse::{Kind, parse};
-use super::text::{Size, Time, table};
 use super::{ConfigError, Grant, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
 use quorate_core::hex::unhex;
@@ -9,8 +9,8 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq};
 use quorate_core::wire;
 use quorate_message::address::is_address;
-use quorate_message::genesis::{ClientProfile, Genesis, Parameters};
-use quorate_message::{Admins, EpochProof, Origin, VerifiedGenesis};
+use quorate_message::genesis::{ClientProfile, Genesis};
+use quorate_message::{Admins, EpochProof, Origin, Parameters, VerifiedGenesis};
 use quorate_net::Directory;
 use quorate_net::directory::BadDirectory;
 use quorate_state::Rights;
@@ -87,7 +87,7 @@ struct RawCluster {
     admins: Vec<RawAdmin>,
     admin_signatures: Option<u16>,
     #[serde(default)]
-    parameters: RawParameters,
+    parameters: ParameterTable,
     replica: Vec<RawReplica>,
     #[serde(default)]
     client: Vec<RawClient>,
@@ -138,24 +138,6 @@ struct RawClient {
     key: String,
     tls_key: String,
 }
-
-table!(RawParameters of Parameters {
-    protocol_version: u16,
-    checkpoint_interval: u64,
-    window: u64,
-    batch_items: u64,
-    batch_bytes: Size,
-    bundle_operations: u64,
-    bundle_bytes: Size,
-    client_window: u64,
-    client_kept_bytes: Size,
-    client_sessions: u64,
-    result_bytes: Size,
-    data_bytes: Size,
-    history_bytes: Size,
-    time_tolerance: Time,
-    recovery_spacing: Time,
-});
 
 impl ClusterFile {
     /// Loads and checks the file.
@@ -218,37 +200,6 @@ impl ClusterFile {
         }
     }
 
-    /// The parameters as this file would list them.
-    pub fn table_of(&self, parameters: &Parameters) -> toml::Table {
-        let file = ClusterFile { parameters: *parameters, ..self.clone() };
-        let text = file.to_text();
-        let lines = text.lines().skip_while(|line| *line != "[parameters]").skip(1);
-        let lines =
-            lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
-        // Parameters come from other parties, and may exceed the range of TOML's integers.
-        let value = |text: &str| text.parse().unwrap_or_else(|_| toml::Value::from(text));
-        let entries = lines.filter_map(|line| line.split_once(" = "));
-        entries.map(|(name, text)| (name.to_owned(), value(text))).collect()
-    }
-
-    /// Changes some of the current parameters. Each change has the form `name=value`.
-    pub fn changed_parameters(
-        &self,
-        present: &Parameters,
-        changes: &[String],
-    ) -> Result<Parameters, String> {
-        let mut parameters = self.table_of(present);
-        for change in changes {
-            let Some((name, value)) = change.split_once('=') else {
-                return Err(format!("{change:?} is not of the form NAME=VALUE"));
-            };
-            let number = value.parse::<i64>().map(toml::Value::from);
-            parameters.insert(name.into(), number.unwrap_or_else(|_| value.into()));
-        }
-        let raw: Result<RawParameters, _> = parameters.try_into();
-        raw.map(Parameters::from).map_err(|error| error.message().to_string())
-    }
-
     /// The text of this file.
     pub fn to_text(&self) -> String {
         template::cluster(self)
@@ -306,7 +257,7 @@ impl RawCluster {
         let admin_names = self.admins.iter().map(|admin| name("admins", &admin.name));
         Ok(ClusterFile {
             name: self.name,
-            parameters: self.parameters.into(),
+            parameters: self.parameters.0,
             admins: Admins {
                 keys: admins.collect::<Result<_, _>>()?,
                 names: admin_names.collect::<Result<_, _>>()?,

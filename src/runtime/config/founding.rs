@@ -180,13 +180,12 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
 
 /// Builds the cluster file. Its bytes do not depend on the order of the parties.
 ///
-/// By default, a quorum of the parties must approve a change. Each of `changes` has the form `name=value`.
+/// By default, a quorum of the parties must approve a change.
 pub fn assemble(
     name: &str,
     parties: &[PartyFile],
     approvals: Option<u16>,
     parameters: Parameters,
-    changes: &[String],
 ) -> Result<ClusterFile, FoundingError> {
     if let Some(party) = parties.iter().find(|party| !party.is_complete()) {
         return Err(FoundingError::Unsigned(party.founder().name().clone()));
@@ -194,7 +193,7 @@ pub fn assemble(
     let mut founders: Vec<Founder> = parties.iter().map(|party| party.founder().clone()).collect();
     founders.sort_by(|first, second| first.name().cmp(second.name()));
     let quorum = u16::try_from(check_founders(name, &founders)?.quorum());
-    let mut file = ClusterFile {
+    let file = ClusterFile {
         name: name.to_string(),
         parameters,
         admins: Admins {
@@ -207,8 +206,6 @@ pub fn assemble(
         epoch_proofs: Vec::new(),
         origin: None,
     };
-    let changed = file.changed_parameters(&file.parameters, changes);
-    file.parameters = changed.map_err(FoundingError::Option)?;
     file.directory().map_err(|error| FoundingError::Option(error.to_string()))?;
     Ok(file)
 }

@@ -19,6 +19,7 @@ mod grant;
 pub mod init;
 pub mod keys;
 pub mod new_client;
+mod parameter_table;
 pub mod parse;
 pub mod party;
 pub mod paths;

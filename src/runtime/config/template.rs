@@ -5,7 +5,7 @@
 //! change the cluster. The other files show each setting in a comment, so that the defaults of the
 //! installed release apply.
 
-use super::text::written;
+use super::parameter_table::ParameterTable;
 use super::{ClusterFile, Grant};
 use quorate_core::crypto::ClusterId;
 use quorate_core::hex::hex;
@@ -32,7 +32,7 @@ fn list(admins: &Admins) -> String {
 
 /// Writes `cluster.toml`.
 pub fn cluster(file: &ClusterFile) -> String {
-    let parameters = &file.parameters;
+    let parameters = ParameterTable(file.parameters);
     let mut text = format!(
         "# The replicas, clients and parameters of a cluster. Every replica and client needs the
 # same copy of this file; it contains no secrets. Its digest, without the addresses, is the id of
@@ -49,53 +49,10 @@ admins = {admins}
 admin_signatures = {admin_signatures}
 
 [parameters]
-# Version of messages, rules and the state. Programs may support several.
-protocol_version = {protocol_version}
-# Number of batches between two checkpoints.
-checkpoint_interval = {checkpoint_interval}
-# Maximum batches in progress above the last stable checkpoint; two checkpoint intervals to 4096.
-window = {window}
-# Maximum requests and bytes in a batch.
-batch_items = {batch_items}
-batch_bytes = {batch_bytes}
-# Maximum operations and bytes in a request. A client signs them together.
-bundle_operations = {bundle_operations}
-bundle_bytes = {bundle_bytes}
-# Maximum unanswered operations of one process of a client, and maximum bytes of the results that
-# are stored until the process acknowledges them.
-client_window = {client_window}
-client_kept_bytes = {client_kept_bytes}
-# Maximum sessions of a client, one for each process. The least recently used one is evicted.
-client_sessions = {client_sessions}
-# Maximum bytes of a result.
-result_bytes = {result_bytes}
-# Maximum bytes of all keys and values.
-data_bytes = {data_bytes}
-# Bytes of earlier values, above which the oldest are deleted.
-history_bytes = {history_bytes}
-# Maximum difference between the clocks of the primary and a backup.
-time_tolerance = \"{time_tolerance}\"
-# Minimum time between two recoveries of the same replica from a lost disk.
-recovery_spacing = \"{recovery_spacing}\"
-",
+{parameters}",
         name = quoted(&file.name),
         admins = list(&file.admins),
         admin_signatures = file.admins.needed,
-        protocol_version = parameters.protocol_version,
-        checkpoint_interval = parameters.checkpoint_interval,
-        window = parameters.window,
-        batch_items = parameters.batch_items,
-        batch_bytes = parameters.batch_bytes,
-        bundle_operations = parameters.bundle_operations,
-        bundle_bytes = parameters.bundle_bytes,
-        client_window = parameters.client_window,
-        client_kept_bytes = parameters.client_kept_bytes,
-        client_sessions = parameters.client_sessions,
-        result_bytes = parameters.result_bytes,
-        data_bytes = parameters.data_bytes,
-        history_bytes = parameters.history_bytes,
-        time_tolerance = written(parameters.time_tolerance),
-        recovery_spacing = written(parameters.recovery_spacing),
     );
     if let Some(Origin { cluster, seq, base, .. }) = &file.origin {
         text += &format!(

@@ -3,7 +3,7 @@
 use super::*;
 use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
-use quorate_message::genesis::Parameters;
+use quorate_message::Parameters;
 use quorate_net::{Limits, Party};
 use quorate_node::internal::{Log, StorageSettings};
 use std::fs;
@@ -137,11 +137,11 @@ fn invalid_cluster_file_is_refused_with_an_explanation() {
     let key = |id: usize| cluster.replicas[id].key.to_string();
     let tls_key = |id: usize| cluster.replicas[id].tls_key.to_string();
     let mistakes = [
-        ("window = 512", "windows = 512".to_string(), "unknown field"),
+        ("window = 512", "windows = 512".to_string(), "line 23: unknown parameter"),
         ("window = 512", "window = 100".into(), "two checkpoint intervals"),
-        ("window = 512", "window = -1".into(), "invalid value"),
-        ("\"10s\"", "\"soon\"".into(), "is not a duration"),
-        ("\"10s\"", "\"99 years\"".into(), "longer than a year"),
+        ("window = 512", "window = -1".into(), "line 23: window must be a number"),
+        ("\"10s\"", "\"soon\"".into(), "must be a duration"),
+        ("\"10s\"", "\"99 years\"".into(), "at most a year"),
         ("\"10s\"", "\"0s\"".into(), "the time tolerance must be at least 100 ms"),
         ("id = 1\n", "id = 2\n".into(), "found replica 2 instead of replica 1"),
         ("127.0.0.1:7100", "127.0.0.1".into(), "is not an address"),

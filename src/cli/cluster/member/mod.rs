@@ -14,6 +14,7 @@ use quorate_core::crypto::{Ed25519, PublicKey, Scheme};
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Blob;
+use quorate_message::parameters::Assignment;
 use quorate_message::proposal::MAX_CHANGES;
 use quorate_message::{
     AdminRequest, Admins, Change, CommandRefusal, Contact, Overview, ReplicaRef,
@@ -152,7 +153,7 @@ pub struct Move {
 pub struct SetParameters {
     /// New values, e.g. window=1024
     #[arg(required = true, value_name = "NAME=VALUE")]
-    changes: Vec<String>,
+    changes: Vec<Assignment>,
     #[command(flatten)]
     proposing: Proposing,
 }
@@ -248,9 +249,9 @@ pub fn set_needed(admins: &Admins, count: usize, needed: Option<u16>) -> Option<
 
 impl SetParameters {
     fn run(&self) -> Result<(), Failure> {
-        self.proposing.run(|Context { overview, file, .. }| {
+        self.proposing.run(|Context { overview, .. }| {
             let from = overview.next_parameters;
-            let to = file.changed_parameters(&from, &self.changes).map_err(Failure::usage)?;
+            let to = from.with(&self.changes);
             if to == from {
                 return Err(Failure::usage("the cluster already has these parameters"));
             }
@@ -410,7 +411,7 @@ fn overview_text(overview: &Overview, file: &ClusterFile) -> String {
 }
 
 fn overview_json(overview: &Overview, file: &ClusterFile) -> serde_json::Value {
-    let parameters = file.table_of(&overview.configuration.parameters);
+    let parameters = overview.configuration.parameters;
     let text = |bytes: &Blob| String::from_utf8_lossy(bytes).into_owned();
     let members = overview.configuration.members.iter().map(|member| {
         json!({

@@ -5,7 +5,8 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::governance::{ProposalReport, fetch_all};
 use quorate_core::name::Name;
-use quorate_message::describe::{changed_parameters, rights};
+use quorate_message::describe::rights;
+use quorate_message::parameters::Difference;
 use quorate_message::{Change, ClientChange, ProposalStatus, SignedProposal, Verdict};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -79,13 +80,13 @@ fn describe_change(change: &Change) -> Value {
     let lines: Vec<(LineKind, String)> = match change {
         Change::SetParameters { from, to } => {
             title = "set parameters".to_owned();
-            let both = |(name, from, to): (&str, String, String)| {
+            let both = |Difference { name, from, to }| {
                 [
                     (LineKind::Remove, format!("{name} = {from}")),
                     (LineKind::Add, format!("{name} = {to}")),
                 ]
             };
-            changed_parameters(from, to).into_iter().flat_map(both).collect()
+            from.diff(*to).flat_map(both).collect()
         }
         Change::Client(ClientChange::SetRights { from, to, .. }) => {
             let consequences = parts.skip(2).map(|line| (LineKind::Same, line));

@@ -10,7 +10,7 @@ use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Notice, Replica, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
-use quorate_message::genesis;
+use quorate_message::parameters;
 use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ const SLOW_TIMEOUTS: u64 = 10;
 const BRIEF_DIVISOR: usize = 4;
 
 /// Approximate maximum bytes of one part.
-const PART_BYTES: usize = genesis::PART_BYTES as usize;
+const PART_BYTES: usize = parameters::PART_BYTES as usize;
 
 /// A state transfer in progress.
 pub(crate) struct Transfer {

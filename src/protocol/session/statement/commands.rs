@@ -3,6 +3,7 @@
 use super::operations::undecoded;
 use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::{self, Blob};
+use quorate_message::parameters::ParameterValue;
 use quorate_message::{
     Admins, Applied, Approvers, ChangeRecord, Command, CommandResult, Configuration, Learner,
     Member, NextMember, Overview, Parameters, Proposal, ProposalStatus, Response, SignedProposal,
@@ -94,6 +95,22 @@ fn describe_result(result: &CommandResult) -> Fields {
     }
 }
 
+impl Describe for Parameters {
+    fn describe(&self) -> Value {
+        Value::Fields(Fields::of(self.values()))
+    }
+}
+
+impl Describe for ParameterValue {
+    fn describe(&self) -> Value {
+        match self {
+            ParameterValue::Number(number) => number.describe(),
+            ParameterValue::Size(size) => size.0.describe(),
+            ParameterValue::Duration(span) => span.describe(),
+        }
+    }
+}
+
 /// Shows every field of these structs under its own name, or as the expression after it.
 macro_rules! describe_structs {
     ($($type:ident { $($field:ident $(: $value:expr)?),* $(,)? })*) => {$(
@@ -118,11 +135,6 @@ describe_structs! {
     Overview {
         configuration, next, learners, next_parameters, is_ending, end: or_else(end, "not decided"),
         time, admins, admins_version, next_serials, removed_parties,
-    }
-    Parameters {
-        protocol_version, checkpoint_interval, window, batch_items, batch_bytes, bundle_operations,
-        bundle_bytes, client_window, client_kept_bytes, client_sessions, result_bytes, data_bytes,
-        history_bytes, time_tolerance, recovery_spacing,
     }
     Right { keys, read, write }
     Rights {

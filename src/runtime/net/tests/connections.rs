@@ -5,7 +5,7 @@ use crate::endpoint::BadEndpoint;
 use crate::{DialError, Endpoint, Identity, Refusal};
 use bytes::Bytes;
 use quorate_core::types::ReplicaId;
-use quorate_message::genesis::Parameters;
+use quorate_message::Parameters;
 
 #[tokio::test]
 async fn replicas_and_clients_connect_and_identify_each_other() {

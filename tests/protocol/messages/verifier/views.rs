@@ -328,7 +328,8 @@ fn rejects_new_view_not_signed_by_its_primary() {
 #[test]
 fn largest_new_view_of_accepted_genesis_fits_in_message() {
     use quorate_core::wire::{MAX_BYTES, encode};
-    use quorate_message::genesis::{BadGenesis, Genesis, Parameters};
+    use quorate_message::Parameters;
+    use quorate_message::genesis::{BadGenesis, Genesis};
     for cluster in clusters() {
         let (a, window) = (digest("a"), 8);
         let prepared: Vec<_> = (5..5 + window).map(|seq| cluster.any_prepared(0, seq, a)).collect();

@@ -7,7 +7,7 @@ use crate::Failure;
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
-use quorate_message::genesis::Parameters;
+use quorate_message::Parameters;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,0 +1,73 @@
+//! The parameters of a cluster. Each is declared once, here: the cluster file with its comments,
+//! `NAME=VALUE`, proposals and receipts all follow from [`Parameter::ALL`].
+
+mod by_name;
+mod limits;
+
+pub use by_name::{Assignment, Difference, Parameter, ParameterError, ParameterValue};
+pub use limits::PART_BYTES;
+
+use super::version;
+use bincode::{Decode, Encode};
+use by_name::Field;
+use quorate_core::types::Span;
+
+macro_rules! parameters {
+    ($(#[doc = $about:literal] $name:ident: $kind:ident($type:ty) = $default:expr,)*) => {
+        /// Protocol parameters that must be equal on all replicas.
+        ///
+        /// Settings that may differ between replicas are in the replica's `Settings`.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+        pub struct Parameters {
+            $(#[doc = $about] pub $name: $type,)*
+        }
+
+        impl Default for Parameters {
+            fn default() -> Parameters {
+                Parameters { $($name: $default,)* }
+            }
+        }
+
+        impl Parameter {
+            pub const ALL: &[Parameter] = &[$(Parameter {
+                name: stringify!($name),
+                about: $about.trim_ascii(),
+                field: |parameters| Field::$kind(&mut parameters.$name),
+            },)*];
+        }
+    };
+}
+
+// This is the order of the encoding, on which every cluster's id depends.
+parameters! {
+    /// Version of messages, rules and the state. A binary may support several.
+    protocol_version: Version(u16) = version::DEFAULT,
+    /// Number of batches between two checkpoints (`K`).
+    checkpoint_interval: Count(u64) = 128,
+    /// Maximum batches in progress above the stable checkpoint (`L`); two checkpoint intervals to 4096.
+    window: Count(u64) = 512,
+    /// Maximum items in a batch.
+    batch_items: Count(u64) = 512,
+    /// Maximum bytes of a batch.
+    batch_bytes: Size(u64) = 4 << 20,
+    /// Maximum operations in a request. A client signs them together.
+    bundle_operations: Count(u64) = 256,
+    /// Maximum bytes of all operations in a request.
+    bundle_bytes: Size(u64) = 2 << 20,
+    /// Maximum unacknowledged operations of a client's session (CL-4).
+    client_window: Count(u64) = 512,
+    /// Maximum bytes of results stored for a session until it acknowledges them (CL-8).
+    client_kept_bytes: Size(u64) = 4 << 20,
+    /// Maximum sessions of a client, one per process. The least recently used one is evicted (CL-15).
+    client_sessions: Count(u64) = 1_024,
+    /// Maximum bytes of one result.
+    result_bytes: Size(u64) = (1 << 20) + (64 << 10),
+    /// Maximum bytes of all keys and values.
+    data_bytes: Size(u64) = 2 << 30,
+    /// Bytes of earlier values, above which the oldest are deleted.
+    history_bytes: Size(u64) = 256 << 20,
+    /// Maximum difference between the clocks of the primary and a backup (NC-6).
+    time_tolerance: Duration(Span) = Span::seconds(10),
+    /// Minimum time between two recoveries of the same replica from a lost disk (EP-6).
+    recovery_spacing: Duration(Span) = Span::seconds(600),
+}
