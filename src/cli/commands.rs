@@ -19,11 +19,11 @@ enum StoreCommand {
     Del(kv::del::Del),
     List(kv::list::List),
     Txn(kv::txn::Txn),
-    Compact(kv::txn::Compact),
+    Compact(kv::compact::Compact),
     Watch(kv::watch::Watch),
     #[command(subcommand)]
-    Lease(kv::watch::Lease),
-    Lock(kv::watch::Lock),
+    Lease(kv::lease::Command),
+    Lock(kv::lock::Lock),
     Elect(kv::elect::Elect),
     #[cfg(feature = "console")]
     Console(serve::console::Serve),
@@ -163,16 +163,16 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Cluster(command) => {
             command.run(&globals, Arc::new(KeyValue), ("put", " greeting hello"))
         }
-        StoreCommand::Put(command) => command.run(),
-        StoreCommand::Get(command) => command.run(),
-        StoreCommand::Del(command) => command.run(),
-        StoreCommand::List(command) => command.run(),
-        StoreCommand::Txn(command) => command.run(),
-        StoreCommand::Compact(command) => command.run(),
-        StoreCommand::Watch(command) => command.run(),
-        StoreCommand::Lease(command) => command.run(),
-        StoreCommand::Lock(command) => command.run(),
-        StoreCommand::Elect(command) => command.run(),
+        StoreCommand::Put(command) => command.run(&globals),
+        StoreCommand::Get(command) => command.run(&globals),
+        StoreCommand::Del(command) => command.run(&globals),
+        StoreCommand::List(command) => command.run(&globals),
+        StoreCommand::Txn(command) => command.run(&globals),
+        StoreCommand::Compact(command) => command.run(&globals),
+        StoreCommand::Watch(command) => command.run(&globals),
+        StoreCommand::Lease(command) => command.run(&globals),
+        StoreCommand::Lock(command) => command.run(&globals),
+        StoreCommand::Elect(command) => command.run(&globals),
         #[cfg(feature = "console")]
         StoreCommand::Console(command) => command.run(),
         #[cfg(feature = "gateway")]

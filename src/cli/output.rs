@@ -2,12 +2,11 @@
 
 use crate::Failure;
 use clap::ValueEnum;
+pub use quorate_admin::items::{display_bytes, quote_truncated};
 use quorate_core::hex::hex;
-use quorate_core::types::{Span, Timestamp};
-use quorate_kv::Item;
-use quorate_session::ReadSource;
+use quorate_core::types::Timestamp;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fmt;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::{Duration, SystemTime};
@@ -52,9 +51,14 @@ impl Output {
 
     /// Prints a result in this format: its text, which ends with a newline, or its JSON object.
     pub fn print(self, text: &str, json: &impl Serialize) -> Result<(), Failure> {
+        self.stream(text, json).map(drop)
+    }
+
+    /// Like [`Output::print`], for one of many results. The caller stops when nobody reads them.
+    pub fn stream(self, text: &str, json: &impl Serialize) -> Result<Reader, Failure> {
         match self {
-            Output::Table => print(text.as_bytes()),
-            Output::Json => print_json(json),
+            Output::Table => print_to_reader(text.as_bytes()),
+            Output::Json => print_to_reader((json_in_ascii(json) + "\n").as_bytes()),
         }
     }
 }
@@ -109,74 +113,15 @@ pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
     }
 }
 
-/// Maximum characters of a value in text output.
-const MAX_DISPLAYED: usize = 60;
-
-/// Escapes and truncates bytes for one line, so they cannot control the terminal.
-pub fn display_bytes(bytes: &[u8]) -> String {
-    let (text, mark) = truncate(bytes);
-    format!("{text}{mark}")
-}
-
-/// Quotes and truncates bytes. The truncation mark is outside the quotes, so no value can fake it.
-pub fn quote_truncated(bytes: &[u8]) -> String {
-    let (text, mark) = truncate(bytes);
-    format!("\"{text}\"{mark}")
-}
-
-/// The escaped beginning of a text, and a mark if it was truncated.
-fn truncate(bytes: &[u8]) -> (String, String) {
-    let text = String::from_utf8_lossy(bytes);
-    let begin = text.chars().take(MAX_DISPLAYED).flat_map(char::escape_debug).collect();
-    let is_truncated = text.chars().count() > MAX_DISPLAYED;
-    (begin, if is_truncated { format!("… ({} bytes)", bytes.len()) } else { String::new() })
-}
-
 /// Bytes for JSON: as text, or null if they are not UTF-8, and in hexadecimal.
 pub fn json_bytes(bytes: &[u8]) -> (Value, Value) {
     let text = std::str::from_utf8(bytes).map_or(Value::Null, Value::from);
     (text, Value::from(hex(bytes)))
 }
 
-pub fn json_item(item: &Item) -> Value {
-    let (key, key_hex) = json_bytes(&item.key);
-    let (value, value_hex) = json_bytes(&item.value);
-    json!({
-        "key": key,
-        "key_hex": key_hex,
-        "value": value,
-        "value_hex": value_hex,
-        "modified": item.modified,
-        "version": item.version,
-        "lease": item.lease,
-    })
-}
-
-/// The read mode and the age of a result, for JSON.
-pub fn json_how(how: &ReadSource) -> Value {
-    match how {
-        ReadSource::Quorum { changed } => json!({ "read": "quorum", "changed": changed.0 }),
-        ReadSource::Ordered { seq } => json!({ "read": "ordered", "seq": seq.0 }),
-        ReadSource::Proved(proved) => json!({
-            "read": "proved",
-            "checkpoint": proved.seq().0,
-            "time_us": proved.time.0,
-            "age_ms": age_ms(proved.time),
-        }),
-    }
-}
-
-/// Prints the age of a proved result to standard error.
-pub fn print_age(how: &ReadSource) {
-    if let ReadSource::Proved(proved) = how {
-        let age = Span::milliseconds(age_ms(proved.time)).rounded();
-        note!("quorate: value proved at checkpoint {}, {age} ago", proved.seq());
-    }
-}
-
-/// Age of an agreed time by the local clock, in milliseconds.
-pub fn age_ms(time: Timestamp) -> u64 {
-    now_us().saturating_sub(time.0) / 1_000
+/// The time by the local clock.
+pub fn now() -> Timestamp {
+    Timestamp(now_us())
 }
 
 /// The local time in microseconds since 1970.

@@ -120,7 +120,9 @@ async fn watch_prints_large_previous_value_or_says_that_it_is_lost() {
     }
     client.compact(3).await.expect("compacted");
     let mut watch = quorate();
-    watch.args(["watch", "--from", "3", "-o", "json", "--config"]).arg(&cluster.layout.clients[1]);
+    watch
+        .args(["watch", "--from-revision", "3", "-o", "json", "--config"])
+        .arg(&cluster.layout.clients[1]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the binary starts");
     let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(2);
     let parse = |line: String| serde_json::from_str(&line).expect("an object");
@@ -153,7 +155,7 @@ fn get_list_and_watch_name_the_writer() {
     let lease = run(1, "lease grant 1h");
     run(1, &format!("put b y --lease {}", lease.trim()));
     run(0, &format!("lease revoke {}", lease.trim()));
-    let watch = command(0, "watch --from 2 --writer").stdout(Stdio::piped()).spawn();
+    let watch = command(0, "watch --from-revision 2 --writer").stdout(Stdio::piped()).spawn();
     let mut watch = watch.expect("the binary starts");
     let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(4);
     let lines: Vec<String> = lines.map_while(Result::ok).collect();
@@ -177,7 +179,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(run(&["del", "a/1"]).0, Some(0));
     let config = cluster.layout.clients[1].display().to_string();
     let mut watch = quorate()
-        .args(["watch", "a/", "--from", "2", "--config", &config])
+        .args(["watch", "a/", "--from-revision", "2", "--config", &config])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the binary starts");
@@ -329,7 +331,7 @@ fn rejects_options_that_do_not_apply() {
     let refused = [
         &["get", "key", "--max-age", "5s"][..],
         &["list", "--read", "ordered", "--max-age", "5s"],
-        &["watch", "--from", "0"],
+        &["watch", "--from-revision", "0"],
         &["get", "key", "--prefix", "--receipt", "file"],
         &["elect", "name", "value", "--follow"],
         &["status", "--watch", "--every", "0s"],

@@ -1,16 +1,11 @@
 //! Arguments that several commands of the store share.
 
 use crate::Failure;
-use crate::output::{micros, now_us};
-use clap::{Args, ValueEnum};
-use quorate_client::ReadMode;
+use clap::Args;
 use quorate_core::hex::unhex;
-use quorate_core::types::Timestamp;
-use quorate_session::Freshness;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 /// The key argument, as text or in hexadecimal.
 #[derive(Args)]
@@ -25,9 +20,7 @@ pub struct Key {
 
 impl Key {
     pub fn bytes(&self) -> Vec<u8> {
-        let Key { key, key_hex } = self;
-        let hex = || key_hex.as_ref().map(|hex| hex.0.clone());
-        key.as_ref().map(bytes).or_else(hex).expect("clap requires one of the two")
+        text_or_hex(&self.key, &self.key_hex).expect("clap requires one of the two")
     }
 }
 
@@ -72,42 +65,9 @@ pub fn parse_hex(text: &str) -> Result<Hex, String> {
     bytes.ok_or_else(|| "expected two hexadecimal digits per byte, e.g. 00ff".to_owned())
 }
 
-/// Which replicas answer a read, and how fresh the result is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum ReadFrom {
-    /// Linearizable: the latest value, confirmed by a quorum of replicas
-    Quorum,
-    /// Linearizable: the latest value, ordered through consensus like a write
-    Ordered,
-    /// Possibly stale: the value at the last checkpoint, with a proof from one replica
-    Proved,
-}
-
-/// The `--max-age` option of proved reads.
-#[derive(Args)]
-pub struct Age {
-    /// Maximum age of a proved value by the local clock, e.g. 30s [default: unlimited]
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    max_age: Option<Duration>,
-}
-
-impl Age {
-    /// The client's read mode for these options.
-    pub fn how(&self, from: ReadFrom) -> Result<ReadMode, Failure> {
-        match (from, self.max_age) {
-            (ReadFrom::Proved, age) => Ok(ReadMode::Proved(Freshness {
-                time: age
-                    .map_or(Timestamp(0), |age| Timestamp(now_us().saturating_sub(micros(age)))),
-                ..Freshness::default()
-            })),
-            (_, Some(_)) => Err(Failure::usage(
-                "--max-age applies only to proved reads: add --read proved, or omit --max-age to \
-                 read the latest value",
-            )),
-            (ReadFrom::Quorum, None) => Ok(ReadMode::Quorum),
-            (ReadFrom::Ordered, None) => Ok(ReadMode::Ordered),
-        }
-    }
+/// The bytes of an argument that can be given as text or in hexadecimal.
+pub fn text_or_hex(text: &Option<OsString>, hex: &Option<Hex>) -> Option<Vec<u8>> {
+    text.as_ref().map(bytes).or_else(|| hex.clone().map(|hex| hex.0))
 }
 
 /// The bytes of a command-line argument.

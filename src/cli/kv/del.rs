@@ -4,10 +4,10 @@ use super::args::Key;
 use crate::Failure;
 use crate::globals::Globals;
 use clap::Args;
-use quorate_client::Error;
+use quorate_client::{Error, Seq};
 use quorate_kv::{Action, Delete, KvOperation, KvOutcome};
 use quorate_state::KeyRange;
-use serde_json::json;
+use serde::Serialize;
 use std::path::PathBuf;
 
 /// Delete a key
@@ -15,9 +15,9 @@ use std::path::PathBuf;
 /// Deleting a missing key succeeds.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate del --config demo/config/client-0.toml greeting
-  quorate del --config demo/config/client-0.toml users/ --prefix
-  quorate del --config demo/config/client-0.toml --key-hex 00ff")]
+  quorate del greeting
+  quorate del users/ --prefix
+  quorate del --key-hex 00ff")]
 pub struct Del {
     #[command(flatten)]
     key: Key,
@@ -27,12 +27,18 @@ pub struct Del {
     /// Write a receipt to this new file, so that third parties can verify the operation
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
-    #[command(flatten)]
-    common: Globals,
+}
+
+#[derive(Serialize)]
+struct DelJson {
+    revision: u64,
+    seq: Seq,
+    existed: bool,
+    deleted: u64,
 }
 
 impl Del {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let key = self.key.bytes();
         let operation = if self.prefix {
             let keys = KeyRange::prefix(&key);
@@ -40,20 +46,20 @@ impl Del {
         } else {
             KvOperation::delete(&key)
         };
-        let ((at, outcome), saved) = self.common.execute(operation, self.receipt.as_deref())?;
+        let ((at, outcome), saved) = globals.execute(operation, self.receipt.as_deref())?;
         let KvOutcome::Deleted { count, .. } = outcome else {
             return Err(Error::Unreadable.into());
         };
-        let has_existed = count > 0;
+        let existed = count > 0;
         let text = if self.prefix {
             format!("deleted {count} at revision {}\n", at.revision)
-        } else if has_existed {
+        } else if existed {
             format!("deleted at revision {}\n", at.revision)
         } else {
             "the key did not exist\n".to_owned()
         };
-        let json = json!({ "revision": at.revision, "seq": at.seq.0, "existed": has_existed, "deleted": count });
-        self.common.output().print(&text, &json).map_err(Failure::though_done)?;
+        let json = DelJson { revision: at.revision, seq: at.seq, existed, deleted: count };
+        globals.output().print(&text, &json).map_err(Failure::though_done)?;
         saved
     }
 }

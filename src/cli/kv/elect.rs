@@ -1,17 +1,18 @@
 //! `quorate elect`: campaigns in an election, or prints its leader.
 
 use super::args::bytes;
-use super::watch::wait_for_lock;
 use crate::Failure;
 use crate::globals::Globals;
-use crate::output::{Output, Reader, display_bytes, json_bytes, print_to_reader};
+use crate::output::{Output, Reader};
 use crate::signals::Stops;
 use clap::Args;
-use quorate_client::{Client, KeyValueClient};
+use quorate_admin::items::{ValueJson, display_bytes};
+use quorate_admin::leases::wait_for_lock;
+use quorate_client::KeyValueClient;
+use quorate_core::types::Span;
 use quorate_kv::Item;
-use serde_json::json;
+use serde::Serialize;
 use std::ffi::OsString;
-use std::time::Duration;
 
 /// Campaign in an election, or print its leader
 ///
@@ -35,28 +36,38 @@ pub struct Elect {
     /// Value to publish while this process is the leader
     value: Option<OsString>,
     /// Lease TTL: how long after this process or its host fails another candidate is elected
-    #[arg(long, value_name = "TIME", default_value = "10s", requires = "value",
-          value_parser = humantime::parse_duration)]
-    ttl: Duration,
+    #[arg(long, value_name = "DURATION", default_value = "10s", requires = "value")]
+    ttl: Span,
     /// Keep printing leader changes; an empty line means that there is no leader
     #[arg(long, conflicts_with = "value")]
     follow: bool,
-    #[command(flatten)]
-    common: Globals,
+}
+
+/// All fields are null if there is no leader.
+#[derive(Default, Serialize)]
+struct LeaderJson {
+    token: Option<u64>,
+    #[serde(flatten)]
+    value: ValueJson,
+}
+
+#[derive(Serialize)]
+struct LostJson {
+    lost: bool,
 }
 
 impl Elect {
-    pub fn run(&self) -> Result<(), Failure> {
-        let name = bytes(&self.name);
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let (name, output) = (bytes(&self.name), globals.output());
         if let Some(value) = self.value.as_ref().map(bytes) {
-            return self.common.with_client(async |client| self.lead(client, &name, &value).await);
+            return globals.run(async |client| self.lead(client, output, &name, &value).await);
         }
         if self.follow {
-            return self.common.run(async |client| self.follow(client, &name).await);
+            return globals.run(async |client| follow(client, output, &name).await);
         }
-        let leader = self.common.run(async |client| client.election(&name).leader().await)?;
-        if leader.is_some() || self.common.output() == Output::Json {
-            self.print(leader.as_ref())?;
+        let leader = globals.run(async |client| client.election(&name).leader().await)?;
+        if leader.is_some() || output == Output::Json {
+            print_leader(output, leader.as_ref())?;
         }
         if leader.is_none() {
             let message = format!("the election {} has no leader", display_bytes(&name));
@@ -66,43 +77,41 @@ impl Elect {
     }
 
     /// Campaigns, and leads until a signal comes or the lock is lost.
-    async fn lead(&self, client: &Client, name: &[u8], value: &[u8]) -> Result<(), Failure> {
-        let (client, mut stops) = (KeyValueClient::new(client.clone()), Stops::all_fatal()?);
-        let lock = wait_for_lock(&client, name, value, self.ttl, &mut stops).await;
+    async fn lead(
+        &self,
+        client: &KeyValueClient,
+        output: Output,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<(), Failure> {
+        let mut stops = Stops::all_fatal()?;
+        let lock = wait_for_lock(client, name, value, self.ttl, stops.next()).await;
         let Some(lock) = lock? else { return Ok(()) };
-        let (token, (value, value_hex)) = (lock.token(), json_bytes(value));
-        let json = json!({ "token": token, "value": value, "value_hex": value_hex });
-        self.common.output().print(&format!("{token}\n"), &json)?;
+        let token = lock.token();
+        let json = LeaderJson { token: Some(token), value: ValueJson::new(value) };
+        output.print(&format!("{token}\n"), &json)?;
         let ended = tokio::select! {
             () = stops.next() => lock.unlock().await.map_err(|error| {
                 format!("cannot resign; leadership ends when the lease expires: {error}")
             }),
             () = lock.lost() => {
-                let _ = self.common.output().print("lost\n", &json!({ "lost": true }));
+                let _ = output.print("lost\n", &LostJson { lost: true });
                 let problem = "leadership was lost because the lease was not renewed";
                 Err(format!("{problem}: another client may be the leader"))
             }
         };
         ended.map_err(|message| Failure::no_quorum(message).beside_answer())
     }
+}
 
-    async fn follow(&self, client: &KeyValueClient, name: &[u8]) -> Result<(), Failure> {
-        let mut leaders = client.election(name).observe().await?;
-        while self.print(leaders.next().await?.as_ref())? == Reader::Open {}
-        Ok(())
-    }
+async fn follow(client: &KeyValueClient, output: Output, name: &[u8]) -> Result<(), Failure> {
+    let mut leaders = client.election(name).observe().await?;
+    while print_leader(output, leaders.next().await?.as_ref())? == Reader::Open {}
+    Ok(())
+}
 
-    fn print(&self, leader: Option<&Item>) -> Result<Reader, Failure> {
-        let line = match self.common.output() {
-            Output::Table => leader.map(|leader| display_bytes(&leader.value)).unwrap_or_default(),
-            Output::Json => {
-                let (value, value_hex) = leader.map(|leader| json_bytes(&leader.value)).unzip();
-                let token = leader.map(|leader| leader.created);
-                crate::output::json_in_ascii(
-                    &json!({ "token": token, "value": value, "value_hex": value_hex }),
-                )
-            }
-        };
-        print_to_reader(format!("{line}\n").as_bytes())
-    }
+fn print_leader(output: Output, leader: Option<&Item>) -> Result<Reader, Failure> {
+    let Some(leader) = leader else { return output.stream("\n", &LeaderJson::default()) };
+    let json = LeaderJson { token: Some(leader.created), value: ValueJson::new(&leader.value) };
+    output.stream(&(display_bytes(&leader.value) + "\n"), &json)
 }

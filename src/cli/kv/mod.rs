@@ -1,12 +1,15 @@
 //! Commands that read and write the key-value store.
 
 pub mod args;
+pub mod compact;
 pub mod del;
-pub mod descendants;
+mod descendants;
 pub mod elect;
 pub mod get;
+pub mod lease;
 pub mod list;
+pub mod lock;
 pub mod put;
+mod read;
 pub mod txn;
 pub mod watch;
-pub mod writers;

@@ -1,15 +1,15 @@
-//! `quorate txn` and `quorate compact`: transactions and compaction.
+//! `quorate txn`: runs a transaction.
 
 use crate::globals::Globals;
-use crate::output::{json_item, quote_truncated};
 use crate::{Failure, files};
 use clap::Args;
-use quorate_client::{KeyValueClient, TxnResult};
+use quorate_admin::items::{ItemJson, quote_truncated};
+use quorate_client::{Seq, TxnResult};
 use quorate_kv::{
     Action, Block, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation, Target,
 };
 use quorate_state::KeyRange;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::PathBuf;
 
 /// Run an atomic transaction
@@ -40,36 +40,26 @@ pub struct Txn {
     /// Write a receipt to this new file, so that third parties can verify the operation
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
-    #[command(flatten)]
-    common: Globals,
 }
 
-/// Compact the key history up to a revision
-///
-/// Earlier revisions can no longer be read or watched. The cluster also compacts automatically when
-/// the history exceeds the history_bytes parameter.
-#[derive(Args)]
-#[command(after_help = "Examples:
-  quorate compact 1200")]
-pub struct Compact {
-    /// The lowest revision to keep
+#[derive(Serialize)]
+struct TxnJson {
+    succeeded: bool,
     revision: u64,
-    #[command(flatten)]
-    common: Globals,
+    seq: Seq,
+    results: Vec<OutcomeJson>,
 }
 
-impl Compact {
-    pub fn run(&self) -> Result<(), Failure> {
-        let request = async |client: &KeyValueClient| client.compact(self.revision).await;
-        let done = self.common.run(request)?;
-        let text = format!("compacted revision {}\n", self.revision);
-        let json = json!({ "first": self.revision, "revision": done.revision });
-        self.common.output().print(&text, &json)
-    }
+#[derive(Serialize)]
+#[serde(untagged)]
+enum OutcomeJson {
+    Range { items: Vec<ItemJson>, is_complete: bool },
+    Deleted { deleted: u64 },
+    Written {},
 }
 
 impl Txn {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let lines = match &self.file {
             None => self.lines.clone(),
             Some(file) => {
@@ -79,15 +69,15 @@ impl Txn {
         };
         let block = parse(&lines).map_err(Failure::usage)?;
         let operation = KvOperation::Txn(vec![block].into());
-        let (outcome, saved) = self.common.execute(operation, self.receipt.as_deref())?;
+        let (outcome, saved) = globals.execute(operation, self.receipt.as_deref())?;
         let result = TxnResult::from_outcome(outcome)?;
-        let json = json!({
-            "succeeded": result.has_matched,
-            "revision": result.at.revision,
-            "seq": result.at.seq.0,
-            "results": result.outcomes.iter().map(in_json).collect::<Vec<_>>(),
-        });
-        self.common.output().print(&text(&result), &json).map_err(Failure::though_done)?;
+        let json = TxnJson {
+            succeeded: result.has_matched,
+            revision: result.at.revision,
+            seq: result.at.seq,
+            results: result.outcomes.iter().map(outcome_json).collect(),
+        };
+        globals.output().print(&text(&result), &json).map_err(Failure::though_done)?;
         saved?;
         if result.has_matched {
             return Ok(());
@@ -112,14 +102,14 @@ fn text(result: &TxnResult) -> String {
     format!("revision {}\n{lines}", result.at.revision)
 }
 
-fn in_json(outcome: &KvOutcome) -> Value {
+fn outcome_json(outcome: &KvOutcome) -> OutcomeJson {
     match outcome {
-        KvOutcome::Range { items, next, .. } => {
-            let items: Vec<Value> = items.iter().map(json_item).collect();
-            json!({ "items": items, "is_complete": next.is_none() })
-        }
-        KvOutcome::Deleted { count, .. } => json!({ "deleted": count }),
-        _ => json!({}),
+        KvOutcome::Range { items, next, .. } => OutcomeJson::Range {
+            items: items.iter().map(|item| ItemJson::new(item, None)).collect(),
+            is_complete: next.is_none(),
+        },
+        KvOutcome::Deleted { count, .. } => OutcomeJson::Deleted { deleted: *count },
+        _ => OutcomeJson::Written {},
     }
 }
 

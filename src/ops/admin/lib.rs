@@ -7,3 +7,4 @@ pub mod evidence;
 pub mod governance;
 pub mod health;
 pub mod items;
+pub mod leases;

@@ -6,8 +6,8 @@ use super::{Items, Lease, Lock, Proof, Watch};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    Action, Block, Compare, Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseOperation, Put,
-    Range,
+    Action, Block, Compare, Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId,
+    LeaseOperation, Put, Range,
 };
 use quorate_session::outcome::{
     Done, Freshness, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses,
@@ -327,9 +327,9 @@ impl KeyValueClient {
 
     /// The numbers of this client's leases, or of all leases if it has all rights.
     #[doc(hidden)]
-    pub async fn leases(&self) -> Result<Vec<u64>, Error> {
+    pub async fn leases(&self) -> Result<Vec<LeaseId>, Error> {
         match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
-            (_, KvOutcome::Leases(all)) => Ok(all.into_iter().collect()),
+            (_, KvOutcome::Leases(all)) => Ok(all.into_iter().map(LeaseId).collect()),
             _ => Err(Error::Unreadable),
         }
     }

@@ -3,9 +3,9 @@
 use super::{ApiError, Context};
 use crate::Failure;
 use crate::kv::args::parse_hex;
-use crate::kv::writers::Writers;
 use axum::Json;
 use axum::extract::{Query, State};
+use quorate_admin::items::Writers;
 use quorate_client::{Error, Event, Item, KeyRange, Range, ReadMode};
 use quorate_core::hex::hex;
 use quorate_core::types::ClientId;

@@ -31,13 +31,13 @@ pub use error::ApiError;
 
 use crate::Failure;
 use crate::globals::Globals;
-use crate::kv::writers::Writers;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use guard::Guard;
 use monitor::Monitor;
 use quorate_admin::health::Observer;
+use quorate_admin::items::Writers;
 use quorate_client::{Client, KeyValueClient};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId};

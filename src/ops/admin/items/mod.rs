@@ -1,9 +1,13 @@
 //! How keys, values and their writers are shown. Any client may have chosen their bytes.
 
+mod events;
 mod json;
+mod listing;
 mod text;
 mod writers;
 
+pub use events::PreviousValue;
 pub use json::{EventJson, ItemJson, KeyJson, ValueJson};
+pub use listing::Listing;
 pub use text::{display_bytes, quote_truncated};
 pub use writers::Writers;

@@ -1,0 +1,148 @@
+//! `quorate lease`: grants, renews and revokes leases.
+
+use crate::Failure;
+use crate::globals::{Globals, RETRY};
+use crate::output::Output;
+use clap::Subcommand;
+use quorate_admin::items::{KeyJson, display_bytes};
+use quorate_admin::leases::should_retry_renewal;
+use quorate_client::{Blob, KeyValueClient};
+use quorate_core::types::Span;
+use quorate_kv::{LeaseId, LeaseOperation};
+use serde::Serialize;
+
+/// Grant, renew and revoke leases
+///
+/// Attach a key to a lease with 'quorate put --lease'. The key is deleted when the lease expires or is
+/// revoked.
+#[derive(Subcommand)]
+#[command(after_help = "Examples:
+  quorate lease grant 30s
+  quorate lease keep-alive 5f0c22a1
+  quorate lease revoke 5f0c22a1")]
+pub enum Command {
+    /// Grant a lease and print its ID; it expires unless renewed within its TTL
+    #[command(after_help = "Examples:
+  quorate lease grant 30s
+  quorate lease grant 5m -o json")]
+    Grant {
+        /// Time to live, e.g. 30s
+        #[arg(value_name = "DURATION")]
+        ttl: Span,
+    },
+    /// Keep a lease alive until this command is stopped
+    ///
+    /// Prints a line for each renewal, and retries during a cluster outage or when rate limited.
+    #[command(after_help = "Examples:
+  quorate lease keep-alive 5f0c22a1
+  quorate lease keep-alive 5f0c22a1 --once -o json
+
+Exits with 1 if the lease has expired or belongs to another client, and with 3 if this client is revoked
+while the command runs.")]
+    KeepAlive {
+        /// Renew the lease once, and exit
+        #[arg(long)]
+        once: bool,
+        /// Lease ID, in hexadecimal
+        lease: LeaseId,
+    },
+    /// Revoke a lease and delete its keys
+    #[command(after_help = "Examples:
+  quorate lease revoke 5f0c22a1")]
+    Revoke {
+        /// Lease ID, in hexadecimal
+        lease: LeaseId,
+    },
+    /// Show a lease's remaining TTL and attached keys
+    #[command(after_help = "Examples:
+  quorate lease show 5f0c22a1
+  quorate lease show 5f0c22a1 -o json | jq .remaining_ms")]
+    Show {
+        /// Lease ID, in hexadecimal
+        lease: LeaseId,
+    },
+    /// List the IDs of this client's leases, or of all leases if the client has full access
+    #[command(after_help = "Examples:
+  quorate lease list
+  quorate lease list -o json")]
+    List,
+}
+
+#[derive(Serialize)]
+struct LeasesJson {
+    leases: Vec<LeaseId>,
+}
+
+#[derive(Serialize)]
+struct LeaseJson {
+    lease: LeaseId,
+    ttl_ms: u64,
+    remaining_ms: u64,
+    keys: Vec<KeyJson>,
+}
+
+impl Command {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let output = globals.output();
+        let (lease, operation) = match *self {
+            Command::Grant { ttl } => {
+                let lease = LeaseId(getrandom::u64().map_err(Failure::local)?.max(1));
+                (lease, LeaseOperation::Grant(lease.0, ttl))
+            }
+            Command::KeepAlive { once: false, lease } => {
+                return globals.run(async |client| self.keep_alive(client, output, lease).await);
+            }
+            Command::KeepAlive { once: true, lease } => (lease, LeaseOperation::KeepAlive(lease.0)),
+            Command::Revoke { lease } => (lease, LeaseOperation::Revoke(lease.0)),
+            Command::Show { lease } => (lease, LeaseOperation::Info(lease.0)),
+            Command::List => {
+                let leases = globals.run(async |client| client.leases().await)?;
+                let text: String = leases.iter().map(|lease| format!("{lease}\n")).collect();
+                return output.print(&text, &LeasesJson { leases });
+            }
+        };
+        self.print(output, lease, globals.run(async |client| client.lease(operation).await)?)
+    }
+
+    /// Renews a lease three times in its time to live, until a renewal fails permanently.
+    async fn keep_alive(
+        &self,
+        client: &KeyValueClient,
+        output: Output,
+        lease: LeaseId,
+    ) -> Result<(), Failure> {
+        loop {
+            let sent = tokio::time::Instant::now();
+            let interval = match client.lease(LeaseOperation::KeepAlive(lease.0)).await {
+                Ok(response @ (ttl, ..)) => {
+                    self.print(output, lease, response)?;
+                    Span(ttl.0 / 3)
+                }
+                Err(error) if should_retry_renewal(&error) => {
+                    note!("quorate: cannot renew the lease, trying again: {error}");
+                    RETRY
+                }
+                Err(error) => return Err(error.into()),
+            };
+            tokio::time::sleep_until(sent + interval.into()).await;
+        }
+    }
+
+    fn print(
+        &self,
+        output: Output,
+        lease: LeaseId,
+        (ttl, remaining, keys): (Span, Span, Vec<Blob>),
+    ) -> Result<(), Failure> {
+        let (ttl_ms, remaining_ms) = (ttl.as_millis(), remaining.as_millis());
+        let text = match self {
+            Command::Show { .. } => {
+                let keys: String = keys.iter().map(|key| display_bytes(key) + "\n").collect();
+                format!("expires in {} unless renewed\n{keys}", Span::milliseconds(remaining_ms))
+            }
+            _ => format!("{lease}\n"),
+        };
+        let keys = keys.iter().map(|key| KeyJson::new(key)).collect();
+        output.print(&text, &LeaseJson { lease, ttl_ms, remaining_ms, keys })
+    }
+}

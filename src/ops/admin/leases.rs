@@ -1,0 +1,68 @@
+//! Leases and locks of long-running commands, which must outlast an outage of the cluster.
+
+use quorate_client::{Denial, Error, KeyValueClient, KvRefusal, Lock};
+use quorate_core::types::Span;
+use quorate_kv::LeaseOperation;
+use std::time::Duration;
+
+/// Timeout for revoking the lease of an abandoned lock attempt.
+const MAX_REVOCATION: Duration = Duration::from_secs(3);
+
+/// Whether a renewal failed because of an outage or the client's maximum rate (WK-2).
+///
+/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (WK-2).
+pub fn should_retry_renewal(error: &Error) -> bool {
+    error.is_outage()
+        || matches!(error, Error::Service(KvRefusal::Denied(Denial::RateLimited { .. })))
+}
+
+/// Waits until this process has the lock. None if `stop` completes first.
+pub async fn wait_for_lock(
+    client: &KeyValueClient,
+    name: &[u8],
+    value: &[u8],
+    ttl: Span,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<Lock>, Error> {
+    let mut stop = std::pin::pin!(stop);
+    let mut has_waited = false;
+    loop {
+        let lease = tokio::select! {
+            lease = client.grant(ttl.into()) => lease,
+            () = &mut stop => return Ok(None),
+        };
+        let lease = match lease {
+            Err(error) if has_waited && error.is_outage() => continue,
+            lease => lease?,
+        };
+        has_waited = true;
+        let id = lease.id();
+        tokio::select! {
+            lock = Lock::acquire(lease, name, value) => match lock {
+                // The lease expired during an outage.
+                Err(Error::Service(KvRefusal::NoLease { .. })) => {}
+                lock => return lock.map(Some),
+            },
+            () = &mut stop => {
+                // Others need not wait for this process. If it fails, the lease expires.
+                let revoked = client.lease(LeaseOperation::Revoke(id));
+                let _ = tokio::time::timeout(MAX_REVOCATION, revoked).await;
+                return Ok(None);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_is_retried_after_rate_refusal_but_not_after_other_refusals() {
+        let refused = |denial| Error::Service(KvRefusal::Denied(denial));
+        let too_fast = refused(Denial::RateLimited { retry_after: Span::seconds(61) });
+        assert!(should_retry_renewal(&too_fast));
+        assert!(!should_retry_renewal(&refused(Denial::Unlisted)));
+        assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease { lease: 7 })));
+    }
+}
