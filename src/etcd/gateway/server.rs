@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate_client::internal::{current_epoch, wrong_answers};
 use quorate_net::host::is_allowed_host;
+use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -26,23 +27,23 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
-/// Pause after a failed attempt to accept a connection.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// Many applications may share a gateway, and each watch over HTTP/1 takes a connection.
+const LIMITS: HttpLimits = HttpLimits { connections: 1 << 14, ..HttpLimits::DEFAULT };
 
-/// Time within which a TLS handshake must end.
-const MAX_HANDSHAKE: Duration = Duration::from_secs(10);
+/// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10 seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between two checks whether a client still exists.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -132,50 +133,69 @@ impl Security {
     }
 }
 
+/// Accounts for a connection even if the listener cancels its task.
+struct OpenConnection<'a> {
+    gateway: &'a Gateway,
+    is_in_handshake: bool,
+}
+
+impl OpenConnection<'_> {
+    fn new(gateway: &Gateway) -> OpenConnection<'_> {
+        gateway.0.metrics.connections.inc();
+        OpenConnection { gateway, is_in_handshake: false }
+    }
+}
+
+impl Drop for OpenConnection<'_> {
+    fn drop(&mut self) {
+        self.gateway.0.metrics.connections.dec();
+        if self.is_in_handshake {
+            tracing::warn!("refused a connection: the TLS handshake took too long");
+        }
+    }
+}
+
 impl Gateway {
     /// Serves clients until the future is dropped. Without TLS, the listener must be on loopback.
     pub async fn serve(&self, listener: TcpListener, security: Security) -> Result<(), ServeError> {
         security.require_for(listener.local_addr()?)?;
-        let mut connections = JoinSet::new();
-        loop {
-            while connections.try_join_next().is_some() {}
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    // Failure costs only speed.
-                    let _ = stream.set_nodelay(true);
-                    self.spawn_connection(&mut connections, stream, security.clone());
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    sleep(ERROR_PAUSE).await;
-                }
-            }
-        }
+        let serve_connection = |stream, trust| self.box_connection(stream, trust, security.clone());
+        http_listener::serve(listener, LIMITS, serve_connection).await;
+        Ok(())
     }
 
     /// This is not `async` and never inlined, so HTTP/2 is compiled in this crate, and not in the unoptimised crate
     /// that polls [`Gateway::serve`].
     #[inline(never)]
-    fn spawn_connection(&self, tasks: &mut JoinSet<()>, stream: TcpStream, security: Security) {
-        tasks.spawn(self.clone().serve_connection(stream, security));
+    fn box_connection(
+        &self,
+        stream: TcpStream,
+        trust: Trust,
+        security: Security,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.clone().serve_connection(stream, trust, security))
     }
 
-    async fn serve_connection(self, stream: TcpStream, security: Security) {
-        let scheme = security.scheme();
-        self.0.metrics.connections.inc();
-        match security {
-            Security::Plain => self.serve_http(stream, scheme).await,
-            Security::Tls(acceptor) => {
-                match timeout(MAX_HANDSHAKE, acceptor.accept(stream)).await {
-                    Ok(Ok(stream)) => self.serve_http(stream, scheme).await,
-                    Ok(Err(error)) => tracing::warn!(%error, "refused a connection"),
-                    Err(_) => {
-                        tracing::warn!("refused a connection: the TLS handshake took too long")
-                    }
-                }
+    async fn serve_connection(self, stream: TcpStream, trust: Trust, security: Security) {
+        let (scheme, mut open) = (security.scheme(), OpenConnection::new(&self));
+        let Security::Tls(acceptor) = security else {
+            // Every local user may use the gateway, so only a silent connection stays anonymous.
+            if stream.peek(&mut [0]).await.is_ok() {
+                trust.grant();
+                self.serve_http(stream, scheme).await;
             }
+            return;
+        };
+        open.is_in_handshake = true;
+        let handshake = acceptor.accept(stream).await;
+        open.is_in_handshake = false;
+        match handshake {
+            Ok(stream) => {
+                trust.grant();
+                self.serve_http(stream, scheme).await;
+            }
+            Err(error) => tracing::warn!(%error, "refused a connection"),
         }
-        self.0.metrics.connections.dec();
     }
 
     async fn serve_http(
@@ -189,7 +209,10 @@ impl Gateway {
             async move { Ok::<_, Infallible>(gateway.respond(scheme, request).await) }
         });
         let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http1().timer(TokioTimer::new());
+        http.http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_buf_size(MAX_HEAD_BYTES);
         http.http2()
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)

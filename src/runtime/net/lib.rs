@@ -17,6 +17,7 @@
 //! | [`peer_connection`] | a permanent connection to one replica |
 //! | [`PeerConnections`] | the connections to all replicas |
 //! | [`outbox`] | the queue of frames to send |
+//! | [`http_listener`], [`host`] | connection limits and host names of the HTTP servers |
 //! | [`alarm`] | a timer for deadlines that move often |
 //!
 //! This module does not interpret frames and reads no files.
@@ -31,6 +32,7 @@ pub mod endpoint;
 pub mod frame;
 pub mod hello;
 pub mod host;
+pub mod http_listener;
 pub mod identity;
 pub mod limits;
 pub mod outbox;

@@ -15,7 +15,7 @@
 //! [`EvidenceRecord`]: quorate_net::status::EvidenceRecord
 
 use super::Published;
-use super::admin_listener::{self, AdminLimits};
+use super::admin_listener;
 use super::metrics::{Metrics, PeerTraffic, Traffic};
 use super::outboxes::Outboxes;
 use hyper::header::{self, HeaderValue};
@@ -23,6 +23,7 @@ use hyper::{Method, Response, StatusCode, Uri};
 use quorate_message::ActiveEpoch;
 use quorate_net::ConnectionState;
 use quorate_net::host::is_allowed_host;
+use quorate_net::http_listener::HttpLimits;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub(super) struct Sources {
 /// addresses and `localhost`.
 pub(super) async fn serve(
     listener: TcpListener,
-    limits: AdminLimits,
+    limits: HttpLimits,
     sources: Sources,
     allowed_hosts: Vec<String>,
 ) {

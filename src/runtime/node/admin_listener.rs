@@ -1,85 +1,45 @@
-//! Limits the connections to the admin address, in number and duration.
+//! The connections to the admin address.
 //!
-//! Each connection serves one HTTP request and has a deadline for it, which includes the response.
-//! So a client that sends or reads slowly is disconnected. When the limit is reached, a new
-//! connection closes the oldest one. So idle connections cannot keep operators out.
+//! The address has no authentication, so every connection stays anonymous, and serves one request.
 
 use hyper::Response;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use std::collections::VecDeque;
+use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::task::{AbortHandle, JoinSet};
-
-/// Pause after a failed attempt to accept a connection.
-const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// A request whose body is not read.
 pub(super) type Request = hyper::Request<Incoming>;
 
-/// Limits of the admin address.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct AdminLimits {
-    /// Maximum open connections.
-    pub(super) connections: usize,
-    /// Maximum duration of a connection.
-    pub(super) duration: Duration,
-}
-
-impl AdminLimits {
-    /// Operators and their tools need far less.
-    pub(super) const DEFAULT: AdminLimits =
-        AdminLimits { connections: 64, duration: Duration::from_secs(10) };
-}
-
 /// Serves HTTP requests until the task is aborted, which closes all connections.
 pub(super) async fn serve(
     listener: TcpListener,
-    limits: AdminLimits,
+    limits: HttpLimits,
     respond: impl Fn(&Request) -> Response<String> + Send + Sync + 'static,
 ) {
     let respond = Arc::new(respond);
-    let mut tasks = JoinSet::new();
-    // The open connections, the oldest first.
-    let mut connections: VecDeque<AbortHandle> = VecDeque::new();
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection to the admin address");
-                tokio::time::sleep(ERROR_PAUSE).await;
-                continue;
-            }
-        };
-        while tasks.try_join_next().is_some() {}
-        connections.retain(|connection| !connection.is_finished());
-        while connections.len() >= limits.connections {
-            connections.pop_front().inspect(AbortHandle::abort);
-        }
-        // An aborted task keeps its socket until it has ended.
-        while tasks.len() >= limits.connections {
-            tasks.join_next().await;
-        }
+    let serve_connection = |stream, _| {
         let respond = Arc::clone(&respond);
         let service = service_fn(move |request| {
             let response = respond(&request);
             async { Ok::<_, Infallible>(response) }
         });
         let mut http = http1::Builder::new();
-        let connection = http.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-        connections.push_back(tasks.spawn(tokio::time::timeout(limits.duration, connection)));
-    }
+        http.keep_alive(false).max_buf_size(MAX_HEAD_BYTES);
+        http.serve_connection(TokioIo::new(stream), service)
+    };
+    http_listener::serve(listener, limits, serve_connection).await;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::net::SocketAddr;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
@@ -88,7 +48,7 @@ mod tests {
     /// Size of a response that exceeds the buffers of any socket, in bytes.
     const LARGE: usize = 64 << 20;
 
-    async fn start(limits: AdminLimits) -> SocketAddr {
+    async fn start(limits: HttpLimits) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it has one");
         let respond = |request: &Request| match request.uri().path() {
@@ -117,7 +77,7 @@ mod tests {
 
     #[tokio::test]
     async fn closes_connection_after_one_response() {
-        let address = start(AdminLimits { connections: 1, duration: NO_DEADLINE }).await;
+        let address = start(HttpLimits { connections: 1, deadline: NO_DEADLINE }).await;
         let mut stream = connect(address).await;
         request(&mut stream, "/small").await;
         let response = String::from_utf8(response(&mut stream).await).expect("text");
@@ -127,8 +87,8 @@ mod tests {
     /// X1
     #[tokio::test]
     async fn closes_connection_with_unfinished_request_at_the_deadline() {
-        let duration = Duration::from_millis(50);
-        let address = start(AdminLimits { connections: 1, duration }).await;
+        let deadline = Duration::from_millis(50);
+        let address = start(HttpLimits { connections: 1, deadline }).await;
         let mut stream = connect(address).await;
         stream.write_all(b"GET /small HTT").await.expect("the server reads");
         assert!(response(&mut stream).await.is_empty());
@@ -137,7 +97,7 @@ mod tests {
     /// X6
     #[tokio::test]
     async fn client_that_never_reads_cannot_keep_others_out() {
-        let address = start(AdminLimits { connections: 1, duration: NO_DEADLINE }).await;
+        let address = start(HttpLimits { connections: 1, deadline: NO_DEADLINE }).await;
         let mut idle = connect(address).await;
         request(&mut idle, "/large").await;
         idle.peek(&mut [0]).await.expect("the response has begun");
@@ -150,7 +110,7 @@ mod tests {
     /// X1
     #[tokio::test]
     async fn new_connection_above_the_limit_closes_the_oldest() {
-        let address = start(AdminLimits { connections: 3, duration: NO_DEADLINE }).await;
+        let address = start(HttpLimits { connections: 3, deadline: NO_DEADLINE }).await;
         let mut waiting = Vec::new();
         for _ in 0..3 {
             let mut stream = connect(address).await;

@@ -1,8 +1,8 @@
 //! Fits the limits of connections into the limit of open files. A node that cannot open its next log file stops (K6).
 
 use crate::NodeError;
-use crate::admin_listener::AdminLimits;
 use quorate_net::Limits;
+use quorate_net::http_listener::HttpLimits;
 use rustix::process::{Resource, getrlimit};
 
 /// Open files of a node besides its connections.
@@ -15,10 +15,10 @@ const MIN_CONNECTIONS: usize = 16;
 pub(crate) fn fit_connections(
     mut limits: Limits,
     replicas: usize,
-) -> Result<(Limits, AdminLimits), NodeError> {
+) -> Result<(Limits, HttpLimits), NodeError> {
     let allowed = getrlimit(Resource::Nofile).current;
     let allowed = allowed.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
-    let mut admin = AdminLimits::DEFAULT;
+    let mut admin = HttpLimits::DEFAULT;
     let wanted = [limits.max_client_connections, limits.max_handshakes, admin.connections];
     let wanted = wanted.into_iter().fold(0, usize::saturating_add);
     // A quarter of the rest stays free, for evicted connections that are closing, and for replicas that join.

@@ -6,7 +6,7 @@
 use super::ApiError;
 use crate::Failure;
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -14,6 +14,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use quorate_core::hex::hex;
 use quorate_core::types::Digest;
+use quorate_net::http_listener::Trust;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,10 +93,16 @@ fn without_port(host: &str) -> Option<String> {
     Some(authority.host().to_ascii_lowercase())
 }
 
-async fn require_token(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
+async fn require_token(
+    State(guard): State<Arc<Guard>>,
+    Extension(trust): Extension<Trust>,
+    request: Request,
+    next: Next,
+) -> Response {
     let header = request.headers().get(AUTHORIZATION);
     let token = header.and_then(|header| header.as_bytes().strip_prefix(b"Bearer "));
     if token.is_some_and(|token| Digest::of(token).0.ct_eq(&guard.token.0).into()) {
+        trust.grant();
         return next.run(request).await;
     }
     let message = "the token is missing or wrong: open the whole URL that the console printed";

@@ -1,41 +1,29 @@
-//! Serves HTTP connections. Unlike `axum::serve`, it limits their number and their idle time.
+//! Serves HTTP connections. The guard trusts a connection once it has carried the token.
 
 use axum::Router;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-
-/// Maximum open connections. Each has one request at a time, and further ones wait.
-const MAX_CONNECTIONS: usize = 64;
-
-/// Maximum bytes of a request's head.
-const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// Maximum time until the head of the next request is complete.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Pause after a failed `accept`, whose usual cause is the limit of open files.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn serve(listener: TcpListener, router: Router) {
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= MAX_CONNECTIONS {
-            connections.join_next().await;
-        }
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
-        };
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(MAX_HEAD_BYTES);
-        let service = TowerToHyperService::new(router.clone());
-        connections.spawn(http.serve_connection(TokioIo::new(stream), service));
-    }
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
+    let serve_connection = |stream, trust: Trust| {
+        let router = TowerToHyperService::new(router.clone());
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(trust.clone());
+            router.call(request)
+        });
+        http.serve_connection(TokioIo::new(stream), service)
+    };
+    http_listener::serve(listener, HttpLimits::DEFAULT, serve_connection).await;
 }

@@ -1,0 +1,163 @@
+//! Accepts the connections of every HTTP server: a node's admin address, the gateway and the console.
+//!
+//! A connection is anonymous until its server [trusts](Trust) it.
+//!
+//! - An anonymous connection is closed at a deadline, however slowly it sends or reads (X1, X6).
+//! - At the limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
+//! - A trusted connection is never closed here, because it may carry a watch. If all connections are
+//!   trusted, new ones wait. Its server closes it when it is idle.
+//!
+//! The servers speak HTTP themselves, so that a client does not compile an HTTP server.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+/// Maximum bytes of the head of an HTTP/1 request.
+pub const MAX_HEAD_BYTES: usize = 64 << 10;
+
+/// Pauses after a failed `accept`, whose usual cause is the limit of open files.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub struct HttpLimits {
+    /// Maximum connections that are served. One more socket is open while it waits for its place.
+    pub connections: usize,
+    /// Maximum duration of an anonymous connection.
+    pub deadline: Duration,
+}
+
+impl HttpLimits {
+    /// Operators and their tools need far less.
+    pub const DEFAULT: HttpLimits =
+        HttpLimits { connections: 64, deadline: Duration::from_secs(10) };
+}
+
+/// Whether the peer of one connection has shown that it may use the server.
+#[derive(Clone, Default)]
+pub struct Trust(Arc<AtomicBool>);
+
+impl Trust {
+    /// Exempts the connection from the deadline and from eviction.
+    pub fn grant(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn is_granted(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Serves each connection in its own task. Dropping the future closes all connections.
+pub async fn serve<F: Future + Send + 'static>(
+    listener: TcpListener,
+    limits: HttpLimits,
+    serve_connection: impl Fn(TcpStream, Trust) -> F,
+) {
+    let mut tasks = JoinSet::new();
+    // The oldest first.
+    let mut anonymous: VecDeque<(AbortHandle, Trust)> = VecDeque::new();
+    loop {
+        let stream = accept(&listener).await;
+        while tasks.try_join_next().is_some() {}
+        anonymous.retain(|(task, trust)| !task.is_finished() && !trust.is_granted());
+        if tasks.len() >= limits.connections {
+            if let Some((oldest, _)) = anonymous.pop_front() {
+                oldest.abort();
+            }
+            // An aborted task keeps its socket until it has ended.
+            tasks.join_next().await;
+        }
+        let trust = Trust::default();
+        let connection = serve_connection(stream, trust.clone());
+        let task = tasks.spawn(enforce_deadline(connection, limits.deadline, trust.clone()));
+        anonymous.push_back((task, trust));
+    }
+}
+
+async fn accept(listener: &TcpListener) -> TcpStream {
+    let mut backoff = MIN_BACKOFF;
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                // Failure costs only speed.
+                let _ = stream.set_nodelay(true);
+                return stream;
+            }
+            Err(error) => tracing::warn!(%error, "cannot accept an HTTP connection"),
+        }
+        sleep(backoff).await;
+        backoff = MAX_BACKOFF.min(2 * backoff);
+    }
+}
+
+async fn enforce_deadline(connection: impl Future, deadline: Duration, trust: Trust) {
+    let mut connection = pin!(connection);
+    if timeout(deadline, &mut connection).await.is_err() && trust.is_granted() {
+        connection.await;
+    }
+}
+
+/// The node's admin listener has the tests with only anonymous connections.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::SocketAddr;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    const PASSWORD: u8 = 1;
+
+    async fn start_echo(connections: usize, deadline: Duration) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("it has one");
+        let echo = |mut stream: TcpStream, trust: Trust| async move {
+            while let Ok(byte) = stream.read_u8().await {
+                if byte == PASSWORD {
+                    trust.grant();
+                }
+                let _ = stream.write_u8(byte).await;
+            }
+        };
+        tokio::spawn(serve(listener, HttpLimits { connections, deadline }, echo));
+        address
+    }
+
+    async fn echoes(stream: &mut TcpStream, byte: u8) -> bool {
+        stream.write_u8(byte).await.is_ok() && stream.read_u8().await.is_ok()
+    }
+
+    async fn connect(address: SocketAddr, byte: u8) -> TcpStream {
+        let mut stream = TcpStream::connect(address).await.expect("the server listens");
+        assert!(echoes(&mut stream, byte).await);
+        stream
+    }
+
+    #[tokio::test]
+    async fn trusted_connection_outlives_the_deadline() {
+        let address = start_echo(2, Duration::from_secs(1)).await;
+        let mut trusted = connect(address, PASSWORD).await;
+        assert!(connect(address, 0).await.read_u8().await.is_err());
+        assert!(echoes(&mut trusted, 0).await);
+    }
+
+    #[tokio::test]
+    async fn new_connection_evicts_only_anonymous_ones_and_otherwise_waits() {
+        let address = start_echo(2, Duration::MAX).await;
+        let mut oldest = connect(address, PASSWORD).await;
+        let mut anonymous = connect(address, 0).await;
+        let newest = connect(address, PASSWORD).await;
+        assert!(!echoes(&mut anonymous, 0).await);
+
+        let mut waiting = pin!(connect(address, 0));
+        assert!(timeout(Duration::from_millis(100), &mut waiting).await.is_err());
+        drop(newest);
+        waiting.await;
+        assert!(echoes(&mut oldest, 0).await);
+    }
+}
