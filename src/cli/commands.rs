@@ -33,7 +33,7 @@ enum StoreCommand {
     Import(tools::import::Command),
     #[command(subcommand)]
     Receipt(audit::receipt::Command),
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Volume(serve::volume::Command),
     #[cfg(feature = "testing")]
     #[command(flatten)]
@@ -87,7 +87,7 @@ impl ClusterCommand {
             ClusterCommand::Init(command) => command.run(&service, first_request),
             ClusterCommand::Party(command) => command.run(&*service),
             ClusterCommand::Config(Config::Check(command)) => command.run(),
-            ClusterCommand::Node(command) => command.run(service),
+            ClusterCommand::Node(command) => command.run(globals, service),
             ClusterCommand::Status(command) => command.run(globals, None),
             ClusterCommand::Member(command) => command.run(),
             ClusterCommand::Client(command) => command.run(),
@@ -174,15 +174,15 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Lock(command) => command.run(&globals),
         StoreCommand::Elect(command) => command.run(&globals),
         #[cfg(feature = "console")]
-        StoreCommand::Console(command) => command.run(),
+        StoreCommand::Console(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
-        StoreCommand::Gateway(command) => command.run(),
+        StoreCommand::Gateway(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
         StoreCommand::Import(command) => command.run(),
         StoreCommand::Receipt(command) => command.run(),
         StoreCommand::Volume(command) => command.run(),
         #[cfg(feature = "testing")]
-        StoreCommand::Testing(command) => command.run(),
+        StoreCommand::Testing(command) => command.run(&globals),
         StoreCommand::Completions(command) => command.run(store_definition()),
         StoreCommand::Manual(command) => command.run(store_definition()),
     };

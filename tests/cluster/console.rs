@@ -38,10 +38,15 @@ impl Console {
     fn start(config: &Path, options: &[&str]) -> Console {
         let mut command = quorate();
         command.args(["console", "--listen", "127.0.0.1:0", "--config"]).arg(config).args(options);
+        command.args(["-o", "json"]);
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
-        let mut url = String::new();
-        BufReader::new(process.stdout.take().expect("a pipe")).read_line(&mut url).expect("a line");
-        let parts = url.trim().strip_prefix("http://").and_then(|url| url.split_once("/#token="));
+        let mut line = String::new();
+        BufReader::new(process.stdout.take().expect("a pipe"))
+            .read_line(&mut line)
+            .expect("a line");
+        let listening: Value = serde_json::from_str(&line).unwrap_or_default();
+        let url = listening["console"].as_str().unwrap_or_default();
+        let parts = url.strip_prefix("http://").and_then(|url| url.split_once("/#token="));
         let (address, token) = parts.unwrap_or_default();
         Console { process, address: address.to_owned(), token: token.to_owned() }
     }
@@ -168,10 +173,13 @@ fn shows_a_cluster_with_a_liar() {
 
     processes.expect(0, "member set window=64 --force --admin-key keys/admin-0.key");
     let proposal = &console.expect(200, "/api/proposals").json()["proposals"][0];
-    assert_eq!((&proposal["state"], &proposal["approvals"]), (&json!("open"), &json!(["admin-0"])));
+    assert_eq!(
+        (&proposal["status"], &proposal["approved_by"]),
+        (&json!("open"), &json!(["admin-0"]))
+    );
     let diff =
         json!([{"kind": "remove", "text": "window = 32"}, {"kind": "add", "text": "window = 64"}]);
-    assert_eq!(proposal["changes"][0]["lines"], diff);
+    assert_eq!(proposal["diffs"][0]["lines"], diff);
 }
 
 /// One batch has all five phases.
@@ -197,24 +205,25 @@ fn check_data(console: &Console) {
     let key = hex(HOSTILE_KEY);
     let page = console.expect(200, "/api/keys?limit=1").json();
     let item = &page["items"][0];
-    assert_eq!((&item["key"]["text"], &item["key"]["hex"]), (&Value::Null, &json!(key)));
-    assert_eq!(item["value"], json!({ "text": "€".repeat(66), "bytes": 300, "is_cut": true }));
+    assert_eq!((&item["key"], &item["key_hex"]), (&Value::Null, &json!(key)));
+    assert_eq!((&item["value"], &item["value_bytes"]), (&json!("€".repeat(66)), &json!(300)));
     assert_eq!((&item["writer"], &page["next"]), (&json!("client-1"), &json!(hex(b"plain"))));
 
     let details =
         console.wait_for(&format!("/api/key?key={key}"), |it| it["is_history_complete"] == true);
     let history = &details["history"];
-    let deletions: Vec<&Value> = entries(history).map(|change| &change["is_deletion"]).collect();
+    let deletions: Vec<bool> =
+        entries(history).map(|change| change["value_hex"].is_null()).collect();
     assert_eq!(deletions, [false, false, true, false]);
     assert_eq!(
-        (&history[1]["value"]["hex"], &history[2]["writer"]),
+        (&history[1]["value_hex"], &history[2]["writer"]),
         (&json!("ff"), &json!("client-1"))
     );
 
     let path = format!("/api/watch?prefix={key}&after={}", history[3]["revision"]);
     let changes = console.wait_for(&path, |it| it["events"] != json!([]));
     assert_eq!(changes["events"][0]["revision"], history[2]["revision"]);
-    assert_eq!(changes["events"][0]["item"], Value::Null);
+    assert_eq!(changes["events"][0].get("value_hex"), Some(&Value::Null));
 }
 
 fn check_proof(console: &Console) {
@@ -238,7 +247,7 @@ fn client_with_narrow_rights_sees_its_keys_and_a_view_change() {
     let denied = console.expect(403, "/api/keys").json();
     assert!(denied["message"].to_string().contains("no right to read"), "{denied}");
     let own = console.expect(200, &format!("/api/keys?prefix={}", hex(b"own/"))).json();
-    assert_eq!(own["items"][0]["value"]["text"], "value");
+    assert_eq!(own["items"][0]["value"], "value");
 
     let healthy = console.wait_for("/api/cluster", |it| it["verdict"]["level"] == "healthy");
     assert_eq!(healthy["reported"]["term_ms"], 60_000);

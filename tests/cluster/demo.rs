@@ -108,7 +108,7 @@ fn demo_injects_and_heals_every_fault_and_loses_no_write() {
             Command::new("/bin/sh").args(["-c", line]).current_dir("/").env_clear().output();
         assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{line}: {output:?}");
     }
-    assert_eq!(demo.request("GET", "/api/proposals", "").1["proposals"][0]["state"], "open");
+    assert_eq!(demo.request("GET", "/api/proposals", "").1["proposals"][0]["status"], "open");
     for bad in [
         r#"{"replica": 4, "action": "kill"}"#,
         r#"{"replica": 0, "action": "corrupt", "behaviour": "nobody"}"#,

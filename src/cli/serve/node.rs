@@ -2,7 +2,9 @@
 
 use super::replica::ServeArgs;
 use crate::Failure;
+use crate::globals::Globals;
 use clap::Args;
+use quorate_node::internal::ReplicaConfig;
 use quorate_state::RawService;
 use std::sync::Arc;
 
@@ -11,8 +13,8 @@ use std::sync::Arc;
 /// Runs until it receives SIGTERM or Ctrl-C, is removed from the cluster, or fails.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate node --config demo/config/replica-0.toml
-  quorate node --config demo/config/replica-0.toml --recover
+  quorate node --config replica.toml
+  quorate node --config replica.toml --recover
 
 Exits with 0 when stopped or removed, with 4 if its data was lost or rolled back (the message has the
 fix), with 7 if the configuration, keys or data are unusable, and with 8 if a restart may help.")]
@@ -22,7 +24,8 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        self.args.run(|node| node.raw_service(service))
+    pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        let config = ReplicaConfig::load(globals.config_path()?)?;
+        self.args.run(config, |node| node.raw_service(service))
     }
 }

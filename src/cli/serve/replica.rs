@@ -8,7 +8,6 @@ use quorate_node::{NodeBuilder, NodeError};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::IsTerminal;
-use std::path::PathBuf;
 use tokio::sync::oneshot;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
@@ -17,9 +16,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// Options to start a replica.
 #[derive(Args)]
 pub struct ServeArgs {
-    /// Replica configuration file
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
-    config: PathBuf,
     /// Rejoin the cluster if the data directory is empty although this replica ran before
     ///
     /// The replica fetches the state from the others, and votes again in the next epoch. Existing data is
@@ -32,13 +28,12 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
-    pub fn config(&self) -> Result<ReplicaConfig, Failure> {
-        Ok(ReplicaConfig::load(&self.config)?)
-    }
-
     /// Runs the replica with the options that `customize` sets.
-    pub fn run(&self, customize: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<(), Failure> {
-        let config = self.config()?;
+    pub fn run(
+        &self,
+        config: ReplicaConfig,
+        customize: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    ) -> Result<(), Failure> {
         start_logging(&config.log)?;
         // The name server may start later than this host.
         let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };

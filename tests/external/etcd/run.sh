@@ -59,7 +59,7 @@ start_etcd "http://$etcd"
 
 make_cluster 1
 for id in 0 1 2 3; do start "$id"; done
-"$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" --listen "$gateway" --json \
+"$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" --listen "$gateway" --http-api \
     >"$folder/gateway.log" 2>&1 &
 pids[11]=$!
 await "etcd serves" 30 etcdctl --endpoints "$etcd" endpoint health

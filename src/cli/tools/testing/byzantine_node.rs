@@ -1,12 +1,15 @@
 //! `quorate byzantine-node`: runs a replica that misbehaves on purpose.
 
 use crate::Failure;
-use crate::output::print;
+use crate::globals::Globals;
 use crate::serve::replica::ServeArgs;
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_byzantine::{behaviours, find_behaviour};
+use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::ByzantineInterceptor;
+use serde::Serialize;
+use std::fmt;
 use std::sync::Arc;
 
 /// Run a replica that misbehaves on purpose, for tests
@@ -14,10 +17,9 @@ use std::sync::Arc;
 /// Do not use it in a production cluster: it counts as one of the tolerated faults, and other
 /// replicas keep evidence against its key.
 #[derive(Args)]
-#[command(mut_arg("config", |config| config.required(false).required_unless_present("list")))]
 #[command(after_help = "Examples:
   quorate byzantine-node --list
-  quorate byzantine-node --config demo/config/replica-0.toml --behaviour equivocating")]
+  quorate byzantine-node --config replica.toml --behaviour equivocating")]
 pub struct ByzantineNode {
     /// How the replica misbehaves
     #[arg(long, value_name = "NAME", required_unless_present = "list")]
@@ -26,20 +28,14 @@ pub struct ByzantineNode {
     #[arg(long, conflicts_with = "behaviour")]
     list: bool,
     #[command(flatten)]
-    serving: Option<ServeArgs>,
+    serving: ServeArgs,
 }
 
 impl ByzantineNode {
-    pub fn run(&self) -> Result<(), Failure> {
-        if self.list {
-            return print(format!("{}\n", behaviour_table()).as_bytes());
-        }
-        let name = self.behaviour.as_deref().unwrap_or_default();
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let Some(name) = &self.behaviour else { return globals.output().show(&Behaviours::all()) };
         let role = find_behaviour(name).map_err(Failure::usage)?;
-        let Some(serving) = &self.serving else {
-            return Err(Failure::usage("no replica given: add --config FILE"));
-        };
-        let config = serving.config()?;
+        let config = ReplicaConfig::load(globals.config_path()?)?;
         let keys = config.keys()?;
         let interceptor = ByzantineInterceptor::new(
             &role,
@@ -54,15 +50,35 @@ impl ByzantineNode {
             role.name,
             role.about
         );
-        serving.run(|node| node.interceptor(interceptor))
+        self.serving.run(config, |node| node.interceptor(interceptor))
     }
 }
 
-fn behaviour_table() -> Table {
-    let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["BEHAVIOUR", "DESCRIPTION"]);
-    for role in behaviours() {
-        table.add_row([role.name, role.about]);
+#[derive(Serialize)]
+pub struct Behaviours {
+    behaviours: Vec<BehaviourJson>,
+}
+
+#[derive(Serialize)]
+struct BehaviourJson {
+    name: &'static str,
+    description: &'static str,
+}
+
+impl Behaviours {
+    pub fn all() -> Behaviours {
+        let all = behaviours()
+            .into_iter()
+            .map(|it| BehaviourJson { name: it.name, description: it.about });
+        Behaviours { behaviours: all.collect() }
     }
-    table
+}
+
+impl fmt::Display for Behaviours {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(NOTHING).set_header(["BEHAVIOUR", "DESCRIPTION"]);
+        table.add_rows(self.behaviours.iter().map(|it| [it.name, it.description]));
+        writeln!(out, "{table}")
+    }
 }

@@ -6,6 +6,7 @@ mod byzantine_node;
 mod demo;
 
 use crate::Failure;
+use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_byzantine::find_behaviour;
 
@@ -13,16 +14,17 @@ use quorate_byzantine::find_behaviour;
 pub enum Command {
     #[cfg(all(feature = "console", feature = "gateway"))]
     Demo(demo::Demo),
+    #[command(hide = true)]
     ByzantineNode(byzantine_node::ByzantineNode),
     Bench(bench::Bench),
 }
 
 impl Command {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         match self {
             #[cfg(all(feature = "console", feature = "gateway"))]
-            Command::Demo(command) => command.run(),
-            Command::ByzantineNode(command) => command.run(),
+            Command::Demo(command) => command.run(globals),
+            Command::ByzantineNode(command) => command.run(globals),
             Command::Bench(command) => command.run(),
         }
     }

@@ -1,18 +1,20 @@
 //! The routes that the demo adds to the console: faults and the load.
 
-use super::cluster::{Action, Cluster};
-use super::load::Load;
-use crate::Failure;
-use crate::serve::console::{ApiError, Marker};
+use super::cluster::{Action, Cluster, ReplicaReport};
+use super::guarantees::Guarantees;
+use super::load::{Counts, Load};
+use crate::tools::testing::byzantine_node::Behaviours;
+use crate::{Exit, Failure};
 use axum::body::Bytes;
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use quorate_byzantine::{behaviours, find_behaviour};
-use quorate_diagram::MarkKind;
-use serde::Deserialize;
+use quorate_byzantine::find_behaviour;
+use quorate_console::{ApiError, MarkKind, Marker};
+use quorate_core::types::ReplicaId;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 
 pub(super) struct Controls {
@@ -46,6 +48,15 @@ struct LoadRequest {
     is_running: bool,
 }
 
+#[derive(Serialize)]
+struct DemoReport {
+    #[serde(flatten)]
+    behaviours: Behaviours,
+    replicas: Vec<ReplicaReport>,
+    load: Counts,
+    guarantees: Guarantees,
+}
+
 impl Controls {
     pub(super) fn new(cluster: Arc<Cluster>, load: Arc<Load>) -> Arc<Controls> {
         Arc::new(Controls { cluster, load, marker: OnceLock::new() })
@@ -73,7 +84,8 @@ impl Controls {
             Action::Corrupt(behaviour) => (MarkKind::Fault, format!("byzantine: {behaviour}")),
             Action::Heal => (MarkKind::Heal, "healed".to_owned()),
         };
-        let mark = || self.marker.get().map(|marker| marker.mark(kind, id.into(), text.clone()));
+        let mark =
+            || self.marker.get().map(|marker| marker.mark(kind, ReplicaId(id), text.clone()));
         // A fault must be drawn before its effects. A liar's answers count until its process has ended.
         if action != Action::Heal {
             mark();
@@ -91,7 +103,7 @@ impl Controls {
         let Some(marker) = self.marker.get() else { return };
         let (replicas, _) = self.cluster.report().await;
         for replica in replicas.iter().filter(|replica| replica.behaviour.is_none()) {
-            marker.forget_wrong_answers(replica.id);
+            marker.forget_wrong_answers(ReplicaId(replica.id));
         }
     }
 }
@@ -114,27 +126,29 @@ impl FaultRequest {
     }
 }
 
-async fn show(State(controls): State<Arc<Controls>>) -> Json<Value> {
+async fn show(State(controls): State<Arc<Controls>>) -> Json<DemoReport> {
     let (replicas, guarantees) = controls.cluster.report().await;
-    let behaviours: Vec<Value> = behaviours()
-        .iter()
-        .map(|behaviour| json!({ "name": behaviour.name, "description": behaviour.about }))
-        .collect();
-    Json(json!({
-        "behaviours": behaviours,
-        "replicas": replicas,
-        "load": controls.load.counts(),
-        "guarantees": guarantees,
-    }))
+    Json(DemoReport {
+        behaviours: Behaviours::all(),
+        replicas,
+        load: controls.load.counts(),
+        guarantees,
+    })
 }
 
-async fn set_fault(controls: State<Arc<Controls>>, body: Bytes) -> Result<Json<Value>, ApiError> {
+async fn set_fault(
+    controls: State<Arc<Controls>>,
+    body: Bytes,
+) -> Result<Json<DemoReport>, ApiError> {
     let request: FaultRequest = parse(&body)?;
     controls.apply(request.replica, request.action()?).await?;
     Ok(show(controls).await)
 }
 
-async fn set_load(controls: State<Arc<Controls>>, body: Bytes) -> Result<Json<Value>, ApiError> {
+async fn set_load(
+    controls: State<Arc<Controls>>,
+    body: Bytes,
+) -> Result<Json<DemoReport>, ApiError> {
     let LoadRequest { is_running } = parse(&body)?;
     controls.load.set_running(is_running);
     Ok(show(controls).await)
@@ -143,4 +157,18 @@ async fn set_load(controls: State<Arc<Controls>>, body: Bytes) -> Result<Json<Va
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(body)
         .map_err(|error| Failure::usage(format!("the request's JSON is invalid: {error}")))
+}
+
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> ApiError {
+        let status = match failure.exit {
+            Exit::Refused => StatusCode::CONFLICT,
+            Exit::Usage => StatusCode::BAD_REQUEST,
+            Exit::NoQuorum | Exit::Temporary => StatusCode::SERVICE_UNAVAILABLE,
+            Exit::NotVerified => StatusCode::BAD_GATEWAY,
+            Exit::NotAuthorised => StatusCode::FORBIDDEN,
+            Exit::Local => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        ApiError::new(status, failure.name, failure.message)
+    }
 }

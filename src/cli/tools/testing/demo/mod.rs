@@ -1,5 +1,15 @@
 //! `quorate demo`: a local cluster with gateway and console, whose replicas can be made to fail.
 
+/// Prints a line of the narration. With JSON output, it goes to standard error.
+macro_rules! narrate {
+    ($output:expr, $($message:tt)*) => {
+        match $output {
+            $crate::output::Output::Table => say!($($message)*),
+            $crate::output::Output::Json => note!($($message)*),
+        }
+    };
+}
+
 mod api;
 mod cluster;
 mod directory;
@@ -10,8 +20,9 @@ mod sample;
 mod tour;
 
 use crate::Failure;
-use crate::globals::RETRY;
-use crate::serve::console;
+use crate::globals::{Globals, RETRY};
+use crate::output::{Output, print_json};
+use crate::serve::listening::Listening;
 use crate::signals::Stops;
 use api::Controls;
 use clap::Args;
@@ -23,6 +34,7 @@ use quorate_client::internal::ClientConfig;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::types::{MIN_REPLICAS, Span};
 use quorate_gateway::{Gateway, Security};
+use serde::Serialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,8 +79,17 @@ pub struct Demo {
     replicas: u16,
 }
 
+#[derive(Serialize)]
+struct Running<'a> {
+    #[serde(flatten)]
+    listening: Listening<'a>,
+    /// The configuration file for client commands.
+    config: String,
+}
+
 impl Demo {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let output = globals.output();
         if let Some((id, _)) = self.byzantine.iter().find(|(id, _)| *id >= self.replicas) {
             return Err(cluster::no_such_replica(*id, self.replicas.into()));
         }
@@ -84,7 +105,7 @@ impl Demo {
             let mut stops = Stops::all_fatal()?;
             let cluster = Cluster::prepare(&program, &directory).await?;
             let result = tokio::select! {
-                result = self.demonstrate(&program, &directory, &cluster) => result,
+                result = self.demonstrate(&program, &directory, &cluster, output) => result,
                 () = stops.next() => if self.once {
                     Err(Failure::refused("a signal stopped the demo before its end"))
                 } else {
@@ -92,7 +113,7 @@ impl Demo {
                 },
             };
             cluster.stop().await;
-            say!("\nAll replicas have stopped.");
+            narrate!(output, "\nAll replicas have stopped.");
             result
         });
         runtime.shutdown_background();
@@ -105,33 +126,42 @@ impl Demo {
         program: &Path,
         directory: &DemoDirectory,
         cluster: &Arc<Cluster>,
+        output: Output,
     ) -> Result<(), Failure> {
-        tour::show(program, directory, cluster).await?;
+        tour::show(program, directory, cluster, output).await?;
         let gateway = start_gateway(directory).await?;
         let client = connect(client_builder(directory, DemoClient::Load)?.timeout(load::TIMEOUT));
         let client = client.await?;
         let load = Load::start(client.clone());
         let controls = Controls::new(Arc::clone(cluster), Arc::clone(&load));
-        let options = console::Options { is_demo: true, ..console::Options::default() };
-        let config = directory.client(DemoClient::Console);
-        let console = console::start(config, options, controls.router()).await?;
+        let options = quorate_console::Options { is_demo: true, ..Default::default() };
+        let config = ClientConfig::load(directory.client(DemoClient::Console))?;
+        let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
         controls.draw_with(console.marker());
         if self.once {
-            return require_checked_write(&load).await;
+            require_checked_write(&load).await?;
+            return output.print("", &load.counts());
         }
         for (id, name) in &self.byzantine {
             let behaviour = find_behaviour(name).map_err(Failure::usage)?;
             controls.apply(*id, Action::Corrupt(behaviour.name)).await?;
-            say!("   As requested, {} now {}.", cluster.name(*id), behaviour.about);
+            narrate!(output, "   As requested, {} now {}.", cluster.name(*id), behaviour.about);
         }
-        say!("\nThe cluster runs until Ctrl-C. Watch it, and break it yourself:\n");
-        say!("Console: {}", console.url());
-        say!("etcd gateway: {gateway}");
-        say!("\nOr try in another terminal:\n");
+        narrate!(output, "\nThe cluster runs until Ctrl-C. Watch it, and break it yourself:\n");
+        narrate!(output, "Console: {}", console.url());
+        narrate!(output, "etcd gateway: {gateway}");
+        narrate!(output, "\nOr try in another terminal:\n");
         let (program, config) = (quote(program), quote(directory.client(DemoClient::User)));
         for command in ["put greeting hello", "get greeting --writer", "status"] {
-            say!("  {program} {command} --config {config}");
+            narrate!(output, "  {program} {command} --config {config}");
+        }
+        if output == Output::Json {
+            let listening = Listening { console: Some(console.url()), gateway: Some(gateway) };
+            print_json(&Running {
+                listening,
+                config: directory.client(DemoClient::User).display().to_string(),
+            })?;
         }
         std::future::pending().await
     }

@@ -4,21 +4,23 @@ use super::cluster::{Action, Cluster};
 use super::directory::{DemoClient, DemoDirectory};
 use super::{client_builder, connect, sample, wait_until};
 use crate::Failure;
+use crate::output::Output;
 use quorate_client::internal::{await_late_answers, wrong_answers};
 use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
-use quorate_core::types::ReplicaId;
+use quorate_core::types::{ReplicaId, Span};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
 use quorate_net::status::Status;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const KEY: &str = "accounts/alice";
 
 struct Tour<'a> {
     cluster: &'a Arc<Cluster>,
+    output: Output,
     client: KeyValueClient,
     /// The latest result that each replica sent to the client.
     results: Arc<Mutex<BTreeMap<ReplicaId, Vec<u8>>>>,
@@ -29,8 +31,9 @@ pub(super) async fn show(
     program: &Path,
     directory: &DemoDirectory,
     cluster: &Arc<Cluster>,
+    output: Output,
 ) -> Result<(), Failure> {
-    let tour = Tour::start(directory, cluster).await?;
+    let tour = Tour::start(directory, cluster, output).await?;
     tour.write().await?;
     sample::write_keys(directory, &tour.client).await?;
     sample::open_proposal(program, directory).await?;
@@ -45,10 +48,11 @@ impl<'a> Tour<'a> {
     async fn start(
         directory: &DemoDirectory,
         cluster: &'a Arc<Cluster>,
+        output: Output,
     ) -> Result<Tour<'a>, Failure> {
         let names: Vec<&str> = cluster.ids().map(|id| cluster.name(id)).collect();
-        say!("Starting {} replicas: {}.", names.len(), names.join(", "));
-        say!("Any {} of them may crash or lie.", cluster.committee.faults());
+        narrate!(output, "Starting {} replicas: {}.", names.len(), names.join(", "));
+        narrate!(output, "Any {} of them may crash or lie.", cluster.committee.faults());
         for id in cluster.ids() {
             cluster.apply(id, Action::Heal).await?;
         }
@@ -62,18 +66,19 @@ impl<'a> Tour<'a> {
             }
         };
         let builder = client_builder(directory, DemoClient::User)?.observer(observer);
-        Ok(Tour { cluster, client: connect(builder).await?, results })
+        Ok(Tour { cluster, output, client: connect(builder).await?, results })
     }
 
     async fn write(&self) -> Result<(), Failure> {
-        say!("\n1. A write");
+        narrate!(self.output, "\n1. A write");
         let duration = self.put("100").await?;
         let committee = self.cluster.committee;
-        say!(
+        narrate!(
+            self.output,
             "   put {KEY} 100: {} of {} replicas agreed on it, in {}.",
             committee.quorum(),
             committee.size(),
-            describe(duration)
+            duration
         );
         Ok(())
     }
@@ -82,8 +87,8 @@ impl<'a> Tour<'a> {
         let primary = settle(self.cluster).await?.primary;
         let liar = self.cluster.ids().filter(|id| *id != primary).last().unwrap_or_default();
         let name = self.cluster.name(liar);
-        say!("\n2. A replica lies");
-        say!("   {name} is taken over, and sends clients false results.");
+        narrate!(self.output, "\n2. A replica lies");
+        narrate!(self.output, "   {name} is taken over, and sends clients false results.");
         self.cluster.apply(liar, Action::Corrupt("client-liar")).await?;
         wait_until("the client noticed no wrong answer", async || {
             self.require_value("100").await?;
@@ -93,7 +98,10 @@ impl<'a> Tour<'a> {
         .await?;
         let lie = self.results.lock().remove(&ReplicaId(liar)).unwrap_or_default();
         let lie = String::from_utf8_lossy(&lie);
-        say!("   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100.");
+        narrate!(
+            self.output,
+            "   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100."
+        );
         let named = wrong_answers(self.client.client()).into_keys();
         let named: Vec<&str> = named.map(|id| self.cluster.name(id.0)).collect();
         if named != [name] {
@@ -101,15 +109,22 @@ impl<'a> Tour<'a> {
                 "{name} lied, but the client named {named:?}"
             )));
         }
-        say!("   The client names the liar: {name}. The demo restarts it as an honest replica.");
+        narrate!(
+            self.output,
+            "   The client names the liar: {name}. The demo restarts it as an honest replica."
+        );
         self.cluster.apply(liar, Action::Heal).await
     }
 
     async fn replace_primary(&self) -> Result<(), Failure> {
         let before = settle(self.cluster).await?;
         let name = self.cluster.name(before.primary);
-        say!("\n3. The primary crashes");
-        say!("   {name}, the primary of view {}, is killed with SIGKILL.", before.view);
+        narrate!(self.output, "\n3. The primary crashes");
+        narrate!(
+            self.output,
+            "   {name}, the primary of view {}, is killed with SIGKILL.",
+            before.view
+        );
         self.cluster.apply(before.primary, Action::Kill).await?;
         let duration = self.put("80").await?;
         let witness = self.cluster.ids().find(|id| *id != before.primary).unwrap_or_default();
@@ -119,23 +134,27 @@ impl<'a> Tour<'a> {
             Ok(after.active && after.primary != before.primary)
         })
         .await?;
-        say!(
+        narrate!(
+            self.output,
             "   put {KEY} 80: {} takes over in view {}, and the write succeeds after {}.",
             self.cluster.name(after.primary),
             after.view,
-            describe(duration)
+            duration
         );
         self.cluster.apply(before.primary, Action::Heal).await?;
         settle(self.cluster).await?;
         self.require_value("80").await?;
-        say!("   {name} restarts and rejoins. All replicas are healthy, and nothing was lost.");
+        narrate!(
+            self.output,
+            "   {name} restarts and rejoins. All replicas are healthy, and nothing was lost."
+        );
         Ok(())
     }
 
-    async fn put(&self, value: &str) -> Result<Duration, Failure> {
+    async fn put(&self, value: &str) -> Result<Span, Failure> {
         let start = Instant::now();
         self.client.put(KEY.as_bytes(), value.as_bytes()).await?;
-        Ok(start.elapsed())
+        Ok(Span::from(start.elapsed()).rounded().max(Span::milliseconds(1)))
     }
 
     async fn require_value(&self, expected: &str) -> Result<(), Failure> {
@@ -157,11 +176,4 @@ async fn settle(cluster: &Cluster) -> Result<Status, Failure> {
     })
     .await?;
     Ok(status.expect("the wait ends with a status"))
-}
-
-fn describe(duration: Duration) -> String {
-    match duration.as_millis() {
-        millis @ ..1_000 => format!("{} ms", millis.max(1)),
-        _ => format!("{:.1} s", duration.as_secs_f64()),
-    }
 }

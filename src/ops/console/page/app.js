@@ -53,7 +53,7 @@ async function refreshCluster(signal) {
 function showConnection(error) {
   if (error?.status === 401) return askForToken('The console refused this token');
   const isStale = error !== null && cluster !== null;
-  const age = isStale ? ` This is the state of ${new Date(cluster.updated_ms).toLocaleTimeString()}.` : '';
+  const age = isStale ? ` This is the state of ${new Date(cluster.updated).toLocaleTimeString()}.` : '';
   document.body.classList.toggle('is-stale', isStale);
   patch(byId('connection'), error && notice('warn', 'Disconnected.', `${error.message}${age} The page keeps trying.`));
 }

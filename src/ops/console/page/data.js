@@ -11,6 +11,11 @@ const MAX_FILE_BYTES = 16 << 20;
 
 const toHex = (text) => Array.from(new TextEncoder().encode(text), (byte) => byte.toString(16).padStart(2, '0')).join('');
 
+/** The key and the value of an item or a change, as `bytes` takes them. */
+const keyOf = ({ key, key_hex: hex }) => ({ text: key, hex, bytes: hex.length / 2 });
+const valueOf = (item) => ({ text: item.value, hex: item.value_hex, bytes: item.value_bytes });
+const valueAfter = (change) => (change.value_hex === null ? pill('idle', 'deleted') : bytes(valueOf(change)));
+
 export function openData(root, signal) {
   const detail = keyDetail(signal);
   const [list, changes] = [h('div'), h('div')];
@@ -78,8 +83,8 @@ const keyButton = (key, select) => h('button.link.clip', { type: 'button', oncli
 function keyTable({ items }, detail, select) {
   if (items.length === 0) return empty('No keys here', 'Write one with ', h('code', 'quorate put KEY VALUE'), '. It appears immediately.');
   return h('table.fixed.keys', h('thead', columns('Key', 'Value', 'Revision')), h('tbody', items.map((item) =>
-    h('tr', { 'data-key': item.key.hex, 'aria-current': String(detail.isSelected(item.key)) },
-      h('td', keyButton(item.key, select)), h('td.clip', bytes(item.value)), h('td', number(item.modified))))));
+    h('tr', { 'data-key': item.key_hex, 'aria-current': String(detail.isSelected(keyOf(item))) },
+      h('td', keyButton(keyOf(item), select)), h('td.clip', bytes(valueOf(item))), h('td', number(item.modified))))));
 }
 
 function pager({ revision, next }, starts, turn) {
@@ -92,9 +97,9 @@ function pager({ revision, next }, starts, turn) {
 function changeList(events, select) {
   if (events.length === 0) return empty('Watching', 'Changes of the keys with this prefix appear here.');
   return h('table.fixed', h('thead', columns('Key', 'Value', 'Writer', 'Revision')), h('tbody', events.map((event) =>
-    h('tr', { 'data-key': `${event.revision}/${event.key.hex}` },
-      h('td', keyButton(event.key, select)),
-      h('td.clip', event.item ? bytes(event.item.value) : pill('idle', 'deleted')),
+    h('tr', { 'data-key': `${event.revision}/${event.key_hex}` },
+      h('td', keyButton(keyOf(event), select)),
+      h('td.clip', valueAfter(event)),
       h('td.clip', event.writer ?? '–'),
       h('td', number(event.revision))))));
 }
@@ -138,13 +143,13 @@ function save(file, key) {
 function keyFacts(key, { item, history, is_history_complete: isComplete }, download) {
   const changes = history.map((change) => h('tr', { 'data-key': change.revision },
     h('td', number(change.revision)),
-    h('td', h('div.clip', change.is_deletion ? pill('idle', 'deleted') : change.value && bytes(change.value))),
+    h('td', h('div.clip', valueAfter(change))),
     h('td', h('div.clip', change.writer ?? '–'))));
   return [
     h('h3.key-name', bytes(key)),
-    item ? h('pre.value', { tabindex: 0, role: 'group', 'aria-label': 'Value' }, bytes(item.value, { isMultiline: true })) : h('p.muted', 'This key does not exist.'),
+    item ? h('pre.value', { tabindex: 0, role: 'group', 'aria-label': 'Value' }, bytes(valueOf(item), { isMultiline: true })) : h('p.muted', 'This key does not exist.'),
     item && facts([
-      ['Writer', item.writer ?? '–'], ['Size', plural(item.value.bytes, 'byte')], ['Version', number(item.version)],
+      ['Writer', item.writer ?? '–'], ['Size', plural(item.value_bytes, 'byte')], ['Version', number(item.version)],
       ['Created', number(item.created)], ['Modified', number(item.modified)], ['Lease', item.lease ?? 'none'],
     ]),
     h('div.row', { 'data-key': 'proof' }, button('Download proof', () => download(key), { class: 'primary' })),

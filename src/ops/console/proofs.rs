@@ -3,7 +3,6 @@
 use super::data::parse_key;
 use super::history::OneKey;
 use super::{ApiError, Context};
-use crate::Failure;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Query, Request, State};
@@ -15,7 +14,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_message::Verifier;
 use quorate_session::receipt::ReceiptFormatError;
 use quorate_session::statement::{self, Report, Statement, VerifyError};
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -45,11 +44,27 @@ pub(super) async fn get_proof(
     Ok((headers, proof.to_bytes()).into_response())
 }
 
+#[derive(Default, Serialize)]
+pub(super) struct Verification {
+    is_valid: bool,
+    kind: Option<FileKind>,
+    facts: Vec<(String, String)>,
+    problem: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum FileKind {
+    Evidence,
+    Receipt,
+    Proof,
+}
+
 pub(super) async fn verify_file(
     State(context): State<Arc<Context>>,
     request: Request,
-) -> Result<Json<Value>, ApiError> {
-    let permit = VERIFICATIONS.acquire().await.map_err(Failure::local)?;
+) -> Result<Json<Verification>, ApiError> {
+    let permit = VERIFICATIONS.acquire().await.map_err(ApiError::internal)?;
     let file = Bytes::from_request(request, &()).await.map_err(|rejection| {
         let message = format!(
             "cannot read the file, which may have at most {} MiB: use 'quorate receipt verify'",
@@ -60,15 +75,18 @@ pub(super) async fn verify_file(
     let verification = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         match verify(&context.observer.verifier, &file) {
-            Ok((kind, report)) => {
-                json!({ "is_valid": true, "kind": kind, "facts": report.to_rows(), "problem": null })
-            }
+            Ok((kind, report)) => Verification {
+                is_valid: true,
+                kind: Some(kind),
+                facts: report.to_rows(),
+                problem: None,
+            },
             Err(error) => {
-                json!({ "is_valid": false, "kind": null, "facts": [], "problem": explain(&error) })
+                Verification { problem: Some(explain(&error)), ..Verification::default() }
             }
         }
     });
-    Ok(Json(verification.await.map_err(Failure::local)?))
+    Ok(Json(verification.await.map_err(ApiError::internal)?))
 }
 
 fn explain(error: &VerifyError) -> String {
@@ -80,18 +98,15 @@ fn explain(error: &VerifyError) -> String {
     }
 }
 
-fn verify(
-    verifier: &Verifier<Ed25519>,
-    file: &[u8],
-) -> Result<(&'static str, Report), VerifyError> {
+fn verify(verifier: &Verifier<Ed25519>, file: &[u8]) -> Result<(FileKind, Report), VerifyError> {
     match statement::verify_evidence(verifier, file) {
         Err(VerifyError::NotEvidence) => {}
-        result => return Ok(("evidence", result?.report())),
+        result => return Ok((FileKind::Evidence, result?.report())),
     }
     let statement = statement::verify(verifier, file)?;
     let kind = match statement {
-        Statement::Executed(_) => "receipt",
-        Statement::Stored(_) => "proof",
+        Statement::Executed(_) => FileKind::Receipt,
+        Statement::Stored(_) => FileKind::Proof,
     };
     Ok((kind, statement.report()))
 }

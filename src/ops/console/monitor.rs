@@ -4,20 +4,19 @@
 //! delay the others.
 
 use super::attention::Attention;
-use super::cluster::{self, Findings, Sample};
+use super::clock::wall_clock;
+use super::cluster::{self, ClusterReport, Findings, Sample};
 use super::{ApiError, Context};
-use crate::Failure;
-use crate::output::now_us;
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use quorate_admin::evidence::{Accused, Record};
-use quorate_admin::health::Observations;
-use quorate_admin::health::{compare_answers, reports_evidence};
+use quorate_admin::health::{Observations, compare_answers, reports_evidence};
 use quorate_client::internal::probe;
 use quorate_core::sync::Mutex;
+use quorate_core::types::Span;
 use quorate_kv::KvOperation;
 use quorate_net::status::MAX_REQUEST_WAIT;
-use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ const PROBES_PER_QUERY: u64 = 5;
 const EVIDENCE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How far back the charts reach.
-const HISTORY_MS: u64 = 5 * 60 * 1_000;
+const HISTORY: Span = Span::seconds(5 * 60);
 
 /// Maximum time that a request waits for the first report.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,7 +42,7 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Monitor {
     attention: Attention,
     /// The response to `/api/cluster`; none while nobody looks, because it would be stale.
-    report: watch::Sender<Option<Arc<Value>>>,
+    report: watch::Sender<Option<Arc<ClusterReport>>>,
     probes: watch::Sender<Probes>,
     is_evidence_reported: watch::Sender<bool>,
     /// The verified records that the replicas last presented.
@@ -60,17 +59,15 @@ struct Probes {
     revision: Option<(u64, Instant)>,
 }
 
-pub(super) async fn get_cluster(
-    State(context): State<Arc<Context>>,
-) -> Result<Json<Value>, ApiError> {
+pub(super) async fn get_cluster(State(context): State<Arc<Context>>) -> Result<Response, ApiError> {
     context.monitor.attention.renew();
     // Someone who sees a fault in one view then looks for it in the diagram.
     context.tracer.attention.renew();
     let mut reports = context.monitor.report.subscribe();
     let first = timeout(FIRST_REPORT_TIMEOUT, reports.wait_for(Option::is_some)).await;
     let report = first.ok().and_then(|report| report.ok()?.clone());
-    let late = || Failure::no_quorum("the replicas have not responded yet: retry");
-    Ok(Json(Value::clone(&*report.ok_or_else(late)?)))
+    let late = || ApiError::unavailable("the replicas have not responded yet: retry");
+    Ok(Json(&*report.ok_or_else(late)?).into_response())
 }
 
 pub(super) async fn run(context: Arc<Context>) {
@@ -160,11 +157,10 @@ async fn collect_evidence(context: &Context) {
 
 impl Monitor {
     fn add_sample(&self, latency: Option<Duration>, writes_per_second: Option<f64>) {
-        let view = self.report.borrow().as_ref().and_then(|it| it["reported"]["view"].as_u64());
-        let (at_ms, latency_ms) = (now_us() / 1_000, latency.map(|it| it.as_secs_f64() * 1_000.0));
+        let view = self.report.borrow().as_ref().and_then(|it| it.reported.view);
+        let (at, latency_ms) = (wall_clock(), latency.map(|it| it.as_secs_f64() * 1_000.0));
         let mut history = self.history.lock();
-        history
-            .retain(|sample| at_ms.checked_sub(sample.at_ms).is_some_and(|age| age < HISTORY_MS));
-        history.push_back(Sample { at_ms, writes_per_second, latency_ms, view });
+        history.retain(|sample| (at.minus(HISTORY)..=at).contains(&sample.at));
+        history.push_back(Sample { at, writes_per_second, latency_ms, view });
     }
 }

@@ -1,5 +1,12 @@
 //! Translates a replica's monotonic time to the console's, by the round trips of queries. No I/O.
 
+use quorate_core::types::{Span, Timestamp};
+use std::time::UNIX_EPOCH;
+
+pub(super) fn wall_clock() -> Timestamp {
+    Timestamp(Span::from(UNIX_EPOCH.elapsed().unwrap_or_default()).0)
+}
+
 /// Two clocks drift apart by at most one part in this many.
 const DRIFT_DIVISOR: u64 = 10_000;
 

@@ -1,19 +1,17 @@
-//! `quorate console`: a web page that a client serves, so it trusts no replica.
+//! The console: a web page that a client serves, so it trusts no replica.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `command` | the command line |
-//! | `server`, `guard`, `error`, `assets` | HTTP: connections, access checks, errors, the page's files |
+//! | `server`, `guard`, `token`, `error`, `assets` | HTTP: connections, access checks, errors, the page's files |
 //! | `attention` | runs background work only while a page is open |
 //! | `monitor`, `cluster`, `wrong_answers` | the health of the cluster, as `status` derives it |
-//! | `tracer`, `clock`, `timeline`, `trace` | the replicas' protocol steps, merged into one diagram |
+//! | `tracer`, `clock`, `timeline` | the replicas' protocol steps, merged into one diagram |
 //! | `data`, `history`, `proofs`, `proposals` | the data and governance views |
 
 mod assets;
 mod attention;
 mod clock;
 mod cluster;
-mod command;
 mod data;
 mod error;
 mod guard;
@@ -23,14 +21,14 @@ mod proofs;
 mod proposals;
 mod server;
 mod timeline;
+mod token;
 mod tracer;
 mod wrong_answers;
 
-pub use command::Serve;
 pub use error::ApiError;
+pub use quorate_diagram::MarkKind;
+pub use token::{Token, TokenError};
 
-use crate::Failure;
-use crate::globals::Globals;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
@@ -38,13 +36,14 @@ use guard::Guard;
 use monitor::Monitor;
 use quorate_admin::health::Observer;
 use quorate_admin::items::Writers;
-use quorate_client::{Client, KeyValueClient};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
+use quorate_config::ConfigError;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, ReplicaId};
-use quorate_diagram::MarkKind;
+use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_net::status::MAX_REQUEST_WAIT;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -58,11 +57,34 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum bytes of a request's body, except for a file to verify.
 const MAX_BODY_BYTES: usize = 4 << 10;
 
+/// Maximum time until a request goes to all replicas, so that the page soon shows a new primary.
+const RETRY_INTERVAL: Span = Span::milliseconds(100);
+
+/// Why a console cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(
+        "{0} is reachable from other hosts, and the console does not encrypt its token or your data: \
+         listen on 127.0.0.1 and use an SSH tunnel, or pass --allow-remote"
+    )]
+    Exposed(SocketAddr),
+    #[error("cannot listen at {0} ({1}): choose another address with --listen")]
+    Listen(SocketAddr, io::Error),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
+}
+
 pub struct Options {
     /// Port 0 picks a free port.
     pub listen: SocketAddr,
     /// `None` for a random token.
-    pub token: Option<String>,
+    pub token: Option<Token>,
+    /// Timeout of a request to the cluster; by default, that of a probe.
+    pub timeout: Option<Duration>,
     /// Whether `listen` may be reachable from other hosts.
     pub allows_remote: bool,
     /// Names in the `Host` header that are accepted besides the local ones.
@@ -76,6 +98,7 @@ impl Default for Options {
         Options {
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             token: None,
+            timeout: None,
             allows_remote: false,
             allowed_hosts: Vec::new(),
             is_demo: false,
@@ -105,25 +128,23 @@ pub struct Console {
 }
 
 /// Starts a console with a client's configuration. The `extra` routes pass the same checks as its own.
-pub async fn start(config: &Path, options: Options, extra: Router) -> Result<Console, Failure> {
+pub async fn start(
+    config: ClientConfig,
+    options: Options,
+    extra: Router,
+) -> Result<Console, StartError> {
     let listen = options.listen;
     if !listen.ip().is_loopback() && !options.allows_remote {
-        return Err(Failure::usage(format!(
-            "{listen} is reachable from other hosts, and the console does not encrypt its token or your \
-             data: listen on 127.0.0.1 and use an SSH tunnel, or pass --allow-remote"
-        )));
+        return Err(StartError::Exposed(listen));
     }
-    let context = Arc::new(connect(config, options.is_demo).await?);
-    let listener = TcpListener::bind(listen).await.map_err(|error| {
-        Failure::local(format!(
-            "cannot listen at {listen} ({error}): choose another address with --listen"
-        ))
-    })?;
-    let mut address = listener.local_addr().map_err(Failure::local)?;
+    let context = Arc::new(connect(config, &options).await?);
+    let cannot_listen = |error| StartError::Listen(listen, error);
+    let listener = TcpListener::bind(listen).await.map_err(cannot_listen)?;
+    let mut address = listener.local_addr().map_err(cannot_listen)?;
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let token = options.token.map_or_else(guard::random_token, Ok)?;
+    let Token(token) = options.token.map_or_else(Token::random, Ok)?;
     let guard = Guard::new(&token, address.ip(), options.allowed_hosts);
     let api =
         routes(Arc::clone(&context)).merge(extra).layer(DefaultBodyLimit::max(MAX_BODY_BYTES));
@@ -134,18 +155,18 @@ pub async fn start(config: &Path, options: Options, extra: Router) -> Result<Con
     Ok(Console { url: format!("http://{address}/#token={token}"), context, _tasks: tasks })
 }
 
-async fn connect(config: &Path, is_demo: bool) -> Result<Context, Failure> {
-    let common = Globals::of(config);
-    let config = common.config()?;
-    let observer = Observer::new(common.client_builder()?, SURVEY_TIMEOUT)?;
-    let client = common.client_builder()?.timeout(MAX_REQUEST_WAIT).connect().await?;
+async fn connect(mut config: ClientConfig, options: &Options) -> Result<Context, StartError> {
+    config.settings.retry_interval = config.settings.retry_interval.min(RETRY_INTERVAL);
+    let timeout = options.timeout.unwrap_or(MAX_REQUEST_WAIT);
+    let observer = Observer::new(ClientBuilder::from_config(&config)?, SURVEY_TIMEOUT)?;
+    let client = ClientBuilder::from_config(&config)?.timeout(timeout).connect().await?;
     let wrong_answers = WrongAnswerCounts::default();
     wrong_answers.add_client(client.clone());
     Ok(Context {
         store: KeyValueClient::new(client),
         client_id: config.id,
         cluster_name: config.cluster.name,
-        is_demo,
+        is_demo: options.is_demo,
         observer,
         monitor: Monitor::default(),
         wrong_answers,
@@ -174,10 +195,7 @@ impl Console {
     pub fn url(&self) -> &str {
         &self.url
     }
-}
 
-#[allow(dead_code, reason = "only the demo uses these")]
-impl Console {
     /// Adds the wrong answers that another client gets to the verdict.
     pub fn report_wrong_answers_of(&self, client: Client) {
         self.context.wrong_answers.add_client(client);
@@ -192,16 +210,14 @@ impl Console {
 #[derive(Clone)]
 pub struct Marker(Arc<Context>);
 
-#[allow(dead_code, reason = "only the demo injects faults")]
 impl Marker {
     /// Draws a mark on a replica's lane.
-    pub fn mark(&self, kind: MarkKind, replica: u32, text: String) {
-        let Ok(replica) = u16::try_from(replica).map(ReplicaId) else { return };
+    pub fn mark(&self, kind: MarkKind, replica: ReplicaId, text: String) {
         self.0.tracer.mark(replica, kind, self.0.observer.survey.epoch().number(), text);
     }
 
     /// Makes a replica's wrong answers so far no longer count.
-    pub fn forget_wrong_answers(&self, replica: u16) {
-        self.0.wrong_answers.forget(ReplicaId(replica));
+    pub fn forget_wrong_answers(&self, replica: ReplicaId) {
+        self.0.wrong_answers.forget(replica);
     }
 }

@@ -1,16 +1,14 @@
 //! Lists and watches keys. A correct replica has confirmed every result.
 
 use super::{ApiError, Context};
-use crate::Failure;
-use crate::kv::args::parse_hex;
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_admin::items::Writers;
-use quorate_client::{Error, Event, Item, KeyRange, Range, ReadMode};
-use quorate_core::hex::hex;
+use axum::http::StatusCode;
+use quorate_admin::items::{EventJson, ItemJson, Writers};
+use quorate_client::{Error, KeyRange, Range, ReadMode};
+use quorate_core::hex::{hex, unhex};
 use quorate_core::types::ClientId;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,39 +27,9 @@ const MAX_EVENTS: usize = 500;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Decodes a key in a query parameter.
-pub(super) fn parse_key(text: &str) -> Result<Vec<u8>, Failure> {
-    parse_hex(text)
-        .map(|key| key.0)
-        .map_err(|error| Failure::usage(format!("invalid key: {error}")))
-}
-
-/// Bytes as text if they are UTF-8, else in hexadecimal.
-pub(super) fn describe_bytes(bytes: &[u8], limit: usize) -> Value {
-    let (shown, is_cut) = (bytes.get(..limit).unwrap_or(bytes), bytes.len() > limit);
-    if str::from_utf8(bytes).is_err() {
-        return json!({ "text": null, "hex": hex(shown), "bytes": bytes.len(), "is_cut": is_cut });
-    }
-    // The cut may split a character.
-    let text = shown.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    json!({ "text": text, "bytes": bytes.len(), "is_cut": is_cut })
-}
-
-fn describe_key(key: &[u8]) -> Value {
-    let mut described = describe_bytes(key, usize::MAX);
-    described["hex"] = hex(key).into();
-    described
-}
-
-pub(super) fn describe_item(item: &Item, limit: usize, writers: &Writers) -> Value {
-    json!({
-        "key": describe_key(&item.key),
-        "value": describe_bytes(&item.value, limit),
-        "created": item.created,
-        "modified": item.modified,
-        "version": item.version,
-        "lease": (item.lease != 0).then(|| item.lease.to_string()),
-        "writer": writers.name(Some(item.writer)),
-    })
+pub(super) fn parse_key(text: &str) -> Result<Vec<u8>, ApiError> {
+    let message = "invalid key: expected two hexadecimal digits per byte, e.g. 00ff";
+    unhex(text).ok_or_else(|| ApiError::new(StatusCode::BAD_REQUEST, "usage", message))
 }
 
 /// The names of all clients, which include these.
@@ -73,7 +41,7 @@ pub(super) async fn learn_writers(context: &Context, ids: Vec<ClientId>) -> Resu
 }
 
 #[derive(Deserialize)]
-pub(super) struct Page {
+pub(super) struct PageQuery {
     #[serde(default)]
     prefix: String,
     #[serde(default)]
@@ -81,10 +49,18 @@ pub(super) struct Page {
     limit: Option<u32>,
 }
 
+#[derive(Serialize)]
+pub(super) struct Page {
+    revision: u64,
+    items: Vec<ItemJson>,
+    /// The first key of the next page, in hexadecimal.
+    next: Option<String>,
+}
+
 pub(super) async fn list_keys(
     State(context): State<Arc<Context>>,
-    Query(page): Query<Page>,
-) -> Result<Json<Value>, ApiError> {
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page>, ApiError> {
     let (prefix, from) = (parse_key(&page.prefix)?, parse_key(&page.from)?);
     let keys = KeyRange { until: KeyRange::prefix(&prefix).until, from: from.max(prefix).into() };
     let limit = page.limit.unwrap_or(DEFAULT_KEYS).clamp(1, MAX_KEYS);
@@ -93,23 +69,31 @@ pub(super) async fn list_keys(
     let found = context.store.range(range, ReadMode::Quorum).await?.found;
     let ids = found.items.iter().map(|item| item.writer).collect();
     let writers = learn_writers(&context, ids).await?;
-    let items = found.items.iter().map(|item| describe_item(item, MAX_LISTED_BYTES, &writers));
+    let items =
+        found.items.iter().map(|item| ItemJson::truncated(item, Some(&writers), MAX_LISTED_BYTES));
     let next = found.next.as_deref().map(hex);
-    Ok(Json(json!({ "revision": revision, "items": Value::from_iter(items), "next": next })))
+    Ok(Json(Page { revision, items: items.collect(), next }))
 }
 
 #[derive(Deserialize)]
-pub(super) struct Changes {
+pub(super) struct ChangesQuery {
     #[serde(default)]
     prefix: String,
     /// The latest revision if absent.
     after: Option<u64>,
 }
 
+#[derive(Serialize)]
+pub(super) struct Changes {
+    /// The revision up to which the events are complete.
+    through: u64,
+    events: Vec<EventJson>,
+}
+
 pub(super) async fn watch_keys(
     State(context): State<Arc<Context>>,
-    Query(changes): Query<Changes>,
-) -> Result<Json<Value>, ApiError> {
+    Query(changes): Query<ChangesQuery>,
+) -> Result<Json<Changes>, ApiError> {
     let keys = KeyRange::prefix(&parse_key(&changes.prefix)?);
     let after = match changes.after {
         Some(after) => after,
@@ -124,15 +108,7 @@ pub(super) async fn watch_keys(
     }
     let ids = events.iter().filter_map(|event| event.writer).collect();
     let writers = learn_writers(&context, ids).await?;
-    let events = events.iter().map(|event| describe_event(event, &writers));
-    Ok(Json(json!({ "through": through, "events": Value::from_iter(events) })))
-}
-
-fn describe_event(event: &Event, writers: &Writers) -> Value {
-    json!({
-        "revision": event.revision,
-        "key": describe_key(&event.key),
-        "item": event.item.as_ref().map(|item| describe_item(item, MAX_LISTED_BYTES, writers)),
-        "writer": event.writer.map(|writer| writers.name(Some(writer))),
-    })
+    let events =
+        events.iter().map(|event| EventJson::truncated(event, Some(&writers), MAX_LISTED_BYTES));
+    Ok(Json(Changes { through, events: events.collect() }))
 }

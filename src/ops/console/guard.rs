@@ -4,7 +4,6 @@
 //! name resolves to this host.
 
 use super::ApiError;
-use crate::Failure;
 use axum::Router;
 use axum::extract::{Extension, Request, State};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, ORIGIN};
@@ -12,7 +11,6 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use quorate_core::hex::hex;
 use quorate_core::types::Digest;
 use quorate_net::http_listener::Trust;
 use std::net::IpAddr;
@@ -40,13 +38,6 @@ const HEADERS: [(&str, &str); 7] = [
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
 ];
-
-pub(super) fn random_token() -> Result<String, Failure> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Failure::local(format!("cannot get random numbers: {error}")))?;
-    Ok(hex(&bytes))
-}
 
 pub(super) struct Guard {
     /// A digest, so that the comparison does not reveal the token's length either.

@@ -32,7 +32,7 @@ const MAX_PARTS = 2000;
 /** A key or value. Escapes are highlighted, so that they differ from text that merely looks like one. */
 export function bytes(value, { isMultiline = false } = {}) {
   if (value.bytes === 0) return h('span.muted', '(empty)');
-  const cut = value.is_cut && h('span.escape', `… ${plural(value.bytes, 'byte')}`);
+  const cut = value.bytes > value.hex.length / 2 && h('span.escape', `… ${plural(value.bytes, 'byte')}`);
   if (value.text === null) return h('bdi.bytes', h('span.escape', 'hex'), value.hex, cut);
   const split = value.text.split(/([\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}])/u);
   const toText = (part, index) => (index % 2 === 0 || part === '\n' ? part : visible(part));

@@ -35,7 +35,7 @@ function rules({ threshold, admins }) {
     h('div.row', admins.map((name) => h('span.chip', name))));
 }
 
-function votes({ approvals, withdrawals, needed }, admins) {
+function votes({ approved_by: approvals, withdrawals, needed }, admins) {
   const vote = (name) => {
     if (withdrawals.includes(name)) return pill('warn', 'voted to withdraw');
     return approvals.includes(name) ? pill('good', 'approved') : h('span.muted', 'no vote');
@@ -52,17 +52,18 @@ function diff({ title, lines }) {
 }
 
 function expiry({ expires }) {
-  return expires === 'never' ? expires : new Date(expires).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
+  // A timestamp after the year 9999 is a plain number.
+  return expires.startsWith('@') ? 'never' : new Date(expires).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
 }
 
 function proposal(each, admins, copied, copy) {
   const command = each.approve_command;
-  const isOpen = each.state === 'open' || each.state === 'blocked';
+  const isOpen = each.status === 'open' || each.status === 'blocked';
   return h('article.card.proposal', { 'data-key': each.id },
-    h('header', h('h2', 'Proposal ', h('code', each.id)), pill(isOpen ? 'info' : 'idle', each.state), verifiedTag()),
+    h('header', h('h2', 'Proposal ', h('code', each.id)), pill(isOpen ? 'info' : 'idle', each.status), verifiedTag()),
     h('p.muted', `Proposed by ${each.proposer}. ${isOpen ? `Expires: ${expiry(each)}.` : ''}`),
     each.warnings.map((text) => notice('warn', 'Warning:', text)),
-    h('div.parts', h('div.stack', each.changes.map(diff)), votes(each, admins)),
+    h('div.parts', h('div.stack', each.diffs.map(diff)), votes(each, admins)),
     isOpen && command && h('div.command', h('code', command),
       navigator.clipboard && button(copied === command ? 'Copied' : 'Copy', () => copy(command), { 'aria-live': 'polite' })));
 }

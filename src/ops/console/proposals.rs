@@ -3,13 +3,13 @@
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use quorate_admin::governance::{ProposalReport, fetch_all};
 use quorate_core::name::Name;
 use quorate_message::describe::rights;
 use quorate_message::parameters::Difference;
 use quorate_message::{Change, ClientChange, ProposalStatus, SignedProposal, Verdict};
 use serde::Serialize;
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,37 @@ const REUSE_PER_QUERY: Duration = Duration::from_secs(1);
 
 /// The last response, and when it expires.
 #[derive(Default)]
-pub(super) struct Cache(Mutex<Option<(Value, Instant)>>);
+pub(super) struct Cache(Mutex<Option<(Proposals, Instant)>>);
+
+#[derive(Serialize)]
+struct Proposals {
+    threshold: u16,
+    admins: Vec<Name>,
+    proposals: Vec<ShownProposal>,
+}
+
+/// The object of `proposal show`, and what only the page needs.
+#[derive(Serialize)]
+struct ShownProposal {
+    #[serde(flatten)]
+    report: ProposalReport,
+    proposer: Name,
+    withdrawals: Vec<Name>,
+    diffs: Vec<Diff>,
+    approve_command: String,
+}
+
+#[derive(Serialize)]
+struct Diff {
+    title: String,
+    lines: Vec<Line>,
+}
+
+#[derive(Serialize)]
+struct Line {
+    kind: LineKind,
+    text: String,
+}
 
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -32,48 +62,38 @@ enum LineKind {
 
 pub(super) async fn list_proposals(
     State(context): State<Arc<Context>>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Response, ApiError> {
     let mut cached = context.proposals.0.lock().await;
-    if let Some((response, expires)) = &*cached
+    if let Some((proposals, expires)) = &*cached
         && Instant::now() < *expires
     {
-        return Ok(Json(response.clone()));
+        return Ok(Json(proposals).into_response());
     }
-    let (overview, mut kept) =
-        fetch_all(context.store.client()).await.map_err(crate::Failure::from)?;
+    let (overview, mut kept) = fetch_all(context.store.client()).await?;
     let queries = u32::try_from(kept.len() + 1).unwrap_or(u32::MAX);
     kept.sort_by_key(|(signed, status)| Reverse((status.is_open(), signed.proposal.expires)));
-    let response = json!({
-        "threshold": overview.admins.needed,
-        "admins": names(&overview.admins.names),
-        "proposals": Value::from_iter(kept.into_iter().map(describe_proposal)),
-    });
-    *cached = Some((response.clone(), Instant::now() + REUSE_PER_QUERY * queries));
-    Ok(Json(response))
+    let proposals = Proposals {
+        threshold: overview.admins.needed,
+        admins: overview.admins.names.0,
+        proposals: kept.into_iter().map(describe_proposal).collect(),
+    };
+    let (proposals, _) = cached.insert((proposals, Instant::now() + REUSE_PER_QUERY * queries));
+    Ok(Json(proposals).into_response())
 }
 
-fn names(names: &[Name]) -> Value {
-    names.iter().map(Name::as_str).collect()
-}
-
-fn describe_proposal((signed, status): (SignedProposal, ProposalStatus)) -> Value {
-    let (proposal, view) = (&signed.proposal, ProposalReport::new(&signed, Some(status)));
-    json!({
-        "id": proposal.id.to_string(),
-        "proposer": proposal.id.proposer.as_str(),
-        "state": view.status_word(),
-        "expires": proposal.expires.to_string(),
-        "approvals": names(&signed.voters(Verdict::Approve)),
-        "withdrawals": names(&signed.voters(Verdict::Withdraw)),
-        "needed": proposal.needed(),
-        "changes": Value::from_iter(proposal.changes.iter().map(describe_change)),
-        "warnings": view.warnings,
-        "approve_command": view.approve_command(),
-    })
+fn describe_proposal((signed, status): (SignedProposal, ProposalStatus)) -> ShownProposal {
+    let report = ProposalReport::new(&signed, Some(status));
+    ShownProposal {
+        proposer: signed.proposal.id.proposer.clone(),
+        withdrawals: signed.voters(Verdict::Withdraw).0,
+        diffs: signed.proposal.changes.iter().map(describe_change).collect(),
+        approve_command: report.approve_command(),
+        report,
+    }
 }
 
 /// The lines of `proposal show`. A change that names the previous value shows both.
-fn describe_change(change: &Change) -> Value {
+fn describe_change(change: &Change) -> Diff {
     let text = change.to_string();
     let mut parts = text.split("; ").map(str::to_owned);
     let mut title = parts.next().unwrap_or_default();
@@ -107,6 +127,5 @@ fn describe_change(change: &Change) -> Value {
             parts.map(|line| (LineKind::Add, line)).collect()
         }
     };
-    let lines = lines.into_iter().map(|(kind, text)| json!({ "kind": kind, "text": text }));
-    json!({ "title": title, "lines": Value::from_iter(lines) })
+    Diff { title, lines: lines.into_iter().map(|(kind, text)| Line { kind, text }).collect() }
 }

@@ -1,13 +1,12 @@
 //! A key with its earlier values and their writers.
 
-use super::data::{describe_bytes, describe_item, learn_writers, parse_key};
+use super::data::{learn_writers, parse_key};
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_client::{Blob, Error, Item, KeyRange, KeyValueClient, KvRefusal};
-use quorate_core::types::ClientId;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use quorate_admin::items::{EventJson, ItemJson};
+use quorate_client::{Error, Event, Item, KeyRange, KeyValueClient, KvRefusal};
+use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,18 +26,19 @@ pub(super) struct OneKey {
     pub(super) key: String,
 }
 
-struct Change {
+#[derive(Serialize)]
+pub(super) struct KeyHistory {
     revision: u64,
-    /// None for a deletion.
-    value: Option<Blob>,
-    /// None if a lease expired.
-    writer: Option<ClientId>,
+    item: Option<ItemJson>,
+    /// The newest change first.
+    history: Vec<EventJson>,
+    is_history_complete: bool,
 }
 
 pub(super) async fn get_key(
     State(context): State<Arc<Context>>,
     Query(OneKey { key }): Query<OneKey>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<KeyHistory>, ApiError> {
     let (store, key) = (&context.store, parse_key(&key)?);
     let revision = store.revision().await?;
     let item = store.get_at(&key, revision).await?;
@@ -50,20 +50,15 @@ pub(super) async fn get_key(
     };
     let ids = changes.iter().filter_map(|change| change.writer).collect();
     let writers = learn_writers(&context, ids).await?;
-    let history = changes.iter().map(|Change { revision, value, writer }| {
-        json!({
-            "revision": revision,
-            "is_deletion": value.is_none(),
-            "value": value.as_ref().map(|value| describe_bytes(value, MAX_EARLIER_BYTES)),
-            "writer": writer.map(|writer| writers.name(Some(writer))),
-        })
-    });
-    Ok(Json(json!({
-        "revision": revision,
-        "item": item.map(|item| describe_item(&item, MAX_VALUE_BYTES, &writers)),
-        "history": Value::from_iter(history),
-        "is_history_complete": is_complete,
-    })))
+    let history = changes
+        .iter()
+        .map(|change| EventJson::truncated(change, Some(&writers), MAX_EARLIER_BYTES));
+    Ok(Json(KeyHistory {
+        revision,
+        item: item.map(|item| ItemJson::truncated(&item, Some(&writers), MAX_VALUE_BYTES)),
+        history: history.collect(),
+        is_history_complete: is_complete,
+    }))
 }
 
 /// Adds the changes up to a revision, the newest first, and returns whether these are all.
@@ -72,14 +67,20 @@ async fn walk_back(
     key: &[u8],
     mut item: Option<Item>,
     mut until: u64,
-    changes: &mut Vec<Change>,
+    changes: &mut Vec<Event>,
 ) -> Result<bool, Error> {
-    while let Some(Item { modified, value, writer, .. }) = item {
+    while let Some(Item { modified: revision, writer, .. }) = item {
         if changes.len() == MAX_CHANGES {
             return Ok(false);
         }
-        changes.push(Change { revision: modified, value: Some(value), writer: Some(writer) });
-        until = modified.saturating_sub(1);
+        changes.push(Event {
+            revision,
+            key: key.into(),
+            item,
+            previous: None,
+            writer: Some(writer),
+        });
+        until = revision.saturating_sub(1);
         // A read at revision 0 would return the latest value.
         item = if until == 0 { None } else { store.get_at(key, until).await? };
     }
@@ -90,12 +91,7 @@ async fn walk_back(
         watch.catch_up_to(until);
         for event in watch.next_revisions().await?.0 {
             if event.revision <= until {
-                let value = event.item.map(|item| item.value);
-                earlier.push_front(Change {
-                    revision: event.revision,
-                    value,
-                    writer: event.writer,
-                });
+                earlier.push_front(Event { previous: None, ..event });
             }
         }
         is_complete &= changes.len() + earlier.len() <= MAX_CHANGES;

@@ -20,7 +20,7 @@ function roundUp(value) {
 function runsOf(history, field) {
   const runs = [[]];
   for (const sample of history) {
-    if (sample[field] === null || sample.at_ms - runs.at(-1).at(-1)?.at_ms > MAX_STEP_MS) runs.push([]);
+    if (sample[field] === null || sample.atMs - runs.at(-1).at(-1)?.atMs > MAX_STEP_MS) runs.push([]);
     if (sample[field] !== null) runs.at(-1).push(sample);
   }
   return runs.filter((run) => run.length > 0);
@@ -41,24 +41,25 @@ function axes({ x, y, start, end, top, width }) {
 function viewChanges(history, { x, y }) {
   const known = history.filter((sample) => sample.view !== null);
   return known.filter((sample, index) => index > 0 && sample.view !== known[index - 1].view).map((sample) =>
-    svg('line.view-change', { x1: x(sample.at_ms), x2: x(sample.at_ms), y1: PLOT.top, y2: y(0) }));
+    svg('line.view-change', { x1: x(sample.atMs), x2: x(sample.atMs), y1: PLOT.top, y2: y(0) }));
 }
 
 /** One field of the history. `hoverMs` is the time under the pointer or null, and `onHover` gets the next one. */
-export function lineChart({ title, unit, history, field, width, hoverMs, onHover }) {
+export function lineChart({ title, unit, history: samples, field, width, hoverMs, onHover }) {
+  const history = samples.map((sample) => ({ ...sample, atMs: Date.parse(sample.at) }));
   const runs = runsOf(history, field);
-  const end = history.at(-1)?.at_ms ?? Date.now();
-  const start = Math.min(history[0]?.at_ms ?? end, end - MIN_SPAN_MS);
+  const end = history.at(-1)?.atMs ?? Date.now();
+  const start = Math.min(history[0]?.atMs ?? end, end - MIN_SPAN_MS);
   const top = roundUp(Math.max(1, ...runs.flat().map((sample) => sample[field])));
   const pixelsPerMs = (width - PLOT.left - PLOT.right) / (end - start);
   const x = (ms) => PLOT.left + (ms - start) * pixelsPerMs;
   const y = (value) => PLOT.top + (1 - value / top) * (PLOT.height - PLOT.top - PLOT.bottom);
-  const line = (run) => run.map((sample) => `${x(sample.at_ms).toFixed(1)},${y(sample[field]).toFixed(1)}`).join('L');
-  const shown = (hoverMs !== null && history.find((sample) => sample.at_ms >= hoverMs)) || history.at(-1);
+  const line = (run) => run.map((sample) => `${x(sample.atMs).toFixed(1)},${y(sample[field]).toFixed(1)}`).join('L');
+  const shown = (hoverMs !== null && history.find((sample) => sample.atMs >= hoverMs)) || history.at(-1);
   const value = shown?.[field] ?? null;
   const reading = value === null ? 'no data' : `${rounded(value)} ${unit}`;
   return h('figure.chart',
-    h('figcaption', h('span', title), hoverMs !== null && shown && h('span.muted', clock(shown.at_ms)), h('strong', reading)),
+    h('figcaption', h('span', title), hoverMs !== null && shown && h('span.muted', clock(shown.atMs)), h('strong', reading)),
     svg('svg', {
       viewBox: `0 0 ${width} ${PLOT.height}`, role: 'img', 'aria-label': `${title} over time: ${reading}`,
       onpointermove: (event) => onHover(start + (event.offsetX - PLOT.left) / pixelsPerMs),
@@ -66,9 +67,9 @@ export function lineChart({ title, unit, history, field, width, hoverMs, onHover
     },
     axes({ x, y, start, end, top, width }),
     svg('g', viewChanges(history, { x, y })),
-    svg('path.area', { d: runs.map((run) => `M${x(run[0].at_ms)},${y(0)}L${line(run)}V${y(0)}Z`).join('') }),
+    svg('path.area', { d: runs.map((run) => `M${x(run[0].atMs)},${y(0)}L${line(run)}V${y(0)}Z`).join('') }),
     svg('path.line', { d: runs.map((run) => `M${line(run)}h0`).join('') }),
-    value !== null && svg('circle.dot', { cx: x(shown.at_ms), cy: y(value), r: 3 })));
+    value !== null && svg('circle.dot', { cx: x(shown.atMs), cy: y(value), r: 3 })));
 }
 
 const GLYPHS = { good: 'M-7 0l5 5 9-10', warn: 'M0-8v9M0 7v.1', bad: 'M0-8v9M0 7v.1', idle: 'M-6-6l12 12M6-6l-12 12' };

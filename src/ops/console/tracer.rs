@@ -2,9 +2,8 @@
 
 use super::Context;
 use super::attention::Attention;
-use super::clock::RemoteClock;
+use super::clock::{RemoteClock, wall_clock};
 use super::timeline::{Timeline, lane_id};
-use crate::output::now_us;
 use axum::Json;
 use axum::extract::{Query, State};
 use quorate_client::internal::TraceReader;
@@ -39,7 +38,7 @@ pub(super) struct Tracer {
 
 impl Tracer {
     pub(super) fn new() -> Tracer {
-        let started_us = now_us();
+        let started_us = wall_clock().0;
         let timeline = Mutex::new(Timeline::new(started_us));
         Tracer { attention: Attention::default(), started: Instant::now(), started_us, timeline }
     }
