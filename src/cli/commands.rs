@@ -180,7 +180,7 @@ pub fn run_store() -> ExitCode {
         #[cfg(feature = "gateway")]
         StoreCommand::Import(command) => command.run(),
         StoreCommand::Receipt(command) => command.run(),
-        StoreCommand::Volume(command) => command.run(),
+        StoreCommand::Volume(command) => command.run(&globals),
         #[cfg(feature = "testing")]
         StoreCommand::Testing(command) => command.run(&globals),
         StoreCommand::Completions(command) => command.run(store_definition()),

@@ -2,7 +2,6 @@
 
 use crate::Failure;
 use clap::ValueEnum;
-pub use quorate_admin::items::{display_bytes, quote_truncated};
 use quorate_core::hex::hex;
 use quorate_core::types::Timestamp;
 use serde::Serialize;
@@ -22,6 +21,16 @@ macro_rules! say {
 macro_rules! note {
     ($($message:tt)*) => {
         $crate::output::print_error_line(format_args!($($message)*))
+    };
+}
+
+/// Prints a line about progress. With JSON output, it goes to standard error.
+macro_rules! narrate {
+    ($output:expr, $($message:tt)*) => {
+        match $output {
+            $crate::output::Output::Table => say!($($message)*),
+            $crate::output::Output::Json => note!($($message)*),
+        }
     };
 }
 
@@ -52,6 +61,11 @@ impl Output {
     /// Prints a result in this format: its text, which ends with a newline, or its JSON object.
     pub fn print(self, text: &str, json: &impl Serialize) -> Result<(), Failure> {
         self.stream(text, json).map(drop)
+    }
+
+    /// Prints one line, for a command that must not fail because of its output, such as a server.
+    pub fn announce(self, line: &str, json: &impl Serialize) {
+        let _ = self.print(&format!("{line}\n"), json);
     }
 
     /// Like [`Output::print`], for one of many results. The caller stops when nobody reads them.

@@ -49,8 +49,8 @@ impl Serve {
         on_runtime(async {
             let mut stops = Stops::new()?;
             let console = quorate_console::start(config, options, Router::new()).await?;
-            Listening { console: Some(console.url()), ..Listening::default() }
-                .announce(globals.output(), console.url());
+            let listening = Listening { console: Some(console.url()), ..Listening::default() };
+            globals.output().announce(console.url(), &listening);
             note!("Open this URL in a browser. Ctrl-C stops the console.");
             stops.next().await;
             Ok(())

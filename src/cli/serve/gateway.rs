@@ -86,8 +86,8 @@ impl Serve {
             };
             let client = KeyValueClient::new(client);
             let gateway = Gateway::new(client.clone(), cluster, options);
-            Listening { gateway: Some(address), ..Listening::default() }
-                .announce(globals.output(), &format!("Serving etcd clients at {address}."));
+            let listening = Listening { gateway: Some(address), ..Listening::default() };
+            globals.output().announce(&format!("Serving etcd clients at {address}."), &listening);
             let served = tokio::select! {
                 served = gateway.serve(listener, security) => served.map_err(Failure::from),
                 () = stops.next() => Ok(()),

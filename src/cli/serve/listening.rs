@@ -1,6 +1,5 @@
 //! Where the console and the gateway listen.
 
-use crate::output::{Output, json_in_ascii};
 use serde::Serialize;
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -12,16 +11,6 @@ pub struct Listening<'a> {
     pub console: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<SocketAddr>,
-}
-
-impl Listening<'_> {
-    /// Prints one line. A server keeps running even if that fails.
-    pub fn announce(&self, output: Output, text: &str) {
-        match output {
-            Output::Table => say!("{text}"),
-            Output::Json => say!("{}", json_in_ascii(self)),
-        }
-    }
 }
 
 /// Resolves `host:port`. Prefers IPv4, which is what clients of `localhost` usually try.

@@ -27,6 +27,7 @@ pub mod ports;
 pub mod regular;
 pub mod template;
 pub mod text;
+pub mod volume;
 
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};

@@ -3,7 +3,7 @@
 mod text;
 
 use crate::globals::{Globals, on_runtime};
-use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
+use crate::output::Reader;
 use crate::{Exit, Failure};
 use clap::Args;
 use quorate_admin::health::{Checkup, Observer, Verdict};
@@ -62,11 +62,8 @@ impl ShowStatus {
             let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
-                let shown = match globals.output() {
-                    Output::Table => format!("{clear}{}", text::describe(&checkup)),
-                    Output::Json => format!("{}\n", json_in_ascii(&checkup)),
-                };
-                match print_to_reader(shown.as_bytes())? {
+                let text = format!("{clear}{}", text::describe(&checkup));
+                match globals.output().stream(&text, &checkup)? {
                     _ if !self.watch => return require_available(&checkup),
                     Reader::Closed => return Ok(()),
                     Reader::Open => tokio::time::sleep(self.every).await,

@@ -1,15 +1,5 @@
 //! `quorate demo`: a local cluster with gateway and console, whose replicas can be made to fail.
 
-/// Prints a line of the narration. With JSON output, it goes to standard error.
-macro_rules! narrate {
-    ($output:expr, $($message:tt)*) => {
-        match $output {
-            $crate::output::Output::Table => say!($($message)*),
-            $crate::output::Output::Json => note!($($message)*),
-        }
-    };
-}
-
 mod api;
 mod cluster;
 mod directory;
