@@ -71,7 +71,7 @@ pub enum NodeError {
     #[error(
         "the data directory is empty, but this replica ran before: its volume is not mounted, \
          `data` in its file is wrong, or it lost its data. If the data is lost, start it with \
-         'quorate node --recover'"
+         --recover"
     )]
     NoVotingKey,
     /// The file of the first voting key cannot be deleted, or has come back.
@@ -96,7 +96,7 @@ pub enum NodeError {
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
          its log lacks signatures that peers hold, or is older than its state. It must not vote \
          with this log. Stop any other process with its keys, move everything out of the data \
-         directory, and start this one with 'quorate node --recover': it votes again in the next epoch"
+         directory, and start this one with --recover: it votes again in the next epoch"
     )]
     RolledBack,
     /// A bug in the program.

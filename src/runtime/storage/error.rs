@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Advice for data that can no longer be used.
 const RECOVER: &str = "check the disk, move everything out of the data directory, and start this \
-     replica with 'quorate node --recover': it fetches the state from the other replicas. Recover one \
+     replica with --recover: it fetches the state from the other replicas. Recover one \
      replica at a time";
 
 /// Advice for damaged states. The log is enough to go on.

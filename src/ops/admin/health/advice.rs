@@ -164,7 +164,7 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
         }
         NotVoting(Participation::Halted) => {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
-             process uses its keys, empty its data directory, and start it with 'quorate node --recover'"
+             process uses its keys, empty its data directory, and start it with --recover"
         }
         NotVoting(Participation::Voting | Participation::Unknown) => {
             "reports an unknown state: check its version and its log"

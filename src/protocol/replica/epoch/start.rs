@@ -106,7 +106,7 @@ impl DiskContents {
 
 /// Advice for data that can no longer be used.
 const RECOVER: &str =
-    "move everything out of the data directory, and start the node with 'quorate node --recover'";
+    "move everything out of the data directory, and start the node with --recover";
 
 /// Why a replica cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
