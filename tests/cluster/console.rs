@@ -98,6 +98,25 @@ fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().expect("a list").iter()
 }
 
+/// X1
+#[test]
+fn connections_without_the_token_neither_block_nor_evict_a_page() {
+    let Cluster { layout, .. } = &Cluster::create_files(frequent_checkpoints());
+    let console = Console::start(&layout.clients[0], &[]);
+    let connect = || TcpStream::connect(&console.address).expect("the console listens");
+    let token = &console.token;
+    let head =
+        format!("GET /api/trace HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}");
+    let mut page = connect();
+    write!(page, "{head}\r\n\r\n").expect("a connection");
+    page.peek(&mut [0]).expect("a response");
+    let _strangers = [(); 100].map(|()| connect());
+    assert_eq!(console.call("GET /api/trace", b"").code, 200);
+    write!(page, "{head}\r\nConnection: close\r\n\r\n").expect("it is still open");
+    let responses = std::io::read_to_string(page).expect("it is still open");
+    assert_eq!(responses.matches("200 OK").count(), 2);
+}
+
 #[test]
 fn refuses_other_users_hosts_and_sites() {
     let Cluster { layout, .. } = &Cluster::create_files(frequent_checkpoints());

@@ -107,6 +107,7 @@ async fn hung_replica_is_told_from_a_stopped_one() {
             && status["members"][3]["problem"] == "unresponsive"
     })
     .await;
+    assert_eq!(status["advice"][3]["replica"], 3, "{status}");
     assert!(status["advice"][3].to_string().contains("its disk hangs"), "{status}");
 }
 
