@@ -54,7 +54,7 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is damaged at byte 512", "quorate node --recover"] {
+    for part in [name.as_str(), "is damaged at byte 512", "with --recover"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
@@ -76,7 +76,7 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is missing", "quorate node --recover"] {
+    for part in [name.as_str(), "is missing", "with --recover"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     scenario.recover().await;
@@ -137,7 +137,7 @@ async fn node_refuses_old_backup_or_empty_disk() {
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("lost data"), "{message}");
-    assert!(message.contains("quorate node --recover"), "{message}");
+    assert!(message.contains("with --recover"), "{message}");
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
     let (code, message) = scenario.wait_until_ended().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
@@ -146,7 +146,7 @@ async fn node_refuses_old_backup_or_empty_disk() {
     fs::remove_dir_all(&data).expect("the folder exists");
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
-    assert!(message.contains("quorate node --recover"), "{message}");
+    assert!(message.contains("with --recover"), "{message}");
     scenario.recover().await;
     // Without replica 0, the others need its votes.
     scenario.processes.kill(0);

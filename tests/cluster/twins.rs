@@ -101,7 +101,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
         let ProcessError::Ended { status, tail, .. } = ended else { panic!("{ended}") };
         println!("{tail}");
         assert_eq!(status.code(), NOT_VERIFIED, "{tail}");
-        for part in ["lost data", "two processes", "quorate node --recover"] {
+        for part in ["lost data", "two processes", "with --recover"] {
             assert!(tail.contains(part), "{part}: {tail}");
         }
         std::fs::remove_dir_all(cluster.config(usize::from(TWIN)).data).expect("it exists");
