@@ -35,8 +35,6 @@ mod chain;
 mod entry;
 mod error;
 pub mod file_system;
-#[cfg(any(test, feature = "testing"))]
-pub mod files;
 mod frame;
 mod lock;
 pub mod log;
@@ -44,6 +42,8 @@ mod manifest;
 mod preallocation;
 mod read_only;
 mod replay;
+#[cfg(any(test, feature = "testing"))]
+pub mod simulated;
 mod state_writer;
 mod states;
 mod store;

@@ -1,7 +1,7 @@
 //! Tests of log and states. Most use the simulator's disk, which can fail, lose data and fill up.
 
 use super::*;
-use crate::files::Files;
+use crate::simulated::SimulatedFiles;
 use quorate_core::crypto::{Signature, VotingSecret};
 use quorate_core::random::Random;
 use quorate_core::types::{Epoch, View};
@@ -38,7 +38,7 @@ fn note(number: u64) -> Record {
 }
 
 /// The disk after a power failure, which loses some of the unsynced data.
-fn after_power_failure(files: &Files, seed: u64) -> Files {
+fn after_power_failure(files: &SimulatedFiles, seed: u64) -> SimulatedFiles {
     let copy = files.copy(seed);
     copy.lose_power(500);
     copy

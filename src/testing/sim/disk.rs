@@ -16,8 +16,8 @@ use quorate_replica::{Durable, Record};
 use quorate_state::Tree;
 use quorate_storage as storage;
 use quorate_storage::file_system::FileSystem;
-use quorate_storage::files::Files;
 use quorate_storage::log::Log;
+use quorate_storage::simulated::SimulatedFiles;
 use quorate_storage::{Identity, Options, Storage, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,7 +47,7 @@ pub(crate) type Saved = Result<(Seq, Digest), StorageError>;
 
 /// A simulated disk of one replica.
 pub struct Disk {
-    files: Files,
+    files: SimulatedFiles,
     options: Options,
     has_store: bool,
     /// Storage of the running process.
@@ -116,7 +116,7 @@ impl Disk {
         let frame_bytes = if random.below(SINGLE_RECORDS_EVERY) == 0 { 1 } else { usize::MAX };
         Disk {
             has_store: random.below(STORES_EVERY) == 0,
-            files: Files::new(random.any()),
+            files: SimulatedFiles::new(random.any()),
             options: Options {
                 segment_bytes,
                 frame_bytes,
@@ -137,7 +137,7 @@ impl Disk {
     pub fn open(&mut self, identity: Identity, recover: bool) -> Result<Found, StorageError> {
         self.files = self.files.restart();
         if recover {
-            storage::files::set_aside(&self.files, Path::new(DIRECTORY))?;
+            storage::simulated::set_aside(&self.files, Path::new(DIRECTORY))?;
             (self.durable, self.lost_state) = (DurableData::default(), false);
             self.unsynced.clear();
             self.epoch_proofs.clear();
@@ -174,7 +174,7 @@ impl Disk {
 
     fn open_log(
         &self,
-        files: &Files,
+        files: &SimulatedFiles,
         identity: Identity,
     ) -> Result<(Log, DurableData), StorageError> {
         let directory = Path::new(DIRECTORY).join("log");

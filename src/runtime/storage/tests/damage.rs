@@ -9,7 +9,7 @@ const SMALL: u64 = 1280;
 ///
 /// Holds the records of each sync, and begin and end of each frame in the last segment.
 struct Sample {
-    files: Files,
+    files: SimulatedFiles,
     synced: Vec<Vec<Record>>,
     last: PathBuf,
     frames: Vec<(usize, usize)>,
@@ -21,7 +21,7 @@ fn sample() -> Sample {
 
 /// Creates a log with a random id that follows from the seed.
 fn sample_of(seed: u64) -> Sample {
-    let files = Files::new(seed);
+    let files = SimulatedFiles::new(seed);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     let (mut synced, mut frames, mut active) = (Vec::new(), Vec::new(), None);
     for seq in 1..20 {
@@ -47,7 +47,7 @@ fn sample_of(seed: u64) -> Sample {
     Sample { files, synced, last, frames }
 }
 
-fn bytes(files: &Files, path: &Path) -> Vec<u8> {
+fn bytes(files: &SimulatedFiles, path: &Path) -> Vec<u8> {
     files.copy(0).read(path).expect("it exists")
 }
 

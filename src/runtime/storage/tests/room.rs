@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, Receiver};
 
 const STATES: &str = "/states.redb";
 
-fn open(files: &Files) -> Result<States, StorageError> {
+fn open(files: &SimulatedFiles) -> Result<States, StorageError> {
     let files = Arc::new(files.restart());
     States::open(files, Path::new(STATES), identity(), 1 << 20, Seq::GENESIS)
         .map(|(states, _)| states)
@@ -13,7 +13,7 @@ fn open(files: &Files) -> Result<States, StorageError> {
 
 type Reports = Receiver<Result<(Seq, Digest), StorageError>>;
 
-fn state_writer(files: &Files, has_thread: bool) -> (StateWriter, Reports) {
+fn state_writer(files: &SimulatedFiles, has_thread: bool) -> (StateWriter, Reports) {
     let (tell, reports) = mpsc::channel();
     let on_saved = Box::new(move |saved| drop(tell.send(saved)));
     (StateWriter::new(open(files).expect("a new database"), on_saved, has_thread), reports)
@@ -29,7 +29,7 @@ fn save(seq: u64) -> (Job, Digest) {
 /// S7: opening the database needs space too.
 #[test]
 fn full_disk_delays_saving_of_states() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut state_writer, reports) = state_writer(&files, false);
     files.set_free(Some(0), true);
     let (job, digest) = save(10);
@@ -48,7 +48,7 @@ fn full_disk_delays_saving_of_states() {
 /// S7: a full disk.
 #[test]
 fn state_writer_thread_continues_when_disk_has_room() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (state_writer, reports) = state_writer(&files, true);
     files.set_free(Some(0), true);
     let (job, digest) = save(10);
@@ -64,7 +64,7 @@ fn state_writer_thread_continues_when_disk_has_room() {
 fn interrupted_creation_of_database_is_repeated() {
     let mut operations = 0;
     loop {
-        let files = Files::new(operations);
+        let files = SimulatedFiles::new(operations);
         let process = Arc::new(files.restart());
         files.end_after(operations);
         let path = Path::new(STATES);
@@ -84,7 +84,7 @@ fn interrupted_creation_of_database_is_repeated() {
 #[test]
 fn failed_operation_never_replaces_database() {
     for operation in 0..40 {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let mut states = open(&files).expect("a new database");
         states.carry_out(&[save(10).0], &mut || ()).expect("the disk works");
         drop(states);
@@ -105,7 +105,7 @@ fn failed_operation_never_replaces_database() {
 /// S5: a failed sync.
 #[test]
 fn failed_sync_of_states_is_final() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let mut states = open(&files).expect("a new database");
     files.fail_sync(Some(0));
     let error = states.carry_out(&[save(10).0], &mut || ()).expect_err("the sync fails");
@@ -115,7 +115,7 @@ fn failed_sync_of_states_is_final() {
 /// S3: a file that is not a database. The error must not look like a failing disk's.
 #[test]
 fn file_that_is_no_database_is_unreadable() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     files.put(Path::new(STATES), &[0; 4096]);
     let error = open(&files).map(drop).expect_err("it is none");
     assert!(matches!(error, StorageError::Unreadable { .. }), "{error}");

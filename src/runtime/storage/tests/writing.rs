@@ -13,17 +13,20 @@ pub(super) fn without_threads(segment_bytes: u64) -> Options {
 }
 
 pub(super) fn open(
-    files: &Files,
+    files: &SimulatedFiles,
     segment_bytes: u64,
 ) -> Result<(Log, log::Replayed), StorageError> {
     open_with(files, &without_threads(segment_bytes))
 }
 
-fn open_with(files: &Files, options: &Options) -> Result<(Log, log::Replayed), StorageError> {
+fn open_with(
+    files: &SimulatedFiles,
+    options: &Options,
+) -> Result<(Log, log::Replayed), StorageError> {
     Log::open(Arc::new(files.restart()), log_directory(), identity(), options)
 }
 
-pub(super) fn records(files: &Files) -> Vec<Record> {
+pub(super) fn records(files: &SimulatedFiles) -> Vec<Record> {
     open(files, SMALL).expect("a log that is intact").1.records
 }
 
@@ -32,7 +35,7 @@ fn write(log: &mut Log, records: &[Record]) {
     log.sync().expect("the disk works");
 }
 
-fn segments(files: &Files) -> usize {
+fn segments(files: &SimulatedFiles) -> usize {
     let paths = files.paths();
     paths.iter().filter(|path| path.extension().is_some_and(|end| end == "log")).count()
 }
@@ -40,7 +43,7 @@ fn segments(files: &Files) -> usize {
 /// S8: a crash after a sync.
 #[test]
 fn restart_finds_exactly_the_synced_records() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, replayed) = open(&files, SMALL).expect("a new log");
     assert!(replayed.is_new);
     for seq in 1..=60 {
@@ -57,7 +60,7 @@ fn restart_finds_exactly_the_synced_records() {
 
 #[test]
 fn all_queued_records_share_one_sync() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, 1 << 16).expect("a new log");
     write(&mut log, &[vote(1)]);
     let before = files.syncs();
@@ -73,7 +76,7 @@ fn all_queued_records_share_one_sync() {
 
 #[test]
 fn frame_larger_than_segment_gets_larger_segment() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     let many: Vec<Record> = (1..=100).map(vote).collect();
     write(&mut log, &[note(1)]);
@@ -87,7 +90,7 @@ fn frame_larger_than_segment_gets_larger_segment() {
 /// S5: a failed sync.
 #[test]
 fn log_writes_nothing_after_failed_sync() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, 1 << 16).expect("a new log");
     write(&mut log, &[vote(1)]);
     log.append(None, &[vote(2)]).expect("the log accepts records");
@@ -107,7 +110,7 @@ fn log_writes_nothing_after_failed_sync() {
 #[test]
 fn replayed_records_survive_power_failure() {
     for operations in 0..12 {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         // The next frame does not fit, and starts a segment.
         let many: Vec<Record> = (1..=8).map(vote).collect();
@@ -131,7 +134,7 @@ fn replayed_records_survive_power_failure() {
 #[test]
 fn interrupted_compaction_keeps_needed_segments() {
     for (first, second) in (0..16).flat_map(|first| (0..24).map(move |second| (first, second))) {
-        let files = Files::new(first);
+        let files = SimulatedFiles::new(first);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         (1..=30).for_each(|seq| write(&mut log, &[vote(seq)]));
         let compaction = Compaction { below: Seq(30), begins_epoch: false, head: vec![note(7)] };
@@ -156,7 +159,7 @@ fn interrupted_compaction_keeps_needed_segments() {
 fn records_after_failed_sync_and_restart_are_durable() {
     for seed in 0..240 {
         let (first, second) = (seed % 10, seed / 10 % 6);
-        let files = Files::new(seed);
+        let files = SimulatedFiles::new(seed);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         write(&mut log, &(1..=8).map(vote).collect::<Vec<_>>());
         // The frame starts a new segment, and covers several pages.
@@ -190,7 +193,7 @@ fn records_after_failed_sync_and_restart_are_durable() {
 /// S7: a full disk.
 #[test]
 fn full_disk_delays_records_and_loses_none() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     // Each file takes one page.
     files.set_free(Some(3), false);
@@ -219,7 +222,7 @@ fn full_disk_delays_records_and_loses_none() {
 /// S7: a write that stops half-way. The next frame is longer and starts a segment.
 #[test]
 fn partial_write_on_full_disk_leaves_no_damage() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     write(&mut log, &[vote(1)]);
     log.append(None, &[vote(2), vote(3)]).expect("the log accepts records");
@@ -241,7 +244,7 @@ fn partial_write_on_full_disk_leaves_no_damage() {
 /// S7: the disk is full after the first of two frames, which holds a compaction.
 #[test]
 fn compaction_survives_when_next_frame_is_delayed() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let options = Options { frame_bytes: 600, ..without_threads(SMALL) };
     let (mut log, _) = open_with(&files, &options).expect("a new log");
     write(&mut log, &[vote(1)]);
@@ -263,7 +266,7 @@ fn compaction_survives_when_next_frame_is_delayed() {
 /// D1: much data for one sync.
 #[test]
 fn large_sync_is_split_into_frames() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let options = Options { frame_bytes: 600, ..without_threads(SMALL) };
     let (mut log, _) = open_with(&files, &options).expect("a new log");
     let votes: Vec<Record> = (1..=100).map(vote).collect();
@@ -286,7 +289,7 @@ fn large_sync_is_split_into_frames() {
 
 #[test]
 fn compaction_removes_old_segments() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     for seq in 1..=100 {
         write(&mut log, &[vote(seq)]);
@@ -306,7 +309,7 @@ fn compaction_removes_old_segments() {
 /// Such a record is needed until the next compaction repeats it.
 #[test]
 fn records_without_number_survive_until_next_compaction() {
-    let files = Files::new(0);
+    let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     write(&mut log, &[vote(1)]);
     let compaction = Compaction { below: Seq(50), begins_epoch: false, head: vec![note(0)] };
@@ -330,14 +333,14 @@ fn records_without_number_survive_until_next_compaction() {
 #[test]
 fn beginning_of_epoch_erases_old_secret_from_disk() {
     let secret = [0x5c; 32];
-    let holds_secret = |files: &Files| {
+    let holds_secret = |files: &SimulatedFiles| {
         let disk = files.copy(0);
         let mut contents = disk.paths().into_iter().map(|path| disk.read(&path).expect("a file"));
         contents.any(|bytes| bytes.windows(32).any(|window| window == secret))
     };
     let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1), note(2)] };
     for last_operation in (0..40).map(Some).chain([None]) {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
         assert!(holds_secret(&files));
@@ -362,7 +365,7 @@ fn beginning_of_epoch_erases_old_secret_from_disk() {
 #[test]
 fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
     let secret = [0x5c; 32];
-    let holds_secret = |files: &Files| {
+    let holds_secret = |files: &SimulatedFiles| {
         let disk = files.copy(0);
         let mut contents = disk.paths().into_iter().map(|path| disk.read(&path).expect("a file"));
         contents.any(|bytes| bytes.windows(32).any(|window| window == secret))
@@ -370,7 +373,7 @@ fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
     let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1), note(2)] };
     let mut kept = Vec::new();
     for operations in 0..40 {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
         files.end_after(operations);

@@ -7,7 +7,7 @@
 //! - A full disk accepts no new pages and cuts writes short.
 //! - Disks may ignore syncs, and sectors may be damaged.
 //!
-//! A process can end after any operation: see [`Files::end_after`].
+//! A process can end after any operation: see [`SimulatedFiles::end_after`].
 
 use crate::StorageError;
 use crate::file_system::{FileSystem, Handle};
@@ -88,19 +88,19 @@ struct Machine {
 
 /// The file system as one process sees it.
 #[derive(Clone)]
-pub struct Files {
+pub struct SimulatedFiles {
     machine: Arc<Mutex<Machine>>,
     process: u64,
 }
 
 struct Open {
-    files: Files,
+    files: SimulatedFiles,
     file: u64,
 }
 
-impl Files {
+impl SimulatedFiles {
     /// Creates an empty disk. The seed decides which data faults destroy.
-    pub fn new(seed: u64) -> Files {
+    pub fn new(seed: u64) -> SimulatedFiles {
         let machine = Machine {
             files: BTreeMap::new(),
             next_file: 0,
@@ -117,7 +117,7 @@ impl Files {
             syncs: 0,
             random: Random::new(seed),
         };
-        Files { machine: Arc::new(Mutex::new(machine)), process: 0 }
+        SimulatedFiles { machine: Arc::new(Mutex::new(machine)), process: 0 }
     }
 
     /// Returns the machine, if this process is still running.
@@ -144,11 +144,11 @@ impl Files {
     }
 
     /// Ends the current process, and returns the file system for the next one.
-    pub fn restart(&self) -> Files {
+    pub fn restart(&self) -> SimulatedFiles {
         let mut machine = self.machine.lock();
         machine.process += 1;
         machine.operations_left = None;
-        Files { machine: Arc::clone(&self.machine), process: machine.process }
+        SimulatedFiles { machine: Arc::clone(&self.machine), process: machine.process }
     }
 
     /// Ends the process during the operation after this many.
@@ -183,10 +183,10 @@ impl Files {
     }
 
     /// Copies the disk. The seed decides which data faults destroy on the copy.
-    pub fn copy(&self, seed: u64) -> Files {
+    pub fn copy(&self, seed: u64) -> SimulatedFiles {
         let machine = Machine { random: Random::new(seed), ..self.machine.lock().clone() };
         let process = machine.process;
-        Files { machine: Arc::new(Mutex::new(machine)), process }
+        SimulatedFiles { machine: Arc::new(Mutex::new(machine)), process }
     }
 
     /// Sets the number of free pages; none for no limit.
@@ -268,7 +268,7 @@ impl Files {
 }
 
 /// Moves all data into a new subdirectory, as an operator does before a recovery.
-pub fn set_aside(files: &Files, directory: &Path) -> Result<(), StorageError> {
+pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), StorageError> {
     let move_all = || {
         let mut data = Vec::new();
         for name in ["log", "states.redb", crate::chain::EPOCH_PROOFS] {
@@ -529,7 +529,7 @@ fn position(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(|_| ErrorKind::FileTooLarge.into())
 }
 
-impl FileSystem for Files {
+impl FileSystem for SimulatedFiles {
     fn create(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
         let mut machine = self.operate()?;
         let file = match machine.file(path) {
@@ -700,14 +700,17 @@ mod tests {
         Path::new("/").join(name)
     }
 
-    fn write(files: &Files, name: &str, byte: u8) -> Box<dyn Handle> {
+    fn write(files: &SimulatedFiles, name: &str, byte: u8) -> Box<dyn Handle> {
         let file = files.create(&path(name)).expect("the process runs");
         file.write_at(0, &[byte; 3 * SECTOR_BYTES]).expect("there is space");
         file
     }
 
     /// Returns the possible contents of a file after a power failure, from many seeds.
-    fn contents_after_power_failure(files: &Files, name: &str) -> BTreeSet<Option<Vec<u8>>> {
+    fn contents_after_power_failure(
+        files: &SimulatedFiles,
+        name: &str,
+    ) -> BTreeSet<Option<Vec<u8>>> {
         let after = |seed| {
             let copy = files.copy(seed);
             copy.lose_power(500);
@@ -719,7 +722,7 @@ mod tests {
     /// Found by `quorate-sim --schedule 30558.567908`.
     #[test]
     fn unsynced_name_does_not_appear_in_new_directory_with_the_old_name() {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let (root, log) = (Path::new("/"), Path::new("/log"));
         files.create_directory(log).expect("a new name");
         files.create(&log.join("segment")).expect("a new name");
@@ -733,7 +736,7 @@ mod tests {
 
     #[test]
     fn power_failure_loses_any_unsynced_sectors() {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         let file = write(&files, "a", 1);
         file.sync().expect("the disk works");
         assert_eq!(
@@ -755,7 +758,7 @@ mod tests {
 
     #[test]
     fn later_sync_does_not_write_data_of_failed_sync() {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         files.put(&path("a"), &[1; 3 * SECTOR_BYTES]);
         let file = files.open(&path("a")).expect("the file exists");
         file.write_at(0, &[2; 3 * SECTOR_BYTES]).expect("there is space");
@@ -769,7 +772,7 @@ mod tests {
 
     #[test]
     fn file_name_is_durable_after_directory_sync() {
-        let files = Files::new(0);
+        let files = SimulatedFiles::new(0);
         files.put(&path("a"), &[1]);
         files.put(&path("b"), &[2]);
         files.rename(&path("b"), &path("a")).expect("the file exists");
