@@ -4,7 +4,7 @@ use super::api::etcdserverpb as pb;
 use super::api::etcdserverpb::kv_server::Kv;
 use super::api::mvccpb::KeyValue;
 use super::convert::{self, signed};
-use super::mirror::{self, Page, View};
+use super::mirror::{self, Excerpt, Page};
 use super::revisions::Check;
 use super::select::select;
 use super::{Gateway, errors};
@@ -155,17 +155,17 @@ impl Gateway {
     async fn read_once(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let (range, check) = self.checked(request).await?;
         match self.0.mirror.look_up(&range, &check).await {
-            Some(view) => Ok(self.read_view(&view, &range, &check)),
+            Some(excerpt) => Ok(self.read_excerpt(&excerpt, &range, &check)),
             // Boxed, so that hits do not move a large future around.
             None => Box::pin(self.read_cluster(&range, &check)).await,
         }
     }
 
-    fn read_view(&self, view: &View, range: &Range, check: &Check) -> pb::RangeResponse {
+    fn read_excerpt(&self, excerpt: &Excerpt, range: &Range, check: &Check) -> pb::RangeResponse {
         self.0.metrics.mirror_hits.inc();
-        let (kvs, more) = select(view.items(), range, KeyValue::clone);
-        let header = self.header(view.through.max(check.latest));
-        pb::RangeResponse { header, kvs, more, count: signed(view.count()) }
+        let (kvs, more) = select(excerpt.items(), range, KeyValue::clone);
+        let header = self.header(excerpt.through.max(check.latest));
+        pb::RangeResponse { header, kvs, more, count: signed(excerpt.count()) }
     }
 
     /// Reads keys from the replicas. The answer may be larger than a part that they send at once.
@@ -214,10 +214,10 @@ impl Gateway {
             return answers.send(message(response)).await.map_err(gone);
         }
         let (range, check) = self.checked(request).await?;
-        // A client may stop receiving, so a stream must hold neither a view nor more than a few parts.
-        let view = self.0.mirror.look_up(&range, &check).await;
-        let small = view.filter(|view| fits_one_part(view, &range));
-        if let Some(response) = small.map(|view| self.read_view(&view, &range, &check)) {
+        // A client may stop receiving, so a stream must hold neither an excerpt nor more than a few parts.
+        let excerpt = self.0.mirror.look_up(&range, &check).await;
+        let small = excerpt.filter(|excerpt| fits_one_part(excerpt, &range));
+        if let Some(response) = small.map(|excerpt| self.read_excerpt(&excerpt, &range, &check)) {
             return answers.send(message(response)).await.map_err(gone);
         }
         self.0.metrics.mirror_misses.inc();
@@ -244,8 +244,8 @@ impl Gateway {
     }
 }
 
-fn fits_one_part(view: &View, range: &Range) -> bool {
-    let mut sizes = view.sizes(range).map(|bytes| size_of::<KeyValue>() + bytes);
+fn fits_one_part(excerpt: &Excerpt, range: &Range) -> bool {
+    let mut sizes = excerpt.sizes(range).map(|bytes| size_of::<KeyValue>() + bytes);
     sizes.try_fold(MAX_PAGE_BYTES, usize::checked_sub).is_some()
 }
 

@@ -9,7 +9,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub(super) use segments::{Page, View};
+pub(super) use segments::{Excerpt, Page};
 
 use crate::feed::{Feed, Feeds};
 use crate::revisions::Check;
@@ -35,7 +35,7 @@ const WAIT_MARGIN: Duration = Duration::from_millis(10);
 /// What the mirror has for a read.
 enum Lookup {
     /// The answer.
-    Hit(View),
+    Hit(Excerpt),
     /// The keys, but their latest changes may be missing. Waiting this long is cheaper than asking the cluster.
     Behind(Duration),
     /// The read must go to the cluster.
@@ -98,24 +98,25 @@ impl Mirror {
     /// Looks up a range, at its revision or else at the latest one. The check was sent after the read arrived.
     ///
     /// If the mirror is behind, waits for the changes that the check has requested: one query serves all reads.
-    pub(super) async fn look_up(&self, range: &Range, check: &Check) -> Option<View> {
+    pub(super) async fn look_up(&self, range: &Range, check: &Check) -> Option<Excerpt> {
         match self.look_up_now(range, check) {
-            Lookup::Hit(view) => Some(view),
+            Lookup::Hit(excerpt) => Some(excerpt),
             Lookup::Behind(wait) => timeout(wait, self.wait_for(range, check)).await.ok()?,
             Lookup::Miss => None,
         }
     }
 
     fn look_up_now(&self, range: &Range, check: &Check) -> Lookup {
-        self.view(range, check.latest).map_or(Lookup::Miss, |view| judge(view, range, check))
+        self.excerpt(range, check.latest)
+            .map_or(Lookup::Miss, |excerpt| judge(excerpt, range, check))
     }
 
     /// Waits until a range is a hit or a miss. That may never happen.
-    async fn wait_for(&self, range: &Range, check: &Check) -> Option<View> {
+    async fn wait_for(&self, range: &Range, check: &Check) -> Option<Excerpt> {
         let mut progress = self.shared.progress.subscribe();
         loop {
             match self.look_up_now(range, check) {
-                Lookup::Hit(view) => return Some(view),
+                Lookup::Hit(excerpt) => return Some(excerpt),
                 Lookup::Behind(_) => progress.changed().await.ok()?,
                 Lookup::Miss => return None,
             }
@@ -128,7 +129,7 @@ impl Mirror {
     }
 
     /// The mirror's items of a range. Tells the task if they are missing.
-    fn view(&self, range: &Range, latest: u64) -> Option<View> {
+    fn excerpt(&self, range: &Range, latest: u64) -> Option<Excerpt> {
         // The cluster answers unusual requests, so that the errors are the same.
         let is_valid = || KvOperation::Do(Action::Range(range.clone())).check().is_ok();
         if self.shared.limit == 0 || range.keys.is_empty() || !is_valid() {
@@ -141,9 +142,9 @@ impl Mirror {
             }
             active.last_read = Instant::now();
             (active.bytes_at_last_read, active.unread_bytes) = (active.segments.bytes(), 0);
-            let view = active.segments.view(&range.keys, active.last_read);
-            if view.is_some() || !reads_ahead || !active.segments.has_room_to_read_ahead() {
-                return view;
+            let excerpt = active.segments.excerpt(&range.keys, active.last_read);
+            if excerpt.is_some() || !reads_ahead || !active.segments.has_room_to_read_ahead() {
+                return excerpt;
             }
         }
         // If the queue is full, the next read of these keys tries again.
@@ -158,20 +159,20 @@ pub(super) fn has_whole_pages(range: &Range) -> bool {
     range.content == Content::Items && range.filter.is_none() && !range.keys.is_single()
 }
 
-/// Decides whether a view may answer a read (RD-11).
-fn judge(view: View, range: &Range, check: &Check) -> Lookup {
+/// Decides whether an excerpt may answer a read (RD-11).
+fn judge(excerpt: Excerpt, range: &Range, check: &Check) -> Lookup {
     if !check.readable.as_ref().is_some_and(|readable| readable.covers(&range.keys)) {
         return Lookup::Miss;
     }
     let needed = match range.revision {
-        0 => check.latest.max(view.changed),
-        past if view.changed <= past && check.first.is_some_and(|first| first <= past) => past,
+        0 => check.latest.max(excerpt.changed),
+        past if excerpt.changed <= past && check.first.is_some_and(|first| first <= past) => past,
         _ => return Lookup::Miss,
     };
-    if view.through >= needed {
-        return Lookup::Hit(view);
+    if excerpt.through >= needed {
+        return Lookup::Hit(excerpt);
     }
-    Lookup::Behind(2 * check.round_trip + WAIT_MARGIN + time_to_send(view.sizes(range).sum()))
+    Lookup::Behind(2 * check.round_trip + WAIT_MARGIN + time_to_send(excerpt.sizes(range).sum()))
 }
 
 fn time_to_send(bytes: usize) -> Duration {

@@ -84,14 +84,14 @@ fn within<'a>(items: &'a [KeyValue], keys: &KeyRange) -> &'a [KeyValue] {
 }
 
 /// All items of a range, as they were at each revision from `changed` up to `through`. There may be no such revision.
-pub(crate) struct View {
+pub(crate) struct Excerpt {
     keys: KeyRange,
     parts: Vec<Arc<Vec<KeyValue>>>,
     pub(super) changed: u64,
     pub(crate) through: u64,
 }
 
-impl View {
+impl Excerpt {
     /// The items in the order of their keys.
     pub(crate) fn items(&self) -> impl Iterator<Item = &KeyValue> {
         self.parts.iter().flat_map(|part| within(part, &self.keys))
@@ -150,7 +150,7 @@ impl Segments {
     }
 
     /// The items of a range; none if segments do not cover all of it.
-    pub(super) fn view(&mut self, keys: &KeyRange, now: Instant) -> Option<View> {
+    pub(super) fn excerpt(&mut self, keys: &KeyRange, now: Instant) -> Option<Excerpt> {
         let (mut parts, mut changed, mut from) = (Vec::new(), 0, keys.from.clone());
         loop {
             let segment = self.containing(&from)?;
@@ -160,7 +160,7 @@ impl Segments {
             match &segment.keys.until {
                 Some(until) if keys.is_before_end(until) => from = until.clone(),
                 _ => {
-                    return Some(View {
+                    return Some(Excerpt {
                         keys: keys.clone(),
                         parts,
                         changed,

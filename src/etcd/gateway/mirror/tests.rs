@@ -126,15 +126,16 @@ fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
                 _ => {
                     let checked = latest - random.below(latest.min(3));
                     let range = draw_range(random, checked);
-                    let Some(view) = segments.view(&range.keys, now) else { continue };
-                    let Lookup::Hit(view) = judge(view, &range, &check_at(checked)) else {
+                    let Some(excerpt) = segments.excerpt(&range.keys, now) else { continue };
+                    let Lookup::Hit(excerpt) = judge(excerpt, &range, &check_at(checked)) else {
                         continue;
                     };
-                    let revision = if range.revision > 0 { range.revision } else { view.through };
+                    let revision =
+                        if range.revision > 0 { range.revision } else { excerpt.through };
                     assert!(range.revision > 0 || revision >= checked, "seed {seed}");
-                    let (items, more) = select(view.items(), &range, KeyValue::clone);
+                    let (items, more) = select(excerpt.items(), &range, KeyValue::clone);
                     let expected = history.read(Range { revision, ..range.clone() });
-                    assert_eq!((items, more, view.count()), expected, "seed {seed}: {range:?}");
+                    assert_eq!((items, more, excerpt.count()), expected, "seed {seed}: {range:?}");
                     hits += 1;
                 }
             }
@@ -150,8 +151,8 @@ fn hit_needs_confirmed_rights_and_a_revision_that_is_not_compacted() {
     segments.insert(&Page { keys: KeyRange::all(), revision: 5, items: &[] }, &[], now);
     let mut is_hit = |revision, check: Check| {
         let range = Range { revision, ..Range::of(KeyRange::single(b"b")) };
-        let view = segments.view(&range.keys, now).expect("all keys are covered");
-        matches!(judge(view, &range, &check), Lookup::Hit(_))
+        let excerpt = segments.excerpt(&range.keys, now).expect("all keys are covered");
+        matches!(judge(excerpt, &range, &check), Lookup::Hit(_))
     };
     assert!(is_hit(0, check_at(9)) && is_hit(6, Check { first: Some(6), ..check_at(9) }));
     assert!(!is_hit(0, check_at(10)));
@@ -175,10 +176,10 @@ fn full_mirror_keeps_its_keys_until_they_are_unused() {
     (0..200).for_each(&mut offer);
     let later = start + Duration::from_secs(1);
     assert!(!segments.has_room_to_read_ahead());
-    assert!(segments.view(&KeyRange::single(&[199]), later).is_none());
-    assert!(segments.view(&KeyRange::single(&[0]), later).is_some());
+    assert!(segments.excerpt(&KeyRange::single(&[199]), later).is_none());
+    assert!(segments.excerpt(&KeyRange::single(&[0]), later).is_some());
     segments.evict_unused(later);
     assert!(segments.has_room_to_read_ahead());
-    assert!(segments.view(&KeyRange::single(&[0]), later).is_some());
-    assert!(segments.view(&KeyRange::single(&[1]), later).is_none());
+    assert!(segments.excerpt(&KeyRange::single(&[0]), later).is_some());
+    assert!(segments.excerpt(&KeyRange::single(&[1]), later).is_none());
 }
