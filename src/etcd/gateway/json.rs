@@ -15,7 +15,8 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use std::convert::Infallible;
 use std::sync::LazyLock;
 use tokio::sync::mpsc;
@@ -64,7 +65,9 @@ static POOL: LazyLock<DescriptorPool> =
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
     match call(gateway, request).await {
         Ok(response) => response,
-        Err(status) => response(http_code(status.code()), Body::new(error(&status).to_string())),
+        Err(status) => {
+            response(http_code(status.code()), Body::new(to_text(&ErrorBody::new(&status))))
+        }
     }
 }
 
@@ -104,11 +107,9 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body
     tokio::spawn(async move {
         let mut next = Ok(first);
         while let Some(answer) = next.transpose() {
-            let (line, is_last) = match answer {
-                Ok(answer) => (json!({ "result": answer }), false),
-                Err(status) => (json!({ "error": error_in_stream(&status) }), true),
-            };
-            let frame = Frame::data(Bytes::from(format!("{line}\n")));
+            let is_last = answer.is_err();
+            let line = answer.map_or_else(|status| Line::error(&status), Line::Result);
+            let frame = Frame::data(Bytes::from(to_text(&line) + "\n"));
             if lines.send(Ok::<_, Infallible>(frame)).await.is_err() || is_last {
                 return;
             }
@@ -188,19 +189,41 @@ fn to_json(kind: &MessageDescriptor, bytes: Bytes) -> Result<Value, Status> {
         .map_err(|error| Status::internal(error.to_string()))
 }
 
-fn error(status: &Status) -> Value {
-    let (code, message) = (i32::from(status.code()), status.message());
-    json!({ "error": message, "message": message, "code": code })
+pub(super) fn to_text(body: &impl Serialize) -> String {
+    serde_json::to_string(body).expect("all keys are strings")
 }
 
-fn error_in_stream(status: &Status) -> Value {
-    let http = http_code(status.code());
-    json!({
-        "grpc_code": i32::from(status.code()),
-        "http_code": http.as_u16(),
-        "message": status.message(),
-        "http_status": http.canonical_reason(),
-    })
+#[derive(Serialize)]
+struct ErrorBody<'a> {
+    error: &'a str,
+    message: &'a str,
+    code: i32,
+}
+
+impl ErrorBody<'_> {
+    fn new(status: &Status) -> ErrorBody<'_> {
+        ErrorBody { error: status.message(), message: status.message(), code: status.code().into() }
+    }
+}
+
+/// One line of a stream.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Line {
+    Result(Value),
+    Error { grpc_code: i32, http_code: u16, message: String, http_status: Option<&'static str> },
+}
+
+impl Line {
+    fn error(status: &Status) -> Line {
+        let http = http_code(status.code());
+        Line::Error {
+            grpc_code: status.code().into(),
+            http_code: http.as_u16(),
+            message: status.message().to_owned(),
+            http_status: http.canonical_reason(),
+        }
+    }
 }
 
 /// The code of HTTP for one of gRPC.

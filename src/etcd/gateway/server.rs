@@ -23,7 +23,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use serde_json::json;
+use serde::Serialize;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -153,6 +153,20 @@ impl Drop for OpenConnection<'_> {
             tracing::warn!("refused a connection: the TLS handshake took too long");
         }
     }
+}
+
+#[derive(Serialize)]
+struct HealthPage<'a> {
+    /// As in etcd, the string `true` or `false`.
+    health: String,
+    reason: &'a str,
+}
+
+#[derive(Serialize)]
+struct VersionPage {
+    etcdserver: &'static str,
+    etcdcluster: &'static str,
+    storage: &'static str,
 }
 
 impl Gateway {
@@ -289,16 +303,18 @@ impl Gateway {
             "/health" | "/livez" | "/readyz" => {
                 let reason = self.health_problem(&uri).await;
                 let is_healthy = reason.is_empty();
-                let health = json!({ "health": is_healthy.to_string(), "reason": reason });
+                let health = HealthPage { health: is_healthy.to_string(), reason: &reason };
                 let status =
                     if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-                (status, "application/json", health.to_string())
+                (status, "application/json", json::to_text(&health))
             }
             "/version" => {
-                let (server, cluster) = (ETCD_VERSION, "3.7.0");
-                let version =
-                    json!({ "etcdserver": server, "etcdcluster": cluster, "storage": cluster });
-                (StatusCode::OK, "application/json", version.to_string())
+                let version = VersionPage {
+                    etcdserver: ETCD_VERSION,
+                    etcdcluster: "3.7.0",
+                    storage: "3.7.0",
+                };
+                (StatusCode::OK, "application/json", json::to_text(&version))
             }
             "/metrics" => {
                 let client = self.0.client.client();
