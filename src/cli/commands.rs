@@ -86,7 +86,7 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Init(command) => command.run(&service, first_request),
             ClusterCommand::Party(command) => command.run(&*service),
-            ClusterCommand::Config(Config::Check(command)) => command.run(),
+            ClusterCommand::Config(Config::Check(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
             ClusterCommand::Status(command) => command.run(globals, None),
             ClusterCommand::Member(command) => command.run(),

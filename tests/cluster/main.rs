@@ -8,6 +8,7 @@ mod byzantine_replicas;
 mod changes;
 mod clients;
 mod command_line;
+mod config_files;
 mod connections;
 #[cfg(all(feature = "console", feature = "testing"))]
 mod console;

@@ -1,17 +1,16 @@
 //! `quorate config check`: validates configuration files.
 
-use super::any_file::AnyFile;
 use crate::Failure;
-use crate::output::Output;
+use crate::globals::Globals;
 use clap::Args;
 use quorate_client::internal::ClientConfig;
-use quorate_config::ClusterFile;
+use quorate_config::parse::Kind;
+use quorate_config::{ClusterFile, ConfigError, ConfigWarning};
 use quorate_core::crypto::ClusterId;
-use quorate_core::types::{Committee, Span};
+use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
-use rustix::fs::Access;
-use serde_json::json;
-use std::net::IpAddr;
+use serde::Serialize;
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// Validate configuration files
@@ -20,7 +19,6 @@ use std::path::{Path, PathBuf};
 /// are probably mistakes.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate config check demo/config/cluster.toml
   quorate config check demo/config/*.toml
   quorate config check demo/config/*.toml -o json | jq .valid
 
@@ -29,66 +27,14 @@ pub struct Check {
     /// Cluster, replica or client configuration files
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
 }
 
 impl Check {
-    pub fn run(&self) -> Result<(), Failure> {
-        let mut problems = 0;
-        let (mut lines, mut rows) = (String::new(), Vec::new());
-        let mut clusters: Vec<(ClusterId, &PathBuf)> = Vec::new();
-        for path in &self.files {
-            let loaded = AnyFile::load(path);
-            let warnings = loaded.as_ref().map(warnings).unwrap_or_default();
-            let checked = match loaded {
-                Ok(AnyFile::Cluster(file)) => Ok((file.id(), describe_cluster(&file))),
-                Ok(AnyFile::Replica(config)) => describe_replica(&config),
-                Ok(AnyFile::Client(config)) => describe_client(&config),
-                Err(error) => Err(error.to_string()),
-            };
-            let file = path.display().to_string();
-            match checked {
-                Ok((id, text)) => {
-                    lines += &format!("{file}: {text}\n");
-                    warnings.iter().for_each(|warning| lines += &format!("  warning: {warning}\n"));
-                    let cluster = id.0.to_string();
-                    rows.push(
-                        json!({ "file": file, "cluster": cluster, "description": text, "problem": null, "warnings": warnings }),
-                    );
-                    clusters.push((id, path));
-                }
-                Err(problem) => {
-                    let prefix = if problem.starts_with(&file) {
-                        String::new()
-                    } else {
-                        format!("{file}: ")
-                    };
-                    lines += &format!("INVALID: {prefix}{problem}\n");
-                    rows.push(
-                        json!({ "file": file, "cluster": null, "description": null, "problem": problem, "warnings": warnings }),
-                    );
-                    problems += 1;
-                }
-            }
-        }
-        let mut mixed = None;
-        if let [(first, first_path), rest @ ..] = clusters.as_slice()
-            && let Some((_, other_path)) = rest.iter().find(|(id, _)| id != first)
-        {
-            let text = format!(
-                "{} and {} belong to different clusters and cannot connect: use the same \
-                 cluster.toml for both",
-                first_path.display(),
-                other_path.display()
-            );
-            lines += &format!("{text}\n");
-            mixed = Some(text);
-            problems += 1;
-        }
-        let json = json!({ "valid": problems == 0, "files": rows, "problem": mixed });
-        self.output.print(&lines, &json)?;
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let files = Vec::from_iter(self.files.iter().map(|path| CheckedFile::new(path)));
+        let problem = describe_mixed_clusters(&files);
+        let problems = files.iter().flat_map(|file| &file.problem).chain(&problem).count();
+        globals.output().show(&Report { valid: problems == 0, files, problem })?;
         match problems {
             0 => Ok(()),
             1 => Err(Failure::local("found 1 problem").beside_answer()),
@@ -97,54 +43,83 @@ impl Check {
     }
 }
 
-/// Below this timeout, one slow disk sync replaces the primary.
-const MIN_USUAL_TIMEOUT: Span = Span::milliseconds(100);
-
-/// Valid settings that are probably mistakes.
-fn warnings(file: &AnyFile) -> Vec<String> {
-    let config = match file {
-        AnyFile::Cluster(file) => return loopback_warnings(file),
-        AnyFile::Client(config) => return loopback_warnings(&config.cluster),
-        AnyFile::Replica(config) => config,
-    };
-    let mut warnings = loopback_warnings(&config.cluster);
-    if !can_hold_data(&config.data) {
-        warnings.push(format!(
-            "this user cannot create or write {}: correct `data`, or run this command as the replica's user",
-            config.data.display()
-        ));
-    }
-    if config.settings.view_change_timeout < MIN_USUAL_TIMEOUT {
-        let warning = "view_change_timeout is below 100ms, so a slow disk sync replaces the primary: raise it";
-        warnings.push(warning.to_owned());
-    }
-    warnings
+#[derive(Serialize)]
+struct Report {
+    valid: bool,
+    files: Vec<CheckedFile>,
+    /// Why the files do not fit together.
+    problem: Option<String>,
 }
 
-fn loopback_warnings(file: &ClusterFile) -> Vec<String> {
-    let is_loopback = |address: &str| {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
-    };
-    if file.replicas.iter().all(|replica| is_loopback(&replica.address)) {
-        return Vec::new();
-    }
-    let local = file.replicas.iter().filter(|replica| is_loopback(&replica.address));
-    local.map(|replica| format!(
-        "{} has the loopback address {}, which the replicas on other hosts cannot reach: correct it",
-        replica.name, replica.address
-    )).collect()
+/// Has either a cluster and a description, or a problem.
+#[derive(Default, Serialize)]
+struct CheckedFile {
+    file: String,
+    cluster: Option<String>,
+    description: Option<String>,
+    problem: Option<String>,
+    warnings: Vec<ConfigWarning>,
 }
 
-/// Whether the directory, or else its closest ancestor, is writable and on a file system with space for files.
-fn can_hold_data(directory: &Path) -> bool {
-    let directory = Path::new(".").join(directory);
-    directory.ancestors().find(|path| path.exists()).is_some_and(|path| {
-        path.is_dir()
-            && rustix::fs::access(path, Access::WRITE_OK).is_ok()
-            && rustix::fs::statvfs(path).is_ok_and(|system| system.f_blocks > 0)
-    })
+impl CheckedFile {
+    fn new(path: &Path) -> CheckedFile {
+        let mut checked = CheckedFile { file: path.display().to_string(), ..Default::default() };
+        match checked.load(path) {
+            Ok((id, text)) => {
+                (checked.cluster, checked.description) = (Some(id.0.to_string()), Some(text))
+            }
+            Err(error) => checked.problem = Some(error.to_string()),
+        }
+        checked
+    }
+
+    /// Loads a file of any kind with its keys, and describes it.
+    fn load(&mut self, path: &Path) -> Result<(ClusterId, String), ConfigError> {
+        match Kind::of(path, &quorate_config::read(path)?)? {
+            Kind::Cluster => {
+                let file = ClusterFile::load(path)?;
+                self.warnings = file.warnings();
+                Ok((file.id(), describe_cluster(&file)))
+            }
+            Kind::Replica => {
+                let config = ReplicaConfig::load(path)?;
+                self.warnings = config.warnings();
+                config.keys()?;
+                Ok((config.cluster.id(), describe_replica(&config)?))
+            }
+            Kind::Client => {
+                let config = ClientConfig::load(path)?;
+                self.warnings = config.cluster.warnings();
+                config.keys()?;
+                let id = config.cluster.id();
+                Ok((id, format!("client {} of cluster {}", config.id, id.0.short())))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for CheckedFile { file, description, problem, warnings, .. } in &self.files {
+            match problem {
+                Some(problem) if problem.starts_with(file) => writeln!(out, "INVALID: {problem}")?,
+                Some(problem) => writeln!(out, "INVALID: {file}: {problem}")?,
+                None => writeln!(out, "{file}: {}", description.as_deref().unwrap_or_default())?,
+            }
+            warnings.iter().try_for_each(|warning| writeln!(out, "  warning: {warning}"))?;
+        }
+        self.problem.iter().try_for_each(|problem| writeln!(out, "{problem}"))
+    }
+}
+
+fn describe_mixed_clusters(files: &[CheckedFile]) -> Option<String> {
+    let mut valid = files.iter().filter(|file| file.cluster.is_some());
+    let first = valid.next()?;
+    let other = valid.find(|file| file.cluster != first.cluster)?;
+    Some(format!(
+        "{} and {} belong to different clusters and cannot connect: use the same cluster.toml for both",
+        first.file, other.file
+    ))
 }
 
 fn describe_cluster(file: &ClusterFile) -> String {
@@ -160,23 +135,13 @@ fn describe_cluster(file: &ClusterFile) -> String {
     )
 }
 
-fn describe_replica(config: &ReplicaConfig) -> Result<(ClusterId, String), String> {
-    config.keys().map_err(|error| error.to_string())?;
-    let listen = config.listen_address().map_err(|error| error.to_string())?;
-    let id = config.directory.cluster();
-    let text = format!(
-        "{} of cluster {}: listens at {listen}, admin at {}, data in {}",
+fn describe_replica(config: &ReplicaConfig) -> Result<String, ConfigError> {
+    Ok(format!(
+        "{} of cluster {}: listens at {}, admin at {}, data in {}",
         config.directory.genesis().latest_epoch().label(config.id),
-        id.0.short(),
+        config.cluster.id().0.short(),
+        config.listen_address()?,
         config.admin,
         config.data.display(),
-    );
-    Ok((id, text))
-}
-
-fn describe_client(config: &ClientConfig) -> Result<(ClusterId, String), String> {
-    config.keys().map_err(|error| error.to_string())?;
-    let id = config.directory.cluster();
-    let text = format!("client {} of cluster {}", config.id, id.0.short());
-    Ok((id, text))
+    ))
 }

@@ -1,6 +1,5 @@
 //! Commands that found a cluster, inspect it and change it.
 
-pub mod any_file;
 pub mod clients;
 pub mod config_check;
 pub mod init;

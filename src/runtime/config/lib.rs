@@ -28,12 +28,14 @@ pub mod regular;
 pub mod template;
 pub mod text;
 pub mod volume;
+mod warning;
 
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
 pub use grant::Grant;
 pub use init::{InitError, InitOptions, Layout, Ports, init, init_replica, init_with};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
+pub use warning::ConfigWarning;
 
 use quorate_net::directory::BadDirectory;
 use std::io;

@@ -65,6 +65,7 @@ mod causes;
 mod check_worker;
 mod clock;
 mod config;
+mod config_warnings;
 mod connections;
 mod current_verifier;
 mod error;

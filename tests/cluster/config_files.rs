@@ -1,13 +1,15 @@
 //! Tests of writing, loading and refusing configuration files.
 
-use super::*;
+use crate::support::expect_exit;
+use quorate_client::internal::ClientConfig;
 use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::Parameters;
 use quorate_net::{Limits, Party};
-use quorate_node::internal::{Log, StorageSettings};
+use quorate_node::internal::{Log, ReplicaConfig, StorageSettings};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::Path;
 
 fn options(directory: &Path) -> InitOptions {
     InitOptions { directory: directory.join("cluster"), ..InitOptions::default() }
@@ -415,7 +417,7 @@ fn pipes_devices_and_folders_are_refused_at_once() {
     let made = rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, user, 0);
     made.expect("a new pipe");
     for path in [&pipe, Path::new("/dev/zero"), folder.path()] {
-        let error = AnyFile::load(path).err().expect("not a regular file").to_string();
+        let error = ClusterFile::load(path).expect_err("not a regular file").to_string();
         assert!(error.contains("it is not a regular file"), "{error}");
     }
     let key = layout.directory.join("keys/replica-0.key");
@@ -465,13 +467,15 @@ fn keys_that_differ_from_the_cluster_file_are_refused() {
 fn detects_the_kind_of_each_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let layout = init(&options(folder.path())).expect("a new cluster");
-    assert!(matches!(AnyFile::load(&layout.cluster), Ok(AnyFile::Cluster(_))));
-    assert!(matches!(AnyFile::load(&layout.replicas[3]), Ok(AnyFile::Replica(_))));
-    assert!(matches!(AnyFile::load(&layout.clients[1]), Ok(AnyFile::Client(_))));
-    assert!(AnyFile::load(&layout.directory).is_err());
+    let check =
+        |code, file: &Path| expect_exit(&layout, code, &format!("config check {}", file.display()));
+    assert!(check(0, &layout.cluster).contains("4 replicas"));
+    assert!(check(0, &layout.replicas[3]).contains("listens at"));
+    assert!(check(0, &layout.clients[1]).contains("client 1 of cluster"));
+    check(7, &layout.directory);
     let nothing = folder.path().join("nothing.toml");
     fs::write(&nothing, "").expect("a new file");
-    assert!(matches!(AnyFile::load(&nothing), Err(ConfigError::Syntax { .. })));
+    assert!(check(7, &nothing).contains("is invalid"));
 }
 
 #[test]
