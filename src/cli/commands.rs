@@ -178,7 +178,7 @@ pub fn run_store() -> ExitCode {
         #[cfg(feature = "gateway")]
         StoreCommand::Gateway(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
-        StoreCommand::Import(command) => command.run(),
+        StoreCommand::Import(command) => command.run(&globals),
         StoreCommand::Receipt(command) => command.run(),
         StoreCommand::Volume(command) => command.run(&globals),
         #[cfg(feature = "testing")]

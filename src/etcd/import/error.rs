@@ -30,7 +30,7 @@ pub enum ImportError {
     Url(String),
     /// The URL has `https`, and there is no CA certificate.
     #[error(
-        "an https URL needs the CA certificate that signed etcd's certificate: add --cacert FILE"
+        "an https URL needs the CA certificate that signed etcd's certificate: add --etcd-cacert FILE"
     )]
     NoAuthority,
     /// The URL has `http`, and there are certificates.
@@ -38,7 +38,7 @@ pub enum ImportError {
     UnusedCertificates,
     /// There is a password, and neither a scheme nor certificates.
     #[error(
-        "the password would be sent without TLS: add --cacert FILE, or confirm it with an http:// URL"
+        "the password would be sent without TLS: add --etcd-cacert FILE, or confirm it with an http:// URL"
     )]
     PlainPassword,
     /// A key or certificate cannot be used.
@@ -46,13 +46,13 @@ pub enum ImportError {
     Certificate { file: PathBuf, reason: String },
     /// There is no connection to etcd, or it has no leader.
     #[error(
-        "etcd does not answer at {url} ({reason}): check the URL, --cacert, --cert and --key with \
+        "etcd does not answer at {url} ({reason}): check the URL, --etcd-cacert, --etcd-cert and --etcd-key with \
          'etcdctl endpoint health'"
     )]
     Unreachable { url: String, reason: String },
     /// etcd refused a request, with this message.
     #[error(
-        "etcd refused the request ({0:?}): check --user and --password, and that the user may read all keys \
+        "etcd refused the request ({0:?}): check --etcd-user and --etcd-password, and that the user may read all keys \
          of --prefix"
     )]
     Refused(String),
@@ -72,6 +72,21 @@ pub enum ImportError {
     /// A change in etcd after the plan exceeds a limit.
     #[error("{0}; correct that in etcd, and repeat the import with --overwrite")]
     Limit(Problem),
+    #[error(
+        "etcd's data does not fit into the store, so nothing was written: correct the listed \
+         problems, or import a part with --prefix"
+    )]
+    DoesNotFit,
+    #[error(
+        "the store has data that etcd does not have, so nothing was written: import beside it \
+         with --prefix. Only if it is all left from an earlier import, and no other client's, add \
+         --overwrite to replace {}{} and delete {extra}",
+        counted(*changed, "key"),
+        if *leases > 0 { format!(" and {}", counted(*leases, "lease")) } else { String::new() }
+    )]
+    WouldOverwrite { changed: u64, extra: u64, leases: u64 },
+    #[error("the import was interrupted: repeat it to continue")]
+    Interrupted,
     /// Another client has changed an imported key, which is named if it is known.
     #[error(
         "another client changed {} in the store, so the import stopped, and etcd's latest changes may be \
@@ -101,4 +116,9 @@ pub enum ImportError {
     /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] quorate_client::Error),
+}
+
+/// `1 key`, `2 keys`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -12,12 +12,14 @@
 //! | `guard` | the search for writes of other clients, which the import must not undo |
 //! | `pairs` | the walk through both stores |
 //! | `plan` | the checks before the first write |
+//! | `execute` | the steps after the plan, in order |
 //! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
 
 mod changes;
 mod connection;
 mod error;
 mod etcd;
+mod execute;
 mod guard;
 mod identity;
 mod leases;
@@ -26,7 +28,8 @@ mod plan;
 mod writer;
 
 pub use connection::{Source, TlsFiles};
-pub use error::{ImportError, SourceError};
+pub use error::{ImportError, SourceError, counted};
+pub use execute::{Options, unless_stopped};
 pub use pairs::{Comparison, Difference};
 pub use plan::{Plan, Problem};
 
@@ -121,7 +124,7 @@ impl<'a> Import<'a> {
     }
 
     /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the plan's revision.
-    pub async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
+    async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
         self.remove_leases(&plan.changed_leases).await?;
         self.raise_above(plan.comparison.revision, margin).await?;
         self.leases.hold(&plan.leases).await?;
@@ -129,7 +132,7 @@ impl<'a> Import<'a> {
     }
 
     /// Copies etcd's changes after a revision, until `stop` completes.
-    pub async fn follow(
+    async fn follow(
         &mut self,
         after: u64,
         stop: impl Future<Output = ()>,
@@ -167,7 +170,7 @@ impl<'a> Import<'a> {
     }
 
     /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
-    pub async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
+    async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
         self.settle_leases().await?;
         let latest = self.etcd.revision().await?;
         self.guard.check().await?;
@@ -176,7 +179,7 @@ impl<'a> Import<'a> {
     }
 
     /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
-    pub async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
+    async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
         self.compare_without(revision, &BTreeSet::new()).await
     }
 
@@ -199,7 +202,7 @@ impl<'a> Import<'a> {
     /// Requires that neither store has changed since the last comparison began, and returns the final comparison.
     ///
     /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
-    pub async fn finish(
+    async fn finish(
         mut self,
         mut comparison: Comparison,
         margin: u64,

@@ -23,7 +23,7 @@ export QUORATE_CONFIG=$folder/cluster/config/client-0.toml
 
 old() { etcdctl --endpoints "$url" "${tls[@]}" --command-timeout 60s "$@"; }
 new() { etcdctl --endpoints "$gateway" --command-timeout 60s "$@"; }
-import() { "$QUORATE" import --from-etcd "$url" "${tls[@]}" "$@"; }
+import() { "$QUORATE" import --from-etcd "$url" "${tls[@]/#--/--etcd-}" "$@"; }
 field() { sed -n "s/^\"$1\" : //p"; }
 revision() { "$1" get none -w fields | field Revision; }
 grant() { old lease grant "$1" | cut -d ' ' -f 2; }
@@ -58,7 +58,7 @@ require_equal() {
 # Starts an import in the background: its options.
 start_import() {
     rm -f "$folder/log-import"
-    "$QUORATE" import --from-etcd "$url" "${tls[@]}" "$@" >"$folder/log-import" 2>&1 &
+    "$QUORATE" import --from-etcd "$url" "${tls[@]/#--/--etcd-}" "$@" >"$folder/log-import" 2>&1 &
     pids[13]=$!
 }
 
@@ -109,11 +109,11 @@ fill() {
 
 test_mistakes() {
     local long day
-    expect 2 'add --cacert' "$QUORATE" import --from-etcd "$url"
-    expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --cacert "$folder/other.crt"
-    expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --cacert "$folder/ca.crt"
+    expect 2 'add --etcd-cacert' "$QUORATE" import --from-etcd "$url"
+    expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$folder/other.crt"
+    expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$folder/ca.crt"
     expect 2 '"...@host"' "$QUORATE" import --from-etcd https://root:secret@host
-    expect 2 'without TLS' "$QUORATE" import --from-etcd "${url#https://}" --user root:secret
+    expect 2 'without TLS' "$QUORATE" import --from-etcd "${url#https://}" --etcd-user root:secret
     expect 1 "$((1 << 50))" import --prefix none --revision-margin "$((1 << 53))"
     long=x$(printf '%01000d' 0) day=$(grant 90000)
     head -c 1100000 /dev/zero | old put x-large >/dev/null
@@ -317,9 +317,9 @@ test_password() {
     old user grant-role app app
     old put app/1 1
     old auth enable
-    expect 1 'authentication failed' import --user app:wrong
-    expect 1 'permission denied' import --user app:word
-    ETCDCTL_PASSWORD=word expect 0 'Wrote 1 key ' import --user app --prefix app/
+    expect 1 'authentication failed' import --etcd-user app:wrong
+    expect 1 'permission denied' import --etcd-user app:word
+    ETCDCTL_PASSWORD=word expect 0 'Wrote 1 key ' import --etcd-user app --prefix app/
     has app/1 1 && has last 1 || fail "an import of a prefix must change only its keys"
 }
 
