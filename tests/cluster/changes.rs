@@ -107,7 +107,7 @@ impl Run {
     fn start(cluster: &Cluster, processes: ReplicaProcesses) -> Run {
         wait_for_epoch(&processes, 0..4, 0);
         let keys = std::env::var("QUORATE_KEYS").unwrap_or_else(|_| "1000".into());
-        let fill = "bench --cluster . --clients 2 --fill --value-bytes 1000 --seconds 3";
+        let fill = "bench --dir . --clients 2 --fill --value-bytes 1000 --duration 3s";
         expect_exit(&cluster.layout, 0, &format!("{fill} --keys {keys}"));
         let runtime = Runtime::new().expect("threads");
         let client = runtime.block_on(cluster.client(1));

@@ -264,7 +264,7 @@ fn json_output_is_one_object_for_file_errors() {
     assert_eq!(json(&["get", "key", "--config", "nothing"]), local);
     assert_eq!(json(&["receipt", "verify", "nothing", "--cluster", "nothing"]), local);
     assert_eq!(json(&["evidence", "verify", "nothing", "--cluster", "nothing"]), local);
-    assert_eq!(json(&["bench", "--cluster", "nothing"]), local);
+    assert_eq!(json(&["bench", "--dir", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));
     assert_eq!(json(&["get", "key"]), usage);

@@ -161,8 +161,8 @@ impl Experiment {
     }
 
     fn bench(&self, cluster: &Cluster, keys: u64, seconds: u64) -> Command {
-        let mut bench = cluster.quorate("bench --clients 4 --in-flight 32 --warm-up 1 --cluster");
-        bench.arg(&cluster.directory).words(&format!("--keys {keys} --seconds {seconds}"));
+        let mut bench = cluster.quorate("bench --clients 4 --in-flight 32 --warm-up 1s --dir");
+        bench.arg(&cluster.directory).words(&format!("--keys {keys} --duration {seconds}s"));
         bench.words(&format!("--value-bytes {}", self.value_bytes));
         bench
     }

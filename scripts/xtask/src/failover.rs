@@ -29,10 +29,10 @@ enum Fault {
     Byzantine(&'static str),
 }
 
-const LOAD: &str = "--seconds 3";
+const LOAD: &str = "--duration 3s";
 
 /// Longer than four terms of two seconds and their grace periods.
-const ROUND_OF_TERMS: &str = "--seconds 10";
+const ROUND_OF_TERMS: &str = "--duration 10s";
 
 /// Name, `term`, fault and options of `quorate bench`.
 const EVENTS: [(&str, &str, Fault, &str); 10] = [
@@ -48,13 +48,13 @@ const EVENTS: [(&str, &str, Fault, &str); 10] = [
         "peak load of 16 KiB values",
         "1m",
         Fault::None,
-        "--seconds 10 --value-bytes 16384 --in-flight 16",
+        "--duration 10s --value-bytes 16384 --in-flight 16",
     ),
     (
         "32 times the peak load",
         "1m",
         Fault::None,
-        "--seconds 10 --value-bytes 16384 --in-flight 512",
+        "--duration 10s --value-bytes 16384 --in-flight 512",
     ),
 ];
 
@@ -77,7 +77,7 @@ fn run(options: &Options) -> Result {
             values.sort_by(f64::total_cmp);
             values.get(values.len() / 2).copied().ok_or(format!("quorate bench reports no {field}"))
         };
-        let (rate, pause) = (median("throughput")?, median("longest_pause_us")? / 1e3);
+        let (rate, pause) = (median("throughput")?, median("longest_pause_ms")?);
         println!("| {name} | {rate:.0} | {pause:.0} | {} |", median("view_changes")?);
     }
     Ok(())
@@ -108,7 +108,7 @@ fn measure(cluster: &Cluster, term: &str, fault: Fault, load: &str) -> Result<se
     }
     std::thread::scope(|scope| {
         let bench = scope.spawn(|| {
-            let mut bench = cluster.quorate("bench --clients 8 --warm-up 1 -o json --cluster");
+            let mut bench = cluster.quorate("bench --clients 8 --warm-up 1s -o json --dir");
             bench.arg(&cluster.directory).words(load).read().map_err(|error| error.to_string())
         });
         std::thread::sleep(Duration::from_secs(2));

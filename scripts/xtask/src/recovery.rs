@@ -137,16 +137,16 @@ impl Experiment {
     fn bench(&self, seconds: u64, arguments: &str) -> Result<Load> {
         let Self { cluster, keys, value_bytes, .. } = self;
         let report = cluster
-            .quorate("bench --clients 4 --in-flight 32 --warm-up 1 -o json --cluster")
+            .quorate("bench --clients 4 --in-flight 32 --warm-up 1s -o json --dir")
             .arg(&cluster.directory)
-            .words(&format!("--keys {keys} --value-bytes {value_bytes} --seconds {seconds}"))
+            .words(&format!("--keys {keys} --value-bytes {value_bytes} --duration {seconds}s"))
             .words(arguments)
             .read()?;
         let report: serde_json::Value = serde_json::from_str(&report)?;
         let field = |name: &str| {
             report["runs"][0][name].as_f64().ok_or(format!("quorate bench did not report {name}"))
         };
-        let (rate, pause) = (field("throughput")?, field("longest_pause_us")? / 1e3);
+        let (rate, pause) = (field("throughput")?, field("longest_pause_ms")?);
         let summary = format!("{rate:.0} requests/s, longest pause {pause:.0} ms");
         Ok(Load { operations: field("operations")? as u64, summary })
     }

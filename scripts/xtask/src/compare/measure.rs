@@ -152,25 +152,26 @@ impl Comparison {
         Ok(serde_json::from_str(&report)?)
     }
 
-    /// Returns the same fields as the load. `quorate bench` takes only whole seconds.
+    /// Returns the same fields as the load.
     fn run_bench(&self, case: Case, deployment: &Deployment) -> Result<Value> {
         let mut bench = supervised(&self.tools.quorate);
         bench
             .words(&format!("bench -o json --clients {} --keys {}", case.clients, case.keys()))
             .words(&format!("--value-bytes {}", case.operation.value_bytes))
-            .words(&format!("--warm-up {}", self.warm_up.as_secs_f64().ceil()))
-            .words(&format!("--seconds {}", self.duration.as_secs_f64().ceil()))
+            .words(&format!("--warm-up {}ms", self.warm_up.as_millis()))
+            .words(&format!("--duration {}ms", self.duration.as_millis()))
             .env("TMPDIR", &deployment.directory);
         if let Some(cluster) = &deployment.cluster {
-            bench.arg("--cluster").arg(&cluster.directory);
+            bench.arg("--dir").arg(&cluster.directory);
         }
         let report: Value = serde_json::from_str(&bench.read()?)?;
         let run = &report["runs"][0];
+        let latency_us = |name: &str| run["latency_ms"][name].as_f64().map(|ms| 1e3 * ms);
         let errors = run["errors"].as_object().ok_or("the report has no count of errors")?;
         Ok(json!({
             "throughput": run["throughput"],
-            "p50_us": run["latency_us"]["p50"],
-            "p99_us": run["latency_us"]["p99"],
+            "p50_us": latency_us("p50"),
+            "p99_us": latency_us("p99"),
             "errors": errors.values().filter_map(Value::as_u64).sum::<u64>(),
             "cpu_us_per_operation": run["cpu_us_per_operation"],
         }))

@@ -25,7 +25,7 @@ impl Command {
             #[cfg(all(feature = "console", feature = "gateway"))]
             Command::Demo(command) => command.run(globals),
             Command::ByzantineNode(command) => command.run(globals),
-            Command::Bench(command) => command.run(),
+            Command::Bench(command) => command.run(globals),
         }
     }
 }

@@ -21,14 +21,19 @@ mod usage;
 mod work;
 
 use crate::Failure;
-use crate::output::Output;
+use crate::globals::Globals;
 use crate::serve::replica::raise_file_limit;
 use crate::signals::Stops;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use load::{Load, Pace};
+use quorate_core::size::Size;
+use quorate_core::types::Span;
 use report::{Report, Run};
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 use target::{LocalArgs, Target};
 use tokio::task::block_in_place;
@@ -38,16 +43,14 @@ const MAX_CLIENTS: i64 = 10_000;
 
 /// Measure the throughput and latency of a cluster
 ///
-/// Each client has its own identity and connections. All clients run in this process.
+/// Starts a temporary cluster, unless --dir names a running one. All clients run in this process, each with
+/// its own identity and connections, so --config is not used.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate bench                                      4 local replicas, 16 clients
-  quorate bench --clients 1,16,64,256                one measurement for each number
-  quorate bench --clients 1 --in-flight 256          one client, 256 concurrent requests
-  quorate bench --clients 64 --rate 2000             2000 requests/s, regardless of responses
+  quorate bench --clients 1,16,64,256
+  quorate bench --clients 64 --rate 2000 --duration 1m
   quorate bench --replicas 7 --byzantine 1=equivocating
-  quorate bench --keys 1000000 --fill                writes to a store of a million keys
-  quorate bench --cluster demo --clients 4 -o json   a running cluster
+  quorate bench --dir demo --clients 4 -o json
 
 Without --rate, each client sends its next request after a response (closed loop). With --rate,
 requests are due at fixed times, and latency counts from the due time. So a stall shows in the
@@ -55,10 +58,9 @@ latency of every request that it delays.
 
 In a running cluster, the written keys remain; they have the prefix bench/.")]
 pub struct Bench {
-    /// 'local' to start replicas in a temporary directory, or the directory of a running cluster
-    /// created by 'quorate init'
-    #[arg(long, value_name = "local|DIR", default_value = "local")]
-    cluster: PathBuf,
+    /// Directory of a running cluster that 'quorate init' created [default: a temporary cluster]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["replicas", "byzantine"])]
+    dir: Option<PathBuf>,
     #[command(flatten)]
     local: LocalArgs,
     /// Number of clients; several values are measured in turn
@@ -66,27 +68,27 @@ pub struct Bench {
           value_parser = clap::value_parser!(u32).range(1..=MAX_CLIENTS))]
     clients: Vec<u32>,
     /// Concurrent requests per client
-    #[arg(long, value_name = "M", default_value_t = 1, conflicts_with = "rate",
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "rate",
           value_parser = clap::value_parser!(u32).range(1..=4_096))]
     in_flight: u32,
     /// Requests per second, over all clients
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
-    /// Duration of a measurement, in seconds
-    #[arg(long, value_name = "S", default_value_t = 10,
-          value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    seconds: u64,
-    /// Warm-up before each measurement, in seconds
-    #[arg(long, value_name = "S", default_value_t = 3,
-          value_parser = clap::value_parser!(u64).range(0..=3_600))]
-    warm_up: u64,
+    /// Duration of a measurement
+    #[arg(long, value_name = "DURATION", default_value = "10s",
+          value_parser = within(Span::milliseconds(1)..=Span::seconds(86_400)))]
+    duration: Span,
+    /// Warm-up before each measurement
+    #[arg(long, value_name = "DURATION", default_value = "3s",
+          value_parser = within(Span::ZERO..=Span::seconds(3_600)))]
+    warm_up: Span,
     /// Share of reads and writes
     #[arg(long, value_enum, default_value_t = Workload::Put)]
     workload: Workload,
     /// Size of a value
-    #[arg(long, value_name = "BYTES", default_value_t = 100,
-          value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
-    value_bytes: u32,
+    #[arg(long, value_name = "SIZE", default_value = "100B",
+          value_parser = within(Size(0)..=Size(1 << 20)))]
+    value_bytes: Size,
     /// Number of keys
     #[arg(long, value_name = "N", default_value_t = 10_000,
           value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
@@ -97,19 +99,31 @@ pub struct Bench {
     /// Threads for all clients [default: half the number of cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_024))]
     threads: Option<u16>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+}
+
+fn within<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
+where
+    T: FromStr<Err: Display> + Display + Ord + Clone,
+{
+    move |text| match text.parse() {
+        Ok(value) if range.contains(&value) => Ok(value),
+        Ok(_) => Err(format!("expected {} to {}", range.start(), range.end())),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 impl Bench {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         raise_file_limit();
         let runtime = crate::globals::runtime(Some(self.threads()))?;
         // Catch signals before the replicas start, so that they always end with this process.
         let mut stops = runtime.block_on(async { Stops::new() })?;
         let clients = self.clients.iter().copied().max().unwrap_or(1);
-        let mut target = Target::open(&self.cluster, clients, &self.local)?;
+        let mut target = match &self.dir {
+            Some(directory) => Target::find(directory, clients)?,
+            None => Target::start(clients, &self.local)?,
+        };
+        target.timeout = globals.timeout();
         let runs = runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -122,7 +136,7 @@ impl Bench {
         runtime.shutdown_background();
         let report = Report::new(self, target.replicas(), runs?);
         drop(target);
-        self.output.print(&format!("{}\n", report.table()), &report.json())
+        globals.output().show(&report)
     }
 
     async fn measure(&self, target: &mut Target) -> Result<Vec<Run>, Failure> {
@@ -151,19 +165,22 @@ impl Bench {
         progress: &ProgressBar,
     ) -> Result<Run, Failure> {
         let running = load.start(clients, self.pace());
-        let wait = async |name: &str, seconds: u64| {
-            for second in 0..seconds {
-                let done = running.done();
-                progress.set_message(format!(
-                    "{clients} clients, {name} {second}/{seconds} s, {done} done"
-                ));
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
+        let wait = async |name: &str, total: Span| {
+            let show_progress = async {
+                for second in 0..u32::MAX {
+                    let done = running.done();
+                    progress.set_message(format!(
+                        "{clients} clients, {name} {second}s/{total}, {done} done"
+                    ));
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            };
+            let _ = tokio::time::timeout(total.into(), show_progress).await;
         };
         wait("warm-up", self.warm_up).await;
         let before = block_in_place(|| target.usage());
         let start = running.measure();
-        wait("measuring", self.seconds).await;
+        wait("measuring", self.duration).await;
         running.stop();
         let seconds = start.elapsed().as_secs_f64();
         let usage = block_in_place(|| target.usage()).since(&before);
@@ -171,9 +188,9 @@ impl Bench {
         let tally = running.end().await;
         if tally.is_empty() {
             let message = format!(
-                "no request of {clients} clients was answered within {} s ({}): run 'quorate \
+                "no request of {clients} clients was answered within {} ({}): run 'quorate \
                  status' to check the replicas",
-                self.seconds,
+                self.duration,
                 tally.main_error()
             );
             return Err(Failure::no_quorum(message));
@@ -190,7 +207,7 @@ impl Bench {
     fn work(&self) -> work::Settings {
         work::Settings {
             workload: self.workload,
-            value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),
+            value_bytes: usize::try_from(self.value_bytes.0).unwrap_or(usize::MAX),
             keys: self.keys,
         }
     }

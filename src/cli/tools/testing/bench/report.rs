@@ -4,9 +4,10 @@ use super::Bench;
 use super::tally::{Tally, micros};
 use super::usage::{Usage, Usages};
 use comfy_table::{CellAlignment, Table, presets};
+use quorate_core::size::Size;
 use serde::Serialize;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// Results and settings of all runs.
 #[derive(Serialize)]
@@ -14,7 +15,7 @@ pub(super) struct Report {
     version: &'static str,
     workload: super::Workload,
     keys: u32,
-    value_bytes: u32,
+    value_bytes: Size,
     in_flight: u32,
     rate: Option<u32>,
     replicas: usize,
@@ -28,13 +29,13 @@ pub(super) struct Report {
 #[derive(Serialize)]
 pub(super) struct Run {
     clients: u32,
-    seconds: f64,
+    duration_ms: f64,
     operations: u64,
     /// Operations per second.
     throughput: f64,
-    latency_us: Latency,
+    latency_ms: Latency,
     /// Longest time without an answer.
-    longest_pause_us: u64,
+    longest_pause_ms: f64,
     errors: BTreeMap<&'static str, u64>,
     /// Number of view changes; 0 if the replicas' metrics are unavailable.
     view_changes: u64,
@@ -47,14 +48,13 @@ pub(super) struct Run {
     sent_bytes_per_operation: Option<f64>,
 }
 
-/// Latency in microseconds.
 #[derive(Serialize)]
 struct Latency {
-    p50: u64,
-    p90: u64,
-    p99: u64,
-    p999: u64,
-    max: u64,
+    p50: f64,
+    p90: f64,
+    p99: f64,
+    p999: f64,
+    max: f64,
     mean: f64,
 }
 
@@ -90,7 +90,8 @@ impl Run {
     pub(super) fn new(clients: u32, tally: Tally, seconds: f64, usages: Usages) -> Run {
         let times = &tally.times;
         let operations = times.len();
-        let at = |quantile| times.value_at_quantile(quantile);
+        let ms = |micros: u64| micros as f64 / 1e3;
+        let at = |quantile| ms(times.value_at_quantile(quantile));
         let process = |id, usage| Process::new(id, usage, seconds, operations);
         let replicas: Vec<Process> =
             usages.replicas.into_iter().map(|(id, usage)| process(Some(id), usage)).collect();
@@ -100,18 +101,18 @@ impl Run {
         let is_known = !replicas.is_empty();
         Run {
             clients,
-            seconds,
+            duration_ms: 1e3 * seconds,
             operations,
             throughput: operations as f64 / seconds,
-            latency_us: Latency {
+            latency_ms: Latency {
                 p50: at(0.5),
                 p90: at(0.9),
                 p99: at(0.99),
                 p999: at(0.999),
-                max: times.max(),
-                mean: times.mean(),
+                max: ms(times.max()),
+                mean: times.mean() / 1e3,
             },
-            longest_pause_us: micros(tally.longest_pause),
+            longest_pause_ms: ms(micros(tally.longest_pause)),
             errors: tally.errors.iter().map(|(kind, (count, _))| (*kind, *count)).collect(),
             view_changes: usages.view,
             cpu_us_per_operation: is_known.then_some(all + client_process.cpu_us_per_operation),
@@ -140,10 +141,6 @@ impl Report {
         }
     }
 
-    pub(super) fn json(&self) -> Value {
-        json!(self)
-    }
-
     /// The workload in one line.
     fn title(&self) -> String {
         let what = match self.workload {
@@ -155,10 +152,12 @@ impl Report {
             Some(rate) => format!("{rate} requests/s"),
             None => format!("closed loop, {} in flight per client", self.in_flight),
         };
-        format!("{what} of {} bytes, {pace}", self.value_bytes)
+        format!("{what} of {}, {pace}", self.value_bytes)
     }
+}
 
-    pub(super) fn table(&self) -> String {
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header([
             "clients",
@@ -196,14 +195,14 @@ impl Report {
             )
         });
         let notes: String = errors.chain(view_changes).collect();
-        format!("{}\n{table}{notes}", self.title())
+        writeln!(out, "{}\n{table}{notes}", self.title())
     }
 }
 
 impl Run {
     fn row(&self) -> Vec<String> {
-        let ms = |micros: u64| format!("{:.2}", micros as f64 / 1e3);
-        let Latency { p50, p90, p99, p999, max, .. } = self.latency_us;
+        let ms = |ms: f64| format!("{ms:.2}");
+        let Latency { p50, p90, p99, p999, max, .. } = self.latency_ms;
         let peak = self.replicas.iter().map(|process| process.peak_memory_bytes).max();
         let shares: Vec<String> =
             self.replicas.iter().map(|process| format!("{:.0}%", process.cpu_percent)).collect();
@@ -215,13 +214,13 @@ impl Run {
             ms(p99),
             ms(p999),
             ms(max),
-            ms(self.longest_pause_us),
+            ms(self.longest_pause_ms),
             self.errors.values().sum::<u64>().to_string(),
             self.cpu_us_per_operation.map_or("-".to_owned(), |cpu| format!("{cpu:.0}")),
             format!("{:.0}", self.client_process.cpu_us_per_operation),
             self.sent_bytes_per_operation.map_or("-".to_owned(), |bytes| format!("{bytes:.0}")),
             shares.join(" "),
-            peak.map_or("-".to_owned(), |bytes| format!("{} MiB", bytes >> 20)),
+            peak.map_or("-".to_owned(), |bytes| Size(bytes).rounded().to_string()),
         ]
     }
 }

@@ -29,19 +29,15 @@ const SPARE_CONNECTIONS: usize = 256;
 /// Options for a cluster that the benchmark starts.
 #[derive(Args)]
 pub(super) struct LocalArgs {
-    /// Number of replicas; only for a local cluster [default: 4]
+    /// Number of replicas [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(4..=31))]
     replicas: Option<u16>,
-    /// Make this replica misbehave, e.g. 0=equivocating; only for a local cluster
+    /// Make this replica misbehave, e.g. 0=equivocating
     #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = parse_behaviour)]
     byzantine: Vec<(u16, String)>,
 }
 
 impl LocalArgs {
-    fn is_default(&self) -> bool {
-        self.replicas.is_none() && self.byzantine.is_empty()
-    }
-
     fn check(&self, replicas: u16) -> Result<(), Failure> {
         let faults = Committee::new(replicas).map_or(0, Committee::faults);
         let faulty: BTreeSet<u16> = self.byzantine.iter().map(|(id, _)| *id).collect();
@@ -70,25 +66,14 @@ pub(super) struct Target {
     /// Processes of the replicas, if they were started here.
     processes: Option<Processes>,
     admins: Vec<SocketAddr>,
+    /// Replaces the timeout of all clients.
+    pub(super) timeout: Option<Duration>,
     /// Temporary directory, removed at the end.
     _folder: Option<TempDir>,
 }
 
 impl Target {
-    /// Starts a local cluster, or opens the one in the directory, for this number of clients.
-    pub(super) fn open(cluster: &Path, clients: u32, local: &LocalArgs) -> Result<Target, Failure> {
-        if cluster == Path::new("local") {
-            return Target::start(clients, local);
-        }
-        if !local.is_default() {
-            let message = "--replicas and --byzantine need a local cluster: omit them, or use \
-                           --cluster local";
-            return Err(Failure::usage(message));
-        }
-        Target::find(cluster, clients)
-    }
-
-    fn start(clients: u32, local: &LocalArgs) -> Result<Target, Failure> {
+    pub(super) fn start(clients: u32, local: &LocalArgs) -> Result<Target, Failure> {
         let replicas = local.replicas.unwrap_or(MIN_REPLICAS);
         local.check(replicas)?;
         let program = std::env::current_exe().map_err(|error| {
@@ -127,13 +112,20 @@ impl Target {
             };
             waited?;
         }
-        Ok(Target { layout, directory, processes: Some(processes), admins, _folder: Some(folder) })
+        Ok(Target {
+            layout,
+            directory,
+            processes: Some(processes),
+            admins,
+            timeout: None,
+            _folder: Some(folder),
+        })
     }
 
-    fn find(folder: &Path, clients: u32) -> Result<Target, Failure> {
+    pub(super) fn find(folder: &Path, clients: u32) -> Result<Target, Failure> {
         let layout = existing_layout(folder)?.ok_or_else(|| {
             Failure::local(format!(
-                "{} contains no cluster: name a directory created by 'quorate init', or 'local'",
+                "{} contains no cluster: name a directory created by 'quorate init', or omit --dir",
                 folder.display()
             ))
         })?;
@@ -146,21 +138,22 @@ impl Target {
         }
         let directory = directory(&layout)?;
         let admins = admins(&layout)?;
-        Ok(Target { layout, directory, processes: None, admins, _folder: None })
+        Ok(Target { layout, directory, processes: None, admins, timeout: None, _folder: None })
     }
 
     /// Configuration and keys of a client.
     pub(super) fn client_builder(&self, id: u32) -> Result<ClientBuilder, Failure> {
         let client = ClientId(id);
-        if self.processes.is_none() {
-            let path = usize::try_from(id).ok().and_then(|id| self.layout.clients.get(id));
-            let path =
-                path.ok_or_else(|| Failure::local(format!("the cluster has no client {id}")))?;
-            return Ok(ClientBuilder::from_file(path)?);
-        }
-        let keys = KeyFiles::of_client(&self.layout.directory, id);
-        let keys = keys.load(client)?;
-        Ok(ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory)))
+        let builder = if self.processes.is_some() {
+            let keys = KeyFiles::of_client(&self.layout.directory, id).load(client)?;
+            ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory))
+        } else {
+            ClientBuilder::from_file(&self.layout.clients[id as usize])?
+        };
+        Ok(match self.timeout {
+            Some(timeout) => builder.timeout(timeout),
+            None => builder,
+        })
     }
 
     pub(super) fn replicas(&self) -> usize {
