@@ -1,27 +1,35 @@
 //! Measures snapshots and restores of a large state, and the cost of keeping and verifying a ledger.
 
+use crate::Result;
 use crate::cluster::{Cluster, REPLICAS};
-use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
-use crate::{Result, Task};
+use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
+use clap::Args;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-pub const TASK: Task = Task {
-    name: "backup",
-    about: "Measure saving, verifying and restoring a snapshot, and the cost of the ledger",
-    flags: &[
-        Flag("keys", "1000000", "keys in the snapshot"),
-        Flag("value-bytes", "1024", "size of a value"),
-        Flag("seconds", "10", "duration of a measurement of throughput"),
-        Flag("rounds", "3", "measurements with and without a ledger"),
-        Flag("base-port", "24300", "port of replica 0"),
-        BINARY,
-    ],
-    run,
-};
+/// Measure saving, verifying and restoring a snapshot, and the cost of the ledger
+#[derive(Args)]
+pub struct Options {
+    /// Keys in the snapshot
+    #[arg(long, default_value = "1000000")]
+    keys: u64,
+    /// Size of a value
+    #[arg(long, default_value = "1024")]
+    value_bytes: u64,
+    /// Duration of a measurement of throughput
+    #[arg(long, default_value = "10")]
+    seconds: u64,
+    /// Measurements with and without a ledger
+    #[arg(long, default_value = "3")]
+    rounds: u32,
+    /// Port of replica 0
+    #[arg(long, default_value = "24300")]
+    base_port: u16,
+    #[command(flatten)]
+    binary: Binary,
+}
 
 /// The client that saves. It is no writer, so it has its CPU budget to itself.
 const READER: &str = "client-7";
@@ -54,18 +62,17 @@ enum Archive {
     Default,
 }
 
-fn run(options: &Options) -> Result {
-    let rounds = options.get("rounds")?;
+pub fn run(options: &Options) -> Result {
     let experiment = Experiment {
-        base_port: options.get("base-port")?,
-        keys: options.get("keys")?,
-        value_bytes: options.get("value-bytes")?,
-        seconds: options.get("seconds")?,
-        binary: build_binary(options, "quorate", "dist")?,
+        base_port: options.base_port,
+        keys: options.keys,
+        value_bytes: options.value_bytes,
+        seconds: options.seconds,
+        binary: options.binary.or_build("quorate", "dist")?,
         directory: scratch_directory("backup")?,
     };
     experiment.snapshot()?;
-    experiment.ledger(rounds)?;
+    experiment.ledger(options.rounds)?;
     Ok(fs::remove_dir_all(experiment.directory)?)
 }
 

@@ -1,19 +1,20 @@
 //! Everything that CI checks before it runs the tests.
 
-use crate::options::{Flag, Options};
 use crate::process::{CommandExt, cargo, is_installed};
-use crate::{Result, Task, crates, dist, links};
+use crate::{Result, crates, dist, links};
+use clap::Args;
 use std::process::Command;
 
-pub const TASK: Task = Task {
-    name: "check",
-    about: "Check format, links, seeded bugs, fixtures, lints, API docs, packages and dependencies",
-    flags: &[Flag("advisories", "false", "also check for known vulnerabilities; needs a network")],
-    run,
-};
+/// Check format, links, seeded bugs, fixtures, lints, API docs, packages and dependencies
+#[derive(Args)]
+pub struct Options {
+    /// Also check for known vulnerabilities; needs a network
+    #[arg(long)]
+    advisories: bool,
+}
 
-fn run(options: &Options) -> Result {
-    let advisories = if options.get("advisories")? { "advisories" } else { "" };
+pub fn run(options: &Options) -> Result {
+    let advisories = if options.advisories { "advisories" } else { "" };
 
     println!("== format");
     cargo("fmt --all --check").run()?;
@@ -46,7 +47,7 @@ fn run(options: &Options) -> Result {
         println!("SKIPPED fixtures: this clone has no release tag to compare them with");
     }
     if advisories.is_empty() {
-        println!("SKIPPED advisories: they need `--advisories true` and a network");
+        println!("SKIPPED advisories: they need `--advisories` and a network");
     }
     Ok(())
 }

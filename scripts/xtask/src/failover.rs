@@ -1,23 +1,27 @@
 //! Measures what a change of the primary, a faulty primary and an overload cost the clients.
 
+use crate::Result;
 use crate::cluster::{Cluster, REPLICAS};
-use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
-use crate::{Result, Task};
+use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
+use clap::Args;
 use std::fs;
 use std::time::Duration;
 
-pub const TASK: Task = Task {
-    name: "failover",
-    about: "Measure hand-overs, crashes of the primary, faulty primaries and overload",
-    flags: &[
-        Flag("rounds", "3", "measurements of each event; the table has their medians"),
-        Flag("only", "", "measure only the events whose names contain this text"),
-        Flag("base-port", "24100", "port of replica 0"),
-        BINARY,
-    ],
-    run,
-};
+/// Measure hand-overs, crashes of the primary, faulty primaries and overload
+#[derive(Args)]
+pub struct Options {
+    /// Measurements of each event; the table has their medians
+    #[arg(long, default_value = "3")]
+    rounds: u64,
+    /// Measure only the events whose names contain this text
+    #[arg(long)]
+    only: Option<String>,
+    /// Port of replica 0
+    #[arg(long, default_value = "24100")]
+    base_port: u16,
+    #[command(flatten)]
+    binary: Binary,
+}
 
 /// What happens to a cluster under load.
 #[derive(Clone, Copy)]
@@ -58,12 +62,12 @@ const EVENTS: [(&str, &str, Fault, &str); 10] = [
     ),
 ];
 
-fn run(options: &Options) -> Result {
-    let (rounds, only): (usize, String) = (options.get("rounds")?, options.get("only")?);
-    let (binary, base_port) =
-        (build_binary(options, "quorate", "dist")?, options.get("base-port")?);
+pub fn run(options: &Options) -> Result {
+    let Options { rounds, base_port, .. } = *options;
+    let only = options.only.as_deref().unwrap_or_default();
+    let binary = options.binary.or_build("quorate", "dist")?;
     println!("| event | writes/s | longest pause, ms | view changes |\n| --- | --- | --- | --- |");
-    for (name, term, fault, load) in EVENTS.into_iter().filter(|event| event.0.contains(&only)) {
+    for (name, term, fault, load) in EVENTS.into_iter().filter(|event| event.0.contains(only)) {
         let mut reports = Vec::new();
         for _ in 0..rounds.max(1) {
             let directory = scratch_directory("failover")?;

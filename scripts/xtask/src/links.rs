@@ -1,17 +1,10 @@
 //! Checks that the files and headings exist that Markdown files link to, and that code and configuration name.
 
+use crate::Result;
 use crate::process::CommandExt;
-use crate::{Result, Task};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-
-pub const TASK: Task = Task {
-    name: "links",
-    about: "Check only the links in Markdown files, and the docs that other files name",
-    flags: &[],
-    run: |_| check(),
-};
 
 /// Inline code that starts with one of these is a path in the repository.
 const DIRECTORIES: [&str; 6] = [".ci/", ".github/", "docs/", "scripts/", "src/", "tests/"];

@@ -1,54 +1,58 @@
 //! Tests that run for minutes to days.
 
-use crate::options::{Flag, Options};
-use crate::process::{
-    BINARY, CommandExt, build_binary, cargo, is_installed, supervised, target_directory,
-};
-use crate::{Result, Task};
+use crate::Result;
+use crate::process::{Binary, CommandExt, cargo, is_installed, supervised, target_directory};
+use clap::Args;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub const SOAK: Task = Task {
-    name: "soak",
-    about: "Simulate new seeds until Ctrl-C or a failure",
-    flags: &[
-        Flag("first-seed", "", "the first seed; by default derived from the clock"),
-        Flag("runs", "5000", "random runs per round, followed by as many directed schedules"),
-        Flag("rounds", "", "stop after this many rounds"),
-        BINARY,
-    ],
-    run: soak,
-};
+/// Simulate new seeds until Ctrl-C or a failure
+#[derive(Args)]
+pub struct Soak {
+    /// The first seed; by default derived from the clock
+    #[arg(long)]
+    first_seed: Option<u64>,
+    /// Random runs per round, followed by as many directed schedules
+    #[arg(long, default_value = "5000")]
+    runs: u64,
+    /// Stop after this many rounds
+    #[arg(long)]
+    rounds: Option<u64>,
+    #[command(flatten)]
+    binary: Binary,
+}
 
-pub const TORTURE: Task = Task {
-    name: "torture",
-    about: "Kill real replicas under load, and check that no acknowledged write is lost",
-    flags: &[
-        Flag("rounds", "1000", "number of kills"),
-        Flag("seed", "", "seed of the random choices"),
-    ],
-    run: torture,
-};
+/// Kill real replicas under load, and check that no acknowledged write is lost
+#[derive(Args)]
+pub struct Torture {
+    /// Number of kills
+    #[arg(long, default_value = "1000")]
+    rounds: u64,
+    /// Seed of the random choices
+    #[arg(long)]
+    seed: Option<u64>,
+}
 
-pub const FUZZ: Task = Task {
-    name: "fuzz",
-    about: "Fuzz decoders, frames, configuration files, the log, ledgers and running replicas",
-    flags: &[
-        Flag("seconds", "1800", "duration per target"),
-        Flag("targets", "decode,frames,config,log,ledger,live", "targets in tests/search/fuzz"),
-    ],
-    run: fuzz,
-};
+/// Fuzz decoders, frames, configuration files, the log, ledgers and running replicas
+#[derive(Args)]
+pub struct Fuzz {
+    /// Duration per target
+    #[arg(long, default_value = "1800")]
+    seconds: u64,
+    /// Targets in tests/search/fuzz
+    #[arg(long, value_delimiter = ',', default_value = "decode,frames,config,log,ledger,live")]
+    targets: Vec<String>,
+}
 
 /// Schedules in one directed search.
 const SEARCH_LENGTH: u64 = 500;
 
 /// Alternates random runs and directed schedules, because each finds bugs that the other misses.
-fn soak(options: &Options) -> Result {
+pub fn soak(options: &Soak) -> Result {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let first = options.optional("first-seed")?.unwrap_or(now * 1000);
-    let runs: u64 = options.get("runs")?;
-    let rounds = options.optional("rounds")?.unwrap_or(u64::MAX);
-    let binary = build_binary(options, "quorate-sim", "release")?;
+    let first = options.first_seed.unwrap_or(now * 1000);
+    let runs = options.runs;
+    let rounds = options.rounds.unwrap_or(u64::MAX);
+    let binary = options.binary.or_build("quorate-sim", "release")?;
     let simulate = |words: String| supervised(&binary).words(&words).run();
     for round in 0..rounds {
         let start = first + round * runs;
@@ -60,8 +64,8 @@ fn soak(options: &Options) -> Result {
     Ok(())
 }
 
-fn torture(options: &Options) -> Result {
-    let seed = options.optional::<u64>("seed")?.map(|seed| ("QUORATE_SEED", seed.to_string()));
+pub fn torture(options: &Torture) -> Result {
+    let seed = options.seed.map(|seed| ("QUORATE_SEED", seed.to_string()));
     let name = "no_acknowledged_write_is_lost_under_random_kills";
     let test = format!("test --release --package quorate --test cluster -- {name}");
     // A filter that matches no test succeeds.
@@ -70,20 +74,20 @@ fn torture(options: &Options) -> Result {
     }
     cargo(&test)
         .arg("--nocapture")
-        .env("QUORATE_ROUNDS", options.get::<u64>("rounds")?.to_string())
+        .env("QUORATE_ROUNDS", options.rounds.to_string())
         .envs(seed)
         .run()
 }
 
 /// Starts from the committed corpus, and keeps new inputs in `target/fuzz`.
-fn fuzz(options: &Options) -> Result {
-    let seconds: u64 = options.get("seconds")?;
+pub fn fuzz(options: &Fuzz) -> Result {
+    let seconds = options.seconds;
     if !is_installed("cargo-fuzz") {
         return Err("cargo-fuzz is missing; run `cargo install --locked cargo-fuzz`".into());
     }
     let directory = target_directory()?.join("fuzz");
-    for target in options.list::<String>("targets")? {
-        let corpus = directory.join("corpus").join(&target);
+    for target in &options.targets {
+        let corpus = directory.join("corpus").join(target);
         std::fs::create_dir_all(&corpus)?;
         cargo(&format!("fuzz run --fuzz-dir tests/search/fuzz --sanitizer none {target}"))
             .arg(corpus)

@@ -10,63 +10,54 @@ mod failover;
 mod http;
 mod links;
 mod long_tests;
-mod options;
 mod process;
 mod recovery;
 
-use options::{Flag, Options};
+use clap::Parser;
 use std::process::ExitCode;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-struct Task {
-    name: &'static str,
-    about: &'static str,
-    flags: &'static [Flag],
-    run: fn(&Options) -> Result,
+/// Checks, long tests and benchmarks of this repository
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    Check(check::Options),
+    /// Check only the links in Markdown files, and the docs that other files name
+    Links,
+    Dist(dist::Options),
+    Soak(long_tests::Soak),
+    Torture(long_tests::Torture),
+    Fuzz(long_tests::Fuzz),
+    Compare(compare::Options),
+    Recovery(recovery::Options),
+    Backup(backup::Options),
+    Failover(failover::Options),
 }
 
-const TASKS: [Task; 10] = [
-    check::TASK,
-    links::TASK,
-    dist::TASK,
-    long_tests::SOAK,
-    long_tests::TORTURE,
-    long_tests::FUZZ,
-    compare::TASK,
-    recovery::TASK,
-    backup::TASK,
-    failover::TASK,
-];
-
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let wants_help = arguments.iter().any(|argument| argument == "--help" || argument == "-h");
-    let Some(task) = TASKS.iter().find(|task| arguments.first().is_some_and(|a| a == task.name))
-    else {
-        println!("Usage: cargo xtask TASK [--help]\n");
-        for task in &TASKS {
-            println!("  {:<10}{}", task.name, task.about);
-        }
-        return if wants_help || arguments.is_empty() { ExitCode::SUCCESS } else { 2.into() };
-    };
-    if wants_help {
-        println!("{}\n\nUsage: cargo xtask {} [--OPTION VALUE]...\n", task.about, task.name);
-        task.flags.iter().for_each(|flag| println!("{flag}"));
-        return ExitCode::SUCCESS;
-    }
-    match run(task, &arguments[1..]) {
+    match run(&Task::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("cargo xtask {}: {error}", task.name);
+            eprintln!("cargo xtask: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
 /// All tasks run in the root directory of the repository.
-fn run(task: &Task, arguments: &[String]) -> Result {
-    let options = Options::parse(task.flags, arguments)?;
+fn run(task: &Task) -> Result {
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
-    (task.run)(&options)
+    match task {
+        Task::Check(options) => check::run(options),
+        Task::Links => links::check(),
+        Task::Dist(options) => dist::run(options),
+        Task::Soak(options) => long_tests::soak(options),
+        Task::Torture(options) => long_tests::torture(options),
+        Task::Fuzz(options) => long_tests::fuzz(options),
+        Task::Compare(options) => compare::run(options),
+        Task::Recovery(options) => recovery::run(options),
+        Task::Backup(options) => backup::run(options),
+        Task::Failover(options) => failover::run(options),
+    }
 }

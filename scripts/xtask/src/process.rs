@@ -1,14 +1,12 @@
 //! Child processes.
 
 use crate::Result;
-use crate::options::{Flag, Options};
+use clap::Args;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
-
-pub const BINARY: Flag = Flag("binary", "", "use this binary instead of building one");
 
 pub trait CommandExt {
     /// Adds arguments that are separated by spaces. Pass paths with `arg` instead.
@@ -69,13 +67,22 @@ pub fn target_directory() -> Result<PathBuf> {
     Ok(std::path::absolute(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))?)
 }
 
-/// Returns the binary of `--binary`, or builds one with this Cargo profile.
-pub fn build_binary(options: &Options, name: &str, profile: &str) -> Result<PathBuf> {
-    if let Some(binary) = options.optional("binary")? {
-        return Ok(binary);
+#[derive(Args)]
+pub struct Binary {
+    /// Use this binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
+impl Binary {
+    /// Returns the given binary, or builds one with this Cargo profile.
+    pub fn or_build(&self, name: &str, profile: &str) -> Result<PathBuf> {
+        if let Some(binary) = &self.binary {
+            return Ok(binary.clone());
+        }
+        cargo(&format!("build --bin {name} --profile {profile}")).run()?;
+        Ok(target_directory()?.join(profile).join(name))
     }
-    cargo(&format!("build --bin {name} --profile {profile}")).run()?;
-    Ok(target_directory()?.join(profile).join(name))
 }
 
 /// Creates an empty directory below `target`. Unlike `/tmp`, that is rarely a file system in

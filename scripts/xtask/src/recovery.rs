@@ -1,27 +1,37 @@
 //! Measures how long a replica with a large state takes to return: after a crash, after the loss
 //! of its disk, and under load after it has missed many requests.
 
+use crate::Result;
 use crate::cluster::Cluster;
-use crate::options::{Flag, Options};
-use crate::process::{BINARY, CommandExt, Server, build_binary, scratch_directory, wait_until};
-use crate::{Result, Task};
+use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
+use clap::Args;
 use std::fs;
 use std::time::Instant;
 
-pub const TASK: Task = Task {
-    name: "recovery",
-    about: "Measure restart, disk replacement and catch-up of a replica with a large state",
-    flags: &[
-        Flag("keys", "1000000", "keys in the state"),
-        Flag("value-bytes", "100", "size of a value"),
-        Flag("history-bytes", "268435456", "size of the history, which is filled first"),
-        Flag("missed", "100000", "requests that the replica misses"),
-        Flag("seconds", "10", "duration of a measurement"),
-        Flag("base-port", "24100", "port of replica 0"),
-        BINARY,
-    ],
-    run,
-};
+/// Measure restart, disk replacement and catch-up of a replica with a large state
+#[derive(Args)]
+pub struct Options {
+    /// Keys in the state
+    #[arg(long, default_value = "1000000")]
+    keys: u64,
+    /// Size of a value
+    #[arg(long, default_value = "100")]
+    value_bytes: u64,
+    /// Size of the history, which is filled first
+    #[arg(long, default_value = "268435456")]
+    history_bytes: u64,
+    /// Requests that the replica misses
+    #[arg(long, default_value = "100000")]
+    missed: u64,
+    /// Duration of a measurement
+    #[arg(long, default_value = "10")]
+    seconds: u64,
+    /// Port of replica 0
+    #[arg(long, default_value = "24100")]
+    base_port: u16,
+    #[command(flatten)]
+    binary: Binary,
+}
 
 /// The replica that fails: a backup.
 const VICTIM: u16 = 3;
@@ -42,21 +52,21 @@ struct Load {
     summary: String,
 }
 
-fn run(options: &Options) -> Result {
-    let (history_bytes, missed): (u64, _) = (options.get("history-bytes")?, options.get("missed")?);
-    let binary = build_binary(options, "quorate", "dist")?;
+pub fn run(options: &Options) -> Result {
+    let Options { history_bytes, missed, .. } = *options;
+    let binary = options.binary.or_build("quorate", "dist")?;
     let directory = scratch_directory("recovery")?;
     let arguments = format!("--clients 8 --set history_bytes={history_bytes}");
     let experiment = Experiment {
         cluster: Cluster::init_with(
             &binary,
             directory.join("cluster"),
-            options.get("base-port")?,
+            options.base_port,
             &arguments,
         )?,
-        keys: options.get("keys")?,
-        value_bytes: options.get("value-bytes")?,
-        seconds: options.get("seconds")?,
+        keys: options.keys,
+        value_bytes: options.value_bytes,
+        seconds: options.seconds,
     };
     let mut others = experiment.cluster.start_all()?;
     let victim = others.remove(VICTIM.into());

@@ -1,6 +1,7 @@
 //! Runs the measurements. Each case gets new clusters of all its systems. They take turns under the
 //! load, round after round, so that other load on the machine affects all of them alike.
 
+use super::Options;
 use super::deployment::Deployment;
 use super::network::{Links, Ports};
 use super::quorate;
@@ -9,7 +10,6 @@ use super::rows::{Case, Row, System};
 use super::tools::{Tools, describe_machine};
 use crate::Result;
 use crate::cluster::REPLICAS;
-use crate::options::Options;
 use crate::process::{CommandExt, scratch_directory, supervised, target_directory};
 use serde_json::{Value, json};
 use std::num::NonZeroU32;
@@ -34,12 +34,9 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn prepare(options: &Options, rows: &[Row]) -> Result<Self> {
-        let seconds = |name| -> Result<Duration> {
-            let duration = Duration::try_from_secs_f64(options.get(name)?);
-            Ok(duration.map_err(|error| format!("invalid value for --{name}: {error}"))?)
-        };
-        let (rounds, duration) = (options.get("rounds")?, seconds("seconds")?);
-        let (warm_up, extra_delay) = (seconds("warm-up")?, seconds("delay")? / 1000);
+        let seconds = Duration::try_from_secs_f64;
+        let (rounds, duration) = (options.rounds, seconds(options.seconds)?);
+        let (warm_up, extra_delay) = (seconds(options.warm_up)?, seconds(options.delay)? / 1000);
         let directory = scratch_directory("compare")?;
         let machine = describe_machine(&directory)?;
         let tools = Tools::prepare(options, rows, &directory)?;

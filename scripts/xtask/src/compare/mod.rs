@@ -15,49 +15,61 @@ mod tables;
 mod tools;
 mod zookeeper;
 
-use crate::options::{Flag, Options};
-use crate::process::BINARY;
-use crate::{Result, Task};
+use crate::Result;
+use crate::process::Binary;
+use clap::Args;
 use measure::Comparison;
 use results::Results;
 use rows::{Row, Section};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-pub const TASK: Task = Task {
-    name: "compare",
-    about: "Compare throughput and latency with etcd and ZooKeeper",
-    flags: &[
-        Flag(
-            "only",
-            "loopback,20ms,native,scaling,regions",
-            "sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get",
-        ),
-        Flag("rounds", "3", "repetitions of each measurement"),
-        Flag("seconds", "3", "duration of a measurement"),
-        Flag("warm-up", "0.5", "seconds of load before a measurement"),
-        Flag("delay", "0", "milliseconds to add to every link, in each direction"),
-        BINARY,
-        Flag("etcd", "etcd", "the etcd binary"),
-        Flag("min-etcd", "3.5", "refuse older versions of etcd"),
-        Flag("write", "false", "update docs/benchmarks.md and the chart; needs no value"),
-        Flag("from", "", "use these result files instead of measuring; later ones take precedence"),
-    ],
-    run,
-};
+/// Compare throughput and latency with etcd and ZooKeeper
+#[derive(Args)]
+pub struct Options {
+    /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get
+    #[arg(long, value_delimiter = ',', default_value = "loopback,20ms,native,scaling,regions")]
+    only: Vec<String>,
+    /// Repetitions of each measurement
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroU32,
+    /// Duration of a measurement
+    #[arg(long, default_value = "3")]
+    seconds: f64,
+    /// Seconds of load before a measurement
+    #[arg(long, default_value = "0.5")]
+    warm_up: f64,
+    /// Milliseconds to add to every link, in each direction
+    #[arg(long, default_value = "0")]
+    delay: f64,
+    #[command(flatten)]
+    binary: Binary,
+    /// The etcd binary
+    #[arg(long, value_name = "FILE", default_value = "etcd")]
+    etcd: PathBuf,
+    /// Refuse older versions of etcd
+    #[arg(long, default_value = "3.5")]
+    min_etcd: String,
+    /// Update docs/benchmarks.md and the chart
+    #[arg(long)]
+    write: bool,
+    /// Use these result files instead of measuring; later ones take precedence
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    from: Vec<PathBuf>,
+}
 
-fn run(options: &Options) -> Result {
-    let rows = rows::select(&options.list::<String>("only")?)?;
-    let write: bool = options.get("write")?;
-    if write && options.get::<f64>("delay")? != 0.0 {
+pub fn run(options: &Options) -> Result {
+    let rows = rows::select(&options.only)?;
+    if options.write && options.delay != 0.0 {
         return Err(page::EXTRA_DELAY.into());
     }
-    let (results, failures) = if options.text("from").is_empty() {
+    let (results, failures) = if options.from.is_empty() {
         Comparison::prepare(options, &rows)?.measure(&rows)?
     } else {
-        (Results::load(&options.list::<PathBuf>("from")?)?, Vec::new())
+        (Results::load(&options.from)?, Vec::new())
     };
     print_tables(&results, &rows);
-    if write {
+    if options.write {
         page::update(&results, &rows)?;
     }
     if failures.is_empty() {

@@ -1,10 +1,10 @@
 //! The binaries that a comparison needs, and a description of them and of the machine.
 
+use super::Options;
 use super::rows::{Row, System};
 use super::zookeeper;
 use crate::Result;
-use crate::options::Options;
-use crate::process::{CommandExt, build_binary, is_installed};
+use crate::process::{CommandExt, is_installed};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,10 +28,10 @@ impl Tools {
     /// Checks for everything that these rows need, and then builds into `directory`.
     pub fn prepare(options: &Options, rows: &[Row], directory: &Path) -> Result<Self> {
         let needs = |system| rows.iter().any(|row| row.systems().contains(&system));
-        let etcd: PathBuf = options.get("etcd")?;
+        let etcd = options.etcd.clone();
         let mut versions = Vec::new();
         if needs(System::Etcd) {
-            versions.push(format!("etcd {}", etcd_version(&etcd, options.text("min-etcd"))?));
+            versions.push(format!("etcd {}", etcd_version(&etcd, &options.min_etcd)?));
         }
         if needs(System::ZooKeeper) {
             versions.push(format!("ZooKeeper {}", zookeeper_version()?));
@@ -41,7 +41,7 @@ impl Tools {
                         `apt-get install golang-go golang-etcd-server-dev`"
                 .into());
         }
-        let quorate = build_binary(options, "quorate", "dist")?;
+        let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
         let (load, delay) = (build_go("load", directory)?, build_go("delay", directory)?);

@@ -3,23 +3,26 @@
 mod debian;
 mod licenses;
 
-use crate::options::{Flag, Options};
+use crate::Result;
 use crate::process::{CommandExt, cargo, is_installed, scratch_directory, target_directory};
-use crate::{Result, Task};
+use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub const TASK: Task = Task {
-    name: "dist",
-    about: "Build the tarball, Debian package, container image and Helm chart in target/packages",
-    flags: &[
-        Flag("profile", "dist", "Cargo profile of the binary"),
-        Flag("binary", "", "package this statically linked binary instead of building one"),
-        Flag("tag", "", "fail unless this Git tag names the version"),
-    ],
-    run,
-};
+/// Build the tarball, Debian package, container image and Helm chart in target/packages
+#[derive(Args)]
+pub struct Options {
+    /// Cargo profile of the binary
+    #[arg(long, default_value = "dist")]
+    profile: String,
+    /// Package this statically linked binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Fail unless this Git tag names the version
+    #[arg(long)]
+    tag: Option<String>,
+}
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -39,9 +42,9 @@ struct Release {
     architecture: String,
 }
 
-fn run(options: &Options) -> Result {
-    if let Some(tag) = options.optional::<String>("tag")?
-        && tag != format!("v{VERSION}")
+pub fn run(options: &Options) -> Result {
+    if let Some(tag) = &options.tag
+        && *tag != format!("v{VERSION}")
     {
         return Err(
             format!("the tag is {tag}, but Cargo.toml has {VERSION}: tag v{VERSION}").into()
@@ -51,9 +54,9 @@ fn run(options: &Options) -> Result {
         let fix = "run `tests/external/packages/run.sh install`, and add target/tools/packaging/bin to PATH";
         return Err(format!("{tool} is missing; {fix}").into());
     }
-    let binary = match options.optional("binary")? {
+    let binary = match options.binary.clone() {
         Some(binary) => binary,
-        None => build(options.text("profile"))?,
+        None => build(&options.profile)?,
     };
     let release = Release::new()?;
     release.stage(&binary)?;
