@@ -8,6 +8,7 @@ mod crates;
 mod dist;
 mod failover;
 mod http;
+mod layers;
 mod links;
 mod long_tests;
 mod process;
@@ -25,6 +26,8 @@ enum Task {
     Check(check::Options),
     /// Check only the links in Markdown files, and the docs that other files name
     Links,
+    /// Check only which crates depend on which
+    Layers,
     Dist(dist::Options),
     Soak(long_tests::Soak),
     Torture(long_tests::Torture),
@@ -51,6 +54,7 @@ fn run(task: &Task) -> Result {
     match task {
         Task::Check(options) => check::run(options),
         Task::Links => links::check(),
+        Task::Layers => layers::check(),
         Task::Dist(options) => dist::run(options),
         Task::Soak(options) => long_tests::soak(options),
         Task::Torture(options) => long_tests::torture(options),
