@@ -2,7 +2,7 @@
 
 use crate::support::{
     Cluster, TEST_TIMEOUT, frequent_checkpoints, peer_frame, pin_new_cluster, replace_in_file,
-    start_processes, until, within,
+    send_http, start_processes, until, within,
 };
 use bytes::Bytes;
 use quorate_client::Error;
@@ -28,13 +28,13 @@ async fn node_reports_health_status_and_metrics() {
     }
     cluster.wait_until_executed(20).await;
     let admin = cluster.node(1).admin_address();
-    assert_eq!(ask(admin, "/livez").await.0, 200);
-    let is_ready = async || ask(admin, "/readyz").await == (200, "ready\n".to_owned());
+    assert_eq!(ask(admin, "/livez").0, 200);
+    let is_ready = async || ask(admin, "/readyz") == (200, "ready\n".to_owned());
     until("the node is ready", is_ready).await;
     let has_checkpoint = |status: &Status| status.stable > 0;
     within("a checkpoint", cluster.node(1).wait_for(has_checkpoint)).await;
 
-    let (code, status) = ask(admin, "/status").await;
+    let (code, status) = ask(admin, "/status");
     assert_eq!(code, 200);
     let status: Status = serde_json::from_str(&status).expect("a status");
     let role = if status.primary == 1 { "primary" } else { "backup" };
@@ -43,7 +43,7 @@ async fn node_reports_health_status_and_metrics() {
     assert!(status.executed >= 20);
     assert!(status.stable_certificate.is_some());
 
-    let (code, metrics) = ask(admin, "/metrics").await;
+    let (code, metrics) = ask(admin, "/metrics");
     assert_eq!(code, 200);
     for name in [
         "quorate_executed_seq ",
@@ -53,13 +53,13 @@ async fn node_reports_health_status_and_metrics() {
     ] {
         assert!(metrics.lines().any(|line| line.starts_with(name)), "{name}\n{metrics}");
     }
-    assert_eq!(ask(admin, "/evidence").await, (200, "[]".to_owned()));
+    assert_eq!(ask(admin, "/evidence"), (200, "[]".to_owned()));
 
     for id in [0, 2, 3] {
         cluster.stop_replica(id).await;
     }
     until("the node reports too few replicas", async || {
-        let (code, reasons) = ask(admin, "/readyz?verbose").await;
+        let (code, reasons) = ask(admin, "/readyz?verbose");
         code == 503 && reasons.contains("are needed")
     })
     .await;
@@ -78,11 +78,11 @@ async fn operator_pages_are_served_only_under_allowed_host_names() {
     cluster.start_replica(0).await;
     let admin = cluster.node(0).admin_address();
     for host in ["127.0.0.1:7200", "[::1]:7200", "LocalHost", "node-0.example:7200"] {
-        assert_eq!(ask_as(host, admin, "/livez").await, (200, "alive\n".to_owned()), "{host}");
+        assert_eq!(ask_as(host, admin, "/livez"), (200, "alive\n".to_owned()), "{host}");
     }
     for host in ["evil.example", "127.0.0.1.evil.example:7200", "localhost@evil.example", ""] {
         for page in ["/status", "/evidence", "/metrics", "/nothing"] {
-            let (code, text) = ask_as(host, admin, page).await;
+            let (code, text) = ask_as(host, admin, page);
             assert_eq!(code, 403, "{host:?} {page}: {text}");
             assert!(text.contains("admin_allowed_hosts"), "{text}");
         }
@@ -165,9 +165,9 @@ async fn newest_connection_of_a_process_replaces_only_its_own() {
         assert!(matches!(within("an answer", connection.reader.next()).await, Ok(Some(_))));
     };
     let mut first = process.dial(ReplicaId(1)).await.expect("an accepted connection");
-    ask(&mut first).await;
+    ask(&mut first);
     ask(&mut sibling.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
-    ask(&mut first).await;
+    ask(&mut first);
     ask(&mut process.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
     let end = within("the replica closes the connection", first.reader.next()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
@@ -294,25 +294,19 @@ async fn refused_connections_are_logged_and_counted_with_cause() {
 }
 
 /// Gets a page for operators: its HTTP code and its text.
-async fn ask(admin: SocketAddr, path: &str) -> (u16, String) {
-    ask_as("localhost", admin, path).await
+fn ask(admin: SocketAddr, path: &str) -> (u16, String) {
+    ask_as("localhost", admin, path)
 }
 
 /// Like [`ask`], with this host name in the request.
-async fn ask_as(host: &str, admin: SocketAddr, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(admin).await.expect("the node listens");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("an open connection");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("an answer");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a code");
-    (code, body.to_owned())
+fn ask_as(host: &str, admin: SocketAddr, path: &str) -> (u16, String) {
+    let page = send_http(admin, &format!("GET {path}"), &format!("Host: {host}"), b"");
+    (page.code, page.text())
 }
 
 /// Waits until a line of the node's metrics meets a condition.
 async fn wait_for_metric(admin: SocketAddr, condition: impl Fn(&str) -> bool) {
-    until("a metric", async || ask(admin, "/metrics").await.1.lines().any(&condition)).await;
+    until("a metric", async || ask(admin, "/metrics").1.lines().any(&condition)).await;
 }
 
 /// Holds up the start of a node until the sender is dropped.

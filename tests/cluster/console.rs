@@ -1,14 +1,15 @@
 //! The API of `quorate console`, against real clusters.
 
 use crate::support::{
-    Cluster, expect_exit, frequent_checkpoints, quorate, replica_processes, start_processes,
-    until_found,
+    Cluster, expect_exit, frequent_checkpoints, quorate, replica_processes, send_http,
+    start_processes, until_found,
 };
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::hex::hex;
+use quorate_testkit::internal::http::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -20,18 +21,6 @@ struct Console {
     process: Child,
     address: String,
     token: String,
-}
-
-struct Response {
-    code: u16,
-    head: String,
-    body: Vec<u8>,
-}
-
-impl Response {
-    fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).expect("a JSON body")
-    }
 }
 
 impl Console {
@@ -52,21 +41,7 @@ impl Console {
     }
 
     fn send(&self, line: &str, headers: &str, body: &[u8]) -> Response {
-        let mut stream = TcpStream::connect(&self.address).expect("the console listens");
-        let length = body.len();
-        let head = format!(
-            "{line} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\nConnection: close"
-        );
-        stream.write_all(&[head.as_bytes(), b"\r\n\r\n", body].concat()).expect("a connection");
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("a response");
-        let end = bytes.windows(4).position(|it| it == b"\r\n\r\n").expect("a head");
-        let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
-        Response {
-            code: head[9..12].parse().expect("a code"),
-            head,
-            body: bytes.split_off(end + 4),
-        }
+        send_http(self.address.parse().expect("an address"), line, headers, body)
     }
 
     fn call(&self, line: &str, body: &[u8]) -> Response {

@@ -1,10 +1,10 @@
 //! `quorate demo`, and the faults that its console injects.
 
-use crate::support::{quorate, until_found};
+use crate::support::{quorate, send_http, until_found};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -34,17 +34,11 @@ impl Demo {
     fn request(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         let url = self.lines.iter().find_map(|line| line.strip_prefix("Console: http://"));
         let (address, token) = url.and_then(|url| url.split_once("/#token=")).expect("a URL");
-        let mut stream = TcpStream::connect(address).expect("the console listens");
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
-             Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).expect("an open connection");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("a response");
-        let (head, body) = response.split_once("\r\n\r\n").expect("HTTP");
-        (head[9..12].parse().expect("a status"), serde_json::from_str(body).expect("JSON"))
+        let line = format!("{method} {path}");
+        let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}");
+        let response =
+            send_http(address.parse().expect("an address"), &line, &headers, body.as_bytes());
+        (response.code, response.json())
     }
 
     fn act(&self, replica: u16, action: &str) -> Value {

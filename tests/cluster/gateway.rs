@@ -1,6 +1,6 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
-use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, until, within};
+use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, send_http, until, within};
 use quorate_client::KeyValueClient;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -345,8 +345,8 @@ async fn received(events: &mut tonic::Streaming<pb::WatchResponse>, count: usize
     received
 }
 
-/// Sends a request in JSON, and returns the answer with its headers up to the first line that ends so.
-async fn answer_to(address: std::net::SocketAddr, path: &str, body: &str, end: &str) -> String {
+/// Reads a response that stays open, with its headers and chunks, until it ends with `end`.
+async fn read_stream(address: std::net::SocketAddr, path: &str, body: &str, end: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the gateway listens");
     let length = body.len();
     let request = format!(
@@ -421,24 +421,28 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
     let server = gateway.clone();
     tokio::spawn(async move { server.serve(listener, Security::Plain).await });
 
-    let grant = answer_to(address, "/v3/lease/grant", r#"{"TTL":30,"ID":"9"}"#, "}").await;
+    let post = |path: &str, body: &str| {
+        send_http(address, &format!("POST {path}"), "Host: localhost", body.as_bytes())
+    };
+    let grant = post("/v3/lease/grant", r#"{"TTL":30,"ID":"9"}"#).text();
     assert!(grant.contains(r#""ID":"9""#) && grant.contains(r#""TTL":"30""#), "{grant}");
     // YQ== is "a", and MQ== is "1".
     let create = r#"{"compare":[{"target":"CREATE","create_revision":"0","key":"YQ=="}],
         "success":[{"request_put":{"key":"YQ==","value":"MQ==","lease":"9"}}]}"#;
-    let created = answer_to(address, "/v3/kv/txn", create, "}").await;
+    let created = post("/v3/kv/txn", create).text();
     assert!(created.contains(r#""succeeded":true"#), "{created}");
-    let again = answer_to(address, "/v3/kv/txn", create, "}").await;
+    let again = post("/v3/kv/txn", create).text();
     assert!(!again.contains("succeeded"), "{again}");
     let create = r#"{"create_request":{"key":"YQ==","start_revision":"2","filters":[]}}"#;
-    let event = answer_to(address, "/v3/watch", create, "}}").await;
+    let event = read_stream(address, "/v3/watch", create, "}}").await;
     assert!(event.contains("chunked") && event.contains(r#""created":true"#), "{event}");
-    let kept = answer_to(address, "/v3/lease/keepalive", r#"{"ID":"9"}"#, "0").await;
+    let kept = post("/v3/lease/keepalive", r#"{"ID":"9"}"#).text();
     assert!(kept.contains(r#"{"result":{"#) && kept.contains(r#""TTL":"30""#), "{kept}");
-    let lost = answer_to(address, "/v3/lease/keepalive", r#"{"ID":"10"}"#, "0").await;
+    let lost = post("/v3/lease/keepalive", r#"{"ID":"10"}"#).text();
     assert!(lost.contains(r#""ID":"10""#) && !lost.contains("TTL"), "{lost}");
-    let missing = answer_to(address, "/v3/lease/revoke", r#"{"ID":"10"}"#, "}").await;
-    assert!(missing.starts_with("HTTP/1.1 404") && missing.contains(r#""code":5"#), "{missing}");
+    let missing = post("/v3/lease/revoke", r#"{"ID":"10"}"#);
+    let (code, missing) = (missing.code, missing.text());
+    assert!(code == 404 && missing.contains(r#""code":5"#), "{missing}");
     assert!(missing.contains(r#""error":"etcdserver: requested lease not found""#), "{missing}");
 
     // Browsers send no origin with GET and HEAD.
@@ -449,12 +453,7 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
         ("GET /metrics", "Host: rebound.example", 403),
         ("HEAD /metrics", "Host: 127.0.0.1:2379", 200),
     ] {
-        let head = format!("{request} HTTP/1.1\r\n{headers}");
-        let mut stream = TcpStream::connect(address).await.expect("the gateway listens");
-        stream.write_all(format!("{head}\r\n\r\n").as_bytes()).await.expect("the gateway reads");
-        let mut line = [0; 12];
-        within("a response", stream.read_exact(&mut line)).await.expect("a response");
-        assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {status}"), "{head}");
+        assert_eq!(send_http(address, request, headers, b"").code, status, "{request} {headers}");
     }
     cluster.shutdown().await.expect("a regular end");
 }

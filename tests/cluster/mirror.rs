@@ -1,6 +1,6 @@
 //! Reads from the gateway's mirror (RD-11), while one replica answers falsely.
 
-use crate::support::{expect_exit, until, within};
+use crate::support::{expect_exit, send_http, until, within};
 use quorate_client::KeyValueClient;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
@@ -9,8 +9,7 @@ use quorate_gateway::{Gateway, Options, Security};
 use quorate_testkit::Cluster;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
 const LARGE: usize = 64 << 20;
@@ -36,12 +35,8 @@ impl Served {
         KvClient::new(self.gateway.clone())
     }
 
-    async fn metric(&self, name: &str) -> usize {
-        let mut stream = TcpStream::connect(self.address).await.expect("the gateway listens");
-        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        stream.write_all(request).await.expect("the gateway reads");
-        let mut text = String::new();
-        within("the metrics", stream.read_to_string(&mut text)).await.expect("text");
+    fn metric(&self, name: &str) -> usize {
+        let text = send_http(self.address, "GET /metrics", "Host: localhost", b"").text();
         let name = format!("quorate_gateway_mirror_{name} ");
         let value = text.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
         value.unwrap_or_else(|| panic!("no {name} in {text}"))
@@ -59,10 +54,10 @@ impl Served {
 
     /// Repeats a read until the mirror answers it.
     async fn read_from_mirror(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        let (before, mut response) = (self.metric("hits_total").await, None);
+        let (before, mut response) = (self.metric("hits_total"), None);
         until("the mirror answers", async || {
             response = Some(self.read(request).await.expect("read"));
-            self.metric("hits_total").await > before
+            self.metric("hits_total") > before
         })
         .await;
         response.expect("at least one attempt")
@@ -147,7 +142,7 @@ async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
     }
     within("all reads and writes", clients.join_all()).await;
     assert_eq!(gateway.read_from_mirror(&list()).await.count, 160);
-    let (hits, misses) = (gateway.metric("hits_total").await, gateway.metric("misses_total").await);
+    let (hits, misses) = (gateway.metric("hits_total"), gateway.metric("misses_total"));
     println!("{hits} hits, {misses} misses");
     cluster.shutdown().await.expect("a regular end");
 }
@@ -172,15 +167,14 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 
     // Only a stream of one part comes from the mirror.
     for (limit, parts, new_hits) in [(0, vec![(1, 0), (1, 2)], 0), (1, vec![(1, 2)], 1)] {
-        let (hits, request) =
-            (warm.metric("hits_total").await, pb::RangeRequest { limit, ..list() });
+        let (hits, request) = (warm.metric("hits_total"), pb::RangeRequest { limit, ..list() });
         let mut stream = warm.kv().range_stream(request).await.expect("a stream").into_inner();
         let mut pages = Vec::new();
         while let Some(page) = stream.message().await.expect("no error") {
             pages.extend(page.range_response);
         }
         let counts: Vec<_> = pages.iter().map(|page| (page.kvs.len(), page.count)).collect();
-        assert_eq!((counts, warm.metric("hits_total").await), (parts, hits + new_hits));
+        assert_eq!((counts, warm.metric("hits_total")), (parts, hits + new_hits));
     }
 
     let revision = expected.header.expect("a header").revision;
@@ -190,7 +184,7 @@ async fn mirror_follows_large_values_leases_and_compactions() {
     let compaction = pb::CompactionRequest { revision: latest, physical: false };
     cold.kv().compact(compaction).await.expect("compacted");
     assert_eq!(warm.read(&page).await.expect_err("compacted").code(), Code::OutOfRange);
-    assert_eq!((cold.metric("hits_total").await, cold.metric("bytes").await), (0, 0));
+    assert_eq!((cold.metric("hits_total"), cold.metric("bytes")), (0, 0));
     cluster.shutdown().await.expect("a regular end");
 }
 
@@ -228,13 +222,13 @@ async fn data_above_the_limit_is_read_partly_from_the_mirror() {
         gateway.put(key, &key.repeat(3_000)).await;
     }
     gateway.read_from_mirror(&get(&keys[0])).await;
-    let (hits, misses) = (gateway.metric("hits_total").await, gateway.metric("misses_total").await);
+    let (hits, misses) = (gateway.metric("hits_total"), gateway.metric("misses_total"));
     for key in &keys {
         assert!(gateway.read(&get(key)).await.expect("read").kvs[0].value == key.repeat(3_000));
     }
     assert_eq!(gateway.read(&list()).await.expect("read").kvs.len(), keys.len());
-    assert!(gateway.metric("hits_total").await > hits);
-    assert!(gateway.metric("misses_total").await >= misses + 20);
-    assert!((LIMIT / 2..=LIMIT).contains(&gateway.metric("bytes").await));
+    assert!(gateway.metric("hits_total") > hits);
+    assert!(gateway.metric("misses_total") >= misses + 20);
+    assert!((LIMIT / 2..=LIMIT).contains(&gateway.metric("bytes")));
     cluster.shutdown().await.expect("a regular end");
 }

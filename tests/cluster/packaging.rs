@@ -17,13 +17,11 @@ fn read(path: &str) -> String {
 #[cfg(feature = "gateway")]
 mod metrics {
     use super::{ALERTS, Cluster, Parameters, read};
-    use crate::support::until;
+    use crate::support::{send_http, until};
     use bytes::Bytes;
     use quorate_testkit::internal::admin;
     use std::collections::BTreeSet;
     use std::net::SocketAddr;
-    use tokio::io::AsyncWriteExt;
-    use tokio::net::TcpStream;
 
     /// The metrics of a gateway or of a replica that the alerts and the dashboard name.
     fn named(of_gateway: bool) -> BTreeSet<String> {
@@ -69,9 +67,7 @@ mod metrics {
         let cluster = cluster.start().await.expect("a cluster");
         let builder = cluster.client_builder(0).expect("a client");
         let (gateway, client) = crate::health::start_gateway(builder).await;
-        let mut stream = TcpStream::connect(gateway).await.expect("the gateway listens");
-        let call = b"POST /etcdserverpb.KV/Range HTTP/1.1\r\nHost: localhost\r\n\r\n";
-        stream.write_all(call).await.expect("the gateway reads");
+        send_http(gateway, "POST /etcdserverpb.KV/Range", "Host: localhost", b"");
         let mut missing = named(true);
         until("the gateway exports all metrics", async || {
             client.put(b"key", b"value").await.expect("written");

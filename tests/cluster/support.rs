@@ -16,10 +16,12 @@ use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
 use quorate_storage::Storage;
+use quorate_testkit::internal::http::{self, Response};
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -357,4 +359,10 @@ pub fn stored_states(cluster: &Cluster, id: usize) -> BTreeMap<Seq, Digest> {
     let opened = Storage::open(&config.data, identity, options, |_| ());
     let (_, found) = opened.expect("a regular stop");
     found.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
+}
+
+/// Sends an HTTP request such as `GET /status`, with exactly these headers.
+pub fn send_http(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> Response {
+    let send = || http::request(address, line, headers, body, TEST_TIMEOUT);
+    tokio::task::block_in_place(send).unwrap_or_else(|error| panic!("{line}: {error}"))
 }

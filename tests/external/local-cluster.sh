@@ -1,6 +1,6 @@
 # Shell functions that run four replicas on loopback, for the other scripts here.
 # The sourcing script sets $folder, the directory for the cluster's files. The replicas listen on
-# BASE_PORT (24100) and the next three ports; their admin ports are 100 higher.
+# BASE_PORT (24100) and the next three ports; their admin ports are 100 higher. Needs curl.
 
 base_port=${BASE_PORT:-24100}
 pids=()
@@ -46,23 +46,6 @@ end_all() {
     for id in "${!pids[@]}"; do end "$id" KILL; done
 }
 
-# A page of a replica's admin address: its number, the page. Fails unless it is there.
-page() {
-    local port=$((base_port + 100 + $1)) line body=0
-    exec 3<>"/dev/tcp/127.0.0.1/$port" || return 1
-    printf 'GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' "$2" >&3
-    while IFS= read -r line <&3 || [[ -n $line ]]; do
-        line=${line%$'\r'}
-        case $body,$line in
-            0,HTTP/1.1\ 200*) ;;
-            0,HTTP/*) exec 3<&-; return 1 ;;
-            0,) body=1 ;;
-            1,*) printf '%s\n' "$line" ;;
-        esac
-    done
-    exec 3<&-
-}
-
 # Waits until a command succeeds, so many seconds at most: what is waited for, the seconds,
 # the command.
 await() {
@@ -77,7 +60,7 @@ await() {
     done
 }
 
-ready() { page "$1" /readyz; }
+ready() { curl --fail --silent --noproxy '*' "127.0.0.1:$((base_port + 100 + $1))/readyz"; }
 
 start_all() {
     local id

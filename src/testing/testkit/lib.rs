@@ -26,6 +26,7 @@
 
 mod admin;
 mod byzantine;
+mod http;
 mod local;
 mod processes;
 mod temporary;
@@ -48,6 +49,10 @@ pub mod internal {
     pub use crate::byzantine::ByzantineInterceptor;
     pub use crate::processes::{ProcessError, Processes, existing_layout};
     pub use crate::temporary::temporary_folder;
+
+    pub mod http {
+        pub use crate::http::{Response, request};
+    }
 
     pub mod admin {
         pub use crate::admin::{evidence, get, status};
