@@ -43,8 +43,12 @@ fn render(page: &Man, command: &Command, out: &mut dyn Write) -> io::Result<()> 
     if command.has_subcommands() {
         page.render_subcommands_section(out)?;
     }
-    let Some(help) = command.get_after_help().map(ToString::to_string) else { return Ok(()) };
-    render_verbatim("EXAMPLES", help.trim_start_matches("Examples:\n"), out)
+    let help = command.get_after_long_help().or(command.get_after_help());
+    let Some(help) = help.map(ToString::to_string) else { return Ok(()) };
+    match help.strip_prefix("Examples:\n") {
+        Some(examples) => render_verbatim("EXAMPLES", examples, out),
+        None => render_verbatim("NOTES", &help, out),
+    }
 }
 
 fn render_verbatim(title: &str, text: &str, out: &mut dyn Write) -> io::Result<()> {

@@ -5,7 +5,9 @@
 prints "quorate " "$QUORATE" --version
 
 say "each command has a man page"
-for command in $("$QUORATE" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\) .*/\1/p' | grep -vx help); do
+commands=$("$QUORATE" -h | sed -n 's/^  \([a-z][a-z-]*\)  .*/\1/p')
+[[ -n $commands ]] || fail "the help lists no commands"
+for command in $commands; do
     prints "quorate-$command" man --manpath "$folder/tarball/share/man" "quorate-$command"
 done
 prints "-F _quorate" bash -c ". '$folder/tarball/share/bash-completion/completions/quorate' && complete -p quorate"
