@@ -93,8 +93,8 @@ impl ClusterCommand {
             ClusterCommand::Client(command) => command.run(),
             ClusterCommand::Proposal(command) => command.run(),
             ClusterCommand::Evidence(command) => command.run(globals),
-            ClusterCommand::Snapshot(command) => command.run(service),
-            ClusterCommand::Ledger(command) => command.run(service, Encoding::Bytes),
+            ClusterCommand::Snapshot(command) => command.run(globals, service),
+            ClusterCommand::Ledger(command) => command.run(globals, service, Encoding::Bytes),
         }
     }
 }
@@ -158,7 +158,7 @@ pub fn run_store() -> ExitCode {
             command.run(&globals, Some(KvOperation::Size.to_bytes().into()))
         }
         StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
-            command.run(Arc::new(KeyValue), Encoding::Store)
+            command.run(&globals, Arc::new(KeyValue), Encoding::Store)
         }
         StoreCommand::Cluster(command) => {
             command.run(&globals, Arc::new(KeyValue), ("put", " greeting hello"))
@@ -179,8 +179,8 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Gateway(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
         StoreCommand::Import(command) => command.run(&globals),
-        StoreCommand::Receipt(command) => command.run(),
         StoreCommand::Volume(command) => command.run(&globals),
+        StoreCommand::Receipt(command) => command.run(&globals),
         #[cfg(feature = "testing")]
         StoreCommand::Testing(command) => command.run(&globals),
         StoreCommand::Completions(command) => command.run(store_definition()),

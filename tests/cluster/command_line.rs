@@ -626,7 +626,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     let online = until_found("an answer within the default timeout", || {
         let mut command = quorate();
         command.current_dir(&cluster.layout.directory).args(verify.split(' '));
-        let output = command.args(["--config", "config/client-0.toml"]).output();
+        let output = command.args(["--lookup-name", "--config", "config/client-0.toml"]).output();
         Some(output.expect("the binary starts")).filter(|output| output.status.code() != Some(3))
     });
     let text = String::from_utf8_lossy(&online.stdout);

@@ -1,4 +1,4 @@
-//! What `snapshot save` and `ledger follow` share: their client, the rate limit and the progress bar.
+//! What `snapshot save` and `ledger follow` share: their client, the bandwidth and the progress bar.
 
 use crate::Failure;
 use crate::globals::Globals;
@@ -7,35 +7,43 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::internal::Pace;
 use quorate_client::{Client, LedgerError};
+use quorate_core::size::Size;
 use quorate_state::RawService;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A slower download would look stalled.
+const MIN_BANDWIDTH: Size = Size(1 << 20);
+
 #[derive(Args)]
-pub struct Rate {
-    /// Download a state at up to this many MiB per second; more takes CPU time from other clients
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20),
-        default_value_t = Pace::default().bytes_per_second >> 20)]
-    max_rate: u64,
+pub struct Bandwidth {
+    /// Download a state at up to this size per second; more takes CPU time from other clients
+    #[arg(long, value_name = "SIZE", value_parser = parse_bandwidth)]
+    #[arg(default_value_t = Size(Pace::default().bytes_per_second))]
+    max_bandwidth: Size,
 }
 
-impl Rate {
+fn parse_bandwidth(text: &str) -> Result<Size, String> {
+    let size = text.parse::<Size>().map_err(|error| error.to_string())?;
+    if size < MIN_BANDWIDTH { Err(format!("expected at least {MIN_BANDWIDTH}")) } else { Ok(size) }
+}
+
+impl Bandwidth {
     /// Shows the downloaded bytes as the bar's message.
     pub fn pace(&self, bar: &ProgressBar) -> Pace {
         let bar = bar.clone();
-        let on_progress =
-            move |bytes| bar.set_message(format!("{} saved", indicatif::HumanBytes(bytes)));
-        Pace { bytes_per_second: self.max_rate << 20, on_progress: Box::new(on_progress) }
+        let on_progress = move |bytes| bar.set_message(format!("{} saved", Size(bytes).rounded()));
+        Pace { bytes_per_second: self.max_bandwidth.0, on_progress: Box::new(on_progress) }
     }
 }
 
 /// Calls `work` with a client of the service, a progress bar, and the signals that must stop it.
 pub fn run<T>(
-    common: &Globals,
+    globals: &Globals,
     service: Arc<dyn RawService>,
     work: impl AsyncFnOnce(&Client, &ProgressBar, &mut Stops) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    Globals::with_client_of(common.client_builder()?.raw_service(service), async |client| {
+    Globals::with_client_of(globals.client_builder()?.raw_service(service), async |client| {
         let style =
             ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template");
         let bar = ProgressBar::new_spinner().with_style(style);

@@ -138,7 +138,7 @@ fn show(globals: &Globals, id: &str, save: Option<&Path>) -> Result<(), Failure>
     let holders = Vec::from_iter(record.holders.iter().copied());
     let names = collection.epoch.names_of(holders.iter().copied());
     let report = record.conflict.report().with_holders(&holders, &names);
-    globals.output().print(&report.to_text(), &report.to_json())?;
+    globals.output().show(&report)?;
     let Some(path) = save else { return Ok(()) };
     files::write_new(path, &record.saved.to_bytes()).map_err(Failure::beside_answer)
 }
@@ -147,7 +147,7 @@ fn verify(globals: &Globals, file: &Path, cluster: &Path) -> Result<(), Failure>
     let conflict = verify_evidence(&verifier(cluster)?, &files::read(file)?)
         .map_err(|error| Failure::not_verified(format!("{}: {error}", file.display())))?;
     let report = conflict.report();
-    globals.output().print(&report.to_text(), &report.to_json())
+    globals.output().show(&report)
 }
 
 #[derive(Serialize)]

@@ -1,21 +1,18 @@
 //! `quorate receipt`: verifies receipts and proofs offline.
 
-use super::evidence::verifier;
-use crate::cluster::clients;
+use super::ledger::offline::OfflineArgs;
 use crate::globals::Globals;
-use crate::output::Output;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
-use quorate_core::wire::Blob;
-use quorate_session::receipt::{ProvedOperation, SigningKey};
-use quorate_session::statement::{self, Statement};
-use std::path::{Path, PathBuf};
+use quorate_client::Blob;
+use quorate_client::verify::{ProvedOperation, ReceiptVerifier, SigningKey, Statement};
+use std::path::PathBuf;
 
 /// Verify receipts and proofs offline
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate receipt verify invoice-7.receipt --cluster demo/config/cluster.toml
-  quorate receipt verify invoice-7.proof --cluster demo/config/cluster.toml -o json")]
+  quorate receipt verify invoice-7.receipt --cluster cluster.toml
+  quorate receipt verify invoice-7.proof --cluster cluster.toml -o json")]
 pub enum Command {
     /// Verify a receipt or a proof
     ///
@@ -26,9 +23,9 @@ pub enum Command {
 }
 
 impl Command {
-    pub fn run(&self) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         match self {
-            Command::Verify(command) => command.run(),
+            Command::Verify(command) => command.run(globals),
         }
     }
 }
@@ -37,52 +34,50 @@ impl Command {
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate put invoice/7 paid --receipt invoice-7.receipt
-  quorate receipt verify invoice-7.receipt --cluster demo/config/cluster.toml
+  quorate receipt verify invoice-7.receipt --cluster cluster.toml
   quorate get invoice/7 --read proved --receipt invoice-7.proof
-  quorate receipt verify invoice-7.proof --cluster demo/config/cluster.toml -o json
+  quorate receipt verify invoice-7.proof --cluster cluster.toml -o json
 
 Exits with 4 if verification fails.")]
 pub struct Verify {
     /// File with the receipt or proof
     file: PathBuf,
-    /// The cluster file, cluster.toml
-    #[arg(long, value_name = "FILE")]
-    cluster: PathBuf,
-    /// Client configuration used to look up the client's name in the cluster; that name is not proven
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    offline: OfflineArgs,
+    /// If the receipt does not prove the client's name, ask the running cluster for it; needs --config
+    #[arg(long)]
+    lookup_name: bool,
 }
 
 impl Verify {
-    pub fn run(&self) -> Result<(), Failure> {
-        let verifier = verifier(&self.cluster)?;
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let verifier = ReceiptVerifier::from_genesis(self.offline.genesis(globals)?);
         let bytes = files::read(&self.file)?;
-        let statement = statement::verify(&verifier, &bytes)
+        let statement = verifier
+            .verify(&bytes)
             .map_err(|error| Failure::not_verified(format!("{}: {error}", self.file.display())))?;
         let mut report = statement.report();
-        if let (Statement::Executed(receipt), Some(config)) = (&statement, &self.config)
-            && let Some(name) = ask_for_name(receipt, config)?
+        if self.lookup_name
+            && let Statement::Executed(receipt) = &statement
+            && let Some(name) = ask_for_name(receipt, globals)?
         {
             report = report.with_reported_name(&name);
         }
-        self.output.print(&report.to_text(), &report.to_json())
+        globals.output().show(&report)
     }
 }
 
 /// Asks the cluster for the name of a receipt's client, unless the receipt proves it.
-fn ask_for_name(receipt: &ProvedOperation, config: &Path) -> Result<Option<Blob>, Failure> {
+fn ask_for_name(receipt: &ProvedOperation, globals: &Globals) -> Result<Option<Blob>, Failure> {
     if matches!(receipt.key, SigningKey::Listed(_)) {
         return Ok(None);
     }
-    let common = Globals::of(config);
-    if common.config()?.cluster.id() != receipt.cluster {
+    if globals.config()?.cluster.id() != receipt.cluster {
         let message =
             "--config belongs to another cluster: use a client of the cluster in --cluster";
         return Err(Failure::usage(message));
     }
-    let found = clients::ask(&common)?.into_iter().find(|(id, _)| *id == receipt.client);
+    let clients = globals.with_client(async |client| Ok(client.clients().await?))?;
+    let found = clients.into_iter().find(|(id, _)| *id == receipt.client);
     Ok(found.map(|(_, record)| record.name))
 }

@@ -3,6 +3,7 @@
 //! The command line and the console both use this crate, so they give the same verdicts. It returns data
 //! and typed errors, and prints nothing.
 
+pub mod audit;
 pub mod evidence;
 pub mod governance;
 pub mod health;

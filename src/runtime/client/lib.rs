@@ -36,6 +36,7 @@
 //! | consume every executed operation, verified and in order | [`Ledger`] |
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
 //! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
+//! | verify a receipt or a proof offline | [`verify`] |
 //! | call another service than the key-value store | [`TypedClient`] |
 //!
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
@@ -74,6 +75,7 @@ mod pacing;
 mod survey;
 mod task;
 mod typed;
+pub mod verify;
 mod watch;
 
 pub use builder::ClientBuilder;

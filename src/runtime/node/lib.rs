@@ -83,6 +83,8 @@ mod progress;
 mod recorder;
 mod report;
 mod running;
+#[doc(hidden)]
+mod salvage;
 mod start;
 
 #[cfg(test)]
@@ -101,6 +103,7 @@ pub mod internal {
     pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
     pub use crate::incidents::{DismissError, Dismissal, dismiss};
     pub use crate::interceptor::Interceptor;
+    pub use crate::salvage::{SalvageError, SavedDisk, save_disk};
     pub use quorate_storage::StorageError;
 }
 

@@ -73,7 +73,7 @@ fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
 
 /// Reads the range that a report names, and requires both outputs to say exactly what the store held.
 fn judge(cluster: &Cluster, report: &Report) {
-    let proven = &report.to_json()["proven"];
+    let proven = &json!(report)["proven"];
     let bound = |name: &str| {
         let digits = proven["range"][format!("{name}_hex")].as_str()?;
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hexadecimal");
@@ -93,7 +93,7 @@ fn judge(cluster: &Cluster, report: &Report) {
             let json = json!({
                 "key": key, "key_hex": hex(key.as_bytes()),
                 "value": value, "value_hex": hex(value.as_bytes()),
-                "create_revision": created, "mod_revision": modified, "version": version, "lease": 0,
+                "create_revision": created, "mod_revision": modified, "version": version, "lease": null,
                 "written_by_client": CLIENT.0,
             });
             let text = format!(
@@ -106,7 +106,7 @@ fn judge(cluster: &Cluster, report: &Report) {
         .unzip();
     let (id, epoch) = (cluster.id(), cluster.epoch_proofs.len());
     let mut expected = json!({
-        "cluster": id, "checkpoint": 256, "agreed_time_us": TIME.0, "range": proven["range"],
+        "cluster": id, "checkpoint": 256, "agreed_time": TIME, "range": proven["range"],
         "all_items_in_range": items, "signed_by_replicas": [0, 1, 3], "signed_in_epoch": epoch,
         "signed_by": ["replica-0", "replica-1", "replica-3"],
     });

@@ -112,7 +112,7 @@ impl Store {
         let expected = one_line(&format!(
             r#"cluster: {} executed as client: 0 client name: "client-0" signing key: {}
             session: "{SESSION}" request number: {} sequence number: {}
-            agreed time: 1970-01-01T00:00:{:02}.000000Z operation: {operation_text} result: {result_text}
+            agreed time: 1970-01-01T00:00:{:02}Z operation: {operation_text} result: {result_text}
             signed by replicas: 0, 1, 3 signed by: - "replica-0" - "replica-1" - "replica-3" signed in epoch: {}"#,
             self.cluster.id(),
             client_key(),
@@ -359,7 +359,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
     store.check_bytes(
         &command.to_operation(),
         &format!(
-            r#"type: vote proposal: "admin-0/7" digest: {digest} expires: 1970-01-01T00:00:00.000000Z
+            r#"type: vote proposal: "admin-0/7" digest: {digest} expires: 1970-01-01T00:00:00Z
             claimed admins: names: - "admin-0" keys: - {} needed: 1 admins version: 0
             changes: - "require 2 approvals for each change" approvals: - "admin-0" withdrawals: none"#,
             key(13),
@@ -425,7 +425,7 @@ fn name_is_proven_only_by_the_key_in_the_genesis() {
         store.client = ClientId(client);
         let file = store.execute(&KvOperation::put(b"iou", b"1000").to_bytes(), key(11)).to_bytes();
         let report = store.verify(&file).expect("a valid receipt");
-        let (json, text) = (report.to_json(), proven_text(&report));
+        let (json, text) = (serde_json::json!(report), proven_text(&report));
         assert!(
             text.contains(&format!("signing key: {}", key(11))) && !text.contains("name"),
             "{text}"
@@ -462,11 +462,11 @@ fn hostile_bytes_are_shown_whole_and_cannot_pose_as_output() {
     let report = report.with_reported_name(&Blob::from("\x1b[H\nProven:"));
     let escaped = value.as_bytes().escape_ascii();
     let expected = format!(r#"key: "\xff\r" value: "{escaped}" lease: none"#);
-    assert!(proven_text(&report).replace(r#"" ""#, "").contains(&expected), "{}", report.to_text());
-    let text = report.to_text();
+    assert!(proven_text(&report).replace(r#"" ""#, "").contains(&expected), "{report}");
+    let text = report.to_string();
     assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     assert_eq!(text.lines().filter(|line| line.ends_with("roven:")).count(), 2, "{text}");
-    let operation = &report.to_json()["proven"]["operation"];
+    let operation = &serde_json::json!(report)["proven"]["operation"];
     assert!(
         operation["key"].is_null() && operation["key_hex"] == "ff0d" && operation["value"] == value
     );

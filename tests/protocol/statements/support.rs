@@ -128,7 +128,7 @@ pub fn judge_all_changes(
 
 /// The proven part of the text on one line. Also checks that the text is safe for a terminal.
 pub fn proven_text(report: &Report) -> String {
-    let text = report.to_text();
+    let text = report.to_string();
     assert!(text.bytes().all(|byte| matches!(byte, b'\n' | b' '..=b'~')), "{text:?}");
     let proven = text.lines().skip_while(|line| *line != "Proven:").skip(1);
     proven.take_while(|line| !line.is_empty()).map(str::trim).collect::<Vec<_>>().join(" ")

@@ -1,13 +1,13 @@
 //! `quorate ledger follow`: saves the total order of a running cluster.
 
 use crate::Failure;
-use crate::audit::download::{self, Rate};
+use crate::audit::download::{self, Bandwidth};
 use crate::globals::Globals;
 use clap::Args;
 use indicatif::ProgressBar;
 use quorate_client::{Ledger, LedgerError, LedgerEvent, Seq};
 use quorate_state::RawService;
-use serde_json::json;
+use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// An existing ledger is verified, and then continued. A ledger keeps deleted data.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate ledger follow ledger --config demo/config/client-0.toml
+  quorate ledger follow ledger
   quorate ledger follow ledger --once -o json | jq .seq")]
 pub struct Follow {
     /// The directory of the ledger
@@ -36,17 +36,27 @@ pub struct Follow {
     #[arg(long)]
     allow_gap: bool,
     #[command(flatten)]
-    rate: Rate,
-    #[command(flatten)]
-    common: Globals,
+    bandwidth: Bandwidth,
+}
+
+#[derive(Serialize)]
+struct FollowJson {
+    seq: Seq,
+    gaps: Vec<Gap>,
+}
+
+#[derive(Serialize)]
+struct Gap {
+    after: Seq,
+    seq: Seq,
 }
 
 impl Follow {
-    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let (mut gaps, directory) = (Vec::new(), self.directory.display());
-        let seq = download::run(&self.common, service, async |client, bar, stops| {
+        let seq = download::run(globals, service, async |client, bar, stops| {
             let ledger = Ledger::open(client, &self.directory)?;
-            let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.rate.pace(bar));
+            let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.bandwidth.pace(bar));
             let followed = tokio::select! {
                 followed = self.follow(&mut ledger, bar, &mut gaps) => followed.map_err(Failure::from),
                 () = stops.next() => if self.once {
@@ -57,17 +67,15 @@ impl Follow {
             };
             followed.and(ledger.sync().map_err(Failure::from)).map(|()| ledger.reached())
         })?;
-        let gaps: Vec<_> =
-            gaps.iter().map(|(after, seq)| json!({ "after": after.0, "seq": seq.0 })).collect();
         let text = format!("The ledger in {directory} reaches batch {seq}.\n");
-        self.common.output().print(&text, &json!({ "seq": seq.0, "gaps": gaps }))
+        globals.output().print(&text, &FollowJson { seq, gaps })
     }
 
     async fn follow(
         &self,
         ledger: &mut Ledger,
         bar: &ProgressBar,
-        gaps: &mut Vec<(Seq, Seq)>,
+        gaps: &mut Vec<Gap>,
     ) -> Result<(), LedgerError> {
         let end = if self.once {
             format!(" of {}", ledger.stop_at_present().await?)
@@ -86,7 +94,7 @@ impl Follow {
                     }
                 }
                 Ok(Some(LedgerEvent::Gap { after, seq })) => {
-                    gaps.push((after, seq));
+                    gaps.push(Gap { after, seq });
                     bar.suspend(|| report_gap(after, seq, ledger.lacks_base()));
                 }
                 Err(error) if error.is_outage() && !self.once => {

@@ -6,11 +6,10 @@ mod follow;
 pub mod offline;
 mod requirements;
 mod show;
-mod subjects;
-pub mod summary;
 mod verify;
 
 use crate::Failure;
+use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_session::statement::Encoding;
 use quorate_state::RawService;
@@ -19,10 +18,10 @@ use std::sync::Arc;
 /// Keep, verify and search the history of all operations
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate ledger follow audit --config demo/config/client-0.toml
-  quorate ledger verify audit --cluster demo/config/cluster.toml
-  quorate ledger show audit --key contract/1 --cluster demo/config/cluster.toml
-  quorate ledger compare ours theirs --cluster demo/config/cluster.toml")]
+  quorate ledger follow audit
+  quorate ledger verify audit --cluster cluster.toml
+  quorate ledger show audit --key contract/1 --cluster cluster.toml
+  quorate ledger compare ours theirs --cluster cluster.toml")]
 pub enum Command {
     Follow(follow::Follow),
     Verify(verify::Verify),
@@ -31,12 +30,17 @@ pub enum Command {
 }
 
 impl Command {
-    pub fn run(&self, service: Arc<dyn RawService>, encoding: Encoding) -> Result<(), Failure> {
+    pub fn run(
+        &self,
+        globals: &Globals,
+        service: Arc<dyn RawService>,
+        encoding: Encoding,
+    ) -> Result<(), Failure> {
         match self {
-            Command::Follow(command) => command.run(service),
-            Command::Verify(command) => command.run(service),
-            Command::Show(command) => command.run(service, encoding),
-            Command::Compare(command) => command.run(service),
+            Command::Follow(command) => command.run(globals, service),
+            Command::Verify(command) => command.run(globals, service),
+            Command::Show(command) => command.run(globals, service, encoding),
+            Command::Compare(command) => command.run(globals, service),
         }
     }
 }

@@ -1,15 +1,16 @@
 //! What the commands share that check snapshots and ledgers offline.
 
-use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
+use crate::globals::Globals;
 use crate::{Exit, Failure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quorate_client::internal::ClientConfig;
+use quorate_admin::audit::{AuditError, Totals};
 use quorate_config::ClusterFile;
 use quorate_core::panic_guard::catch_panic;
-use quorate_ledger::FileError;
+use quorate_ledger::{Audit, FileError};
 use quorate_message::VerifiedGenesis;
 use quorate_session::statement::Report;
+use quorate_state::RawService;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,33 +18,41 @@ use std::sync::Arc;
 // The genesis never comes from the files that are checked: their author could have made it up.
 #[derive(Args)]
 pub struct OfflineArgs {
-    /// The cluster file, cluster.toml
-    #[arg(long, value_name = "FILE", required_unless_present = "config")]
+    /// The cluster file, cluster.toml [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
-    /// Client configuration whose cluster file is used without --cluster
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
-    config: Option<PathBuf>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    pub output: Output,
 }
 
 impl OfflineArgs {
-    pub fn genesis(&self) -> Result<Arc<VerifiedGenesis>, Failure> {
-        let cluster = match (&self.cluster, &self.config) {
+    pub fn genesis(&self, globals: &Globals) -> Result<Arc<VerifiedGenesis>, Failure> {
+        let cluster = match (&self.cluster, globals.config_path()) {
             (Some(cluster), _) => ClusterFile::load(cluster)?,
-            (None, Some(config)) => ClientConfig::load(config)?.cluster,
-            (None, None) => unreachable!("clap requires one of the two"),
+            (None, Ok(_)) => globals.config()?.cluster,
+            (None, Err(_)) => {
+                return Err(Failure::usage("no cluster file: add --cluster FILE or --config FILE"));
+            }
         };
         cluster.verified().map_err(Failure::local)
     }
+}
 
-    pub fn print(&self, report: &Report) -> Result<(), Failure> {
-        let text = match self.output {
-            Output::Table => report.to_text(),
-            Output::Json => json_in_ascii(&report.to_json()) + "\n",
-        };
-        print_to_reader(text.as_bytes()).map(|_: Reader| ())
+/// Verifies all records, with a progress bar, and reports what they prove.
+pub fn verify_all(audit: &mut Audit, service: &dyn RawService) -> Result<Report, AuditError> {
+    let (bar, mut totals) = (progress_bar(audit.total_bytes()), Totals::default());
+    while let Some(event) = audit.next_event()? {
+        totals.count(&event);
+        bar.set_position(audit.bytes_read());
+    }
+    totals.report(audit, service)
+}
+
+impl From<AuditError> for Failure {
+    fn from(error: AuditError) -> Failure {
+        match error {
+            AuditError::File(error) => error.into(),
+            AuditError::UnknownClient(_) | AuditError::NoOverlap => Failure::refused(error),
+            _ => Failure::not_verified(error),
+        }
     }
 }
 
@@ -63,12 +72,7 @@ pub fn empty_input(subject: impl Display) -> Failure {
 
 /// Runs code that decodes a state from a file. A faulty quorum can sign a state over which it panics.
 pub fn decode_state<T>(decode: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
-    catch_panic(decode).unwrap_or_else(|panicked| {
-        Err(Failure::not_verified(format!(
-            "the state cannot be read ({panicked}): this binary has another service or version \
-             than the cluster, or more than f replicas signed a false state"
-        )))
-    })
+    catch_panic(decode).map_err(AuditError::UnreadableState)?
 }
 
 /// A progress bar on standard error, if that is a terminal. It disappears when it is dropped.

@@ -1,9 +1,9 @@
 //! `quorate ledger verify`: checks a ledger offline.
 
-use super::offline::OfflineArgs;
-use super::requirements::Requirements;
-use super::summary;
+use super::offline::{OfflineArgs, verify_all};
+use super::requirements::RequirementArgs;
 use crate::Failure;
+use crate::globals::Globals;
 use clap::Args;
 use quorate_ledger::Audit;
 use quorate_state::RawService;
@@ -17,27 +17,26 @@ use std::sync::Arc;
 /// Needs only the cluster file, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate ledger verify audit --cluster demo/config/cluster.toml
-  quorate ledger verify audit --cluster demo/config/cluster.toml --require-from 1 --require-through 5000
+  quorate ledger verify audit --cluster cluster.toml
+  quorate ledger verify audit --cluster cluster.toml --require-from 1 --require-through 5000
 
 Exits with 4 if verification fails, or if the ledger is empty or lacks required batches.")]
 pub struct Verify {
     /// The directory of the ledger
     directory: PathBuf,
     #[command(flatten)]
-    requirements: Requirements,
+    requirements: RequirementArgs,
     #[command(flatten)]
     offline: OfflineArgs,
 }
 
 impl Verify {
-    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let genesis = self.offline.genesis()?;
+    pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        let genesis = self.offline.genesis(globals)?;
         let mut audit = Audit::ledger(&self.directory, genesis, Arc::clone(&service))?;
-        let totals = summary::read_all(&mut audit)?;
-        let report = summary::report(&audit, &totals, &*service)?;
-        self.requirements.check(&audit, false)?;
-        self.offline.print(&report)?;
+        let report = verify_all(&mut audit, &*service)?;
+        self.requirements.of_reader(false).check(&audit)?;
+        globals.output().show(&report)?;
         if let Some(gap) = audit.coverage().gaps().next_back() {
             note!("quorate: warning: the ledger is complete only after batch {}", gap.last);
         }

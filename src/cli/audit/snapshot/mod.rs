@@ -5,6 +5,7 @@ mod save;
 mod verify;
 
 use crate::Failure;
+use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_state::RawService;
 use std::sync::Arc;
@@ -12,18 +13,18 @@ use std::sync::Arc;
 /// Save and verify snapshots of the cluster's state
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate snapshot save monday.snapshot --config demo/config/client-0.toml
-  quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml")]
+  quorate snapshot save monday.snapshot
+  quorate snapshot verify monday.snapshot --cluster cluster.toml")]
 pub enum Command {
     Save(save::Save),
     Verify(verify::Verify),
 }
 
 impl Command {
-    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         match self {
-            Command::Save(command) => command.run(service),
-            Command::Verify(command) => command.run(service),
+            Command::Save(command) => command.run(globals, service),
+            Command::Verify(command) => command.run(globals, service),
         }
     }
 }

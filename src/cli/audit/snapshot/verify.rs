@@ -1,9 +1,11 @@
 //! `quorate snapshot verify`: checks a snapshot offline.
 
 use crate::Failure;
-use crate::audit::ledger::offline::{OfflineArgs, empty_input};
-use crate::audit::ledger::summary;
+use crate::audit::ledger::offline::{OfflineArgs, verify_all};
+use crate::globals::Globals;
 use clap::Args;
+use quorate_admin::audit::Requirements;
+use quorate_core::types::Seq;
 use quorate_ledger::Audit;
 use quorate_state::RawService;
 use std::path::PathBuf;
@@ -15,8 +17,8 @@ use std::sync::Arc;
 /// cluster file, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml
-  quorate snapshot verify monday.snapshot --cluster demo/config/cluster.toml -o json
+  quorate snapshot verify monday.snapshot --cluster cluster.toml
+  quorate snapshot verify monday.snapshot --cluster cluster.toml -o json
 
 Exits with 4 if verification fails, or if the snapshot is empty or ends too early.")]
 pub struct Verify {
@@ -33,20 +35,12 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub fn run(&self, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let mut audit = Audit::snapshot(&self.file, self.offline.genesis()?, Arc::clone(&service))?;
-        let totals = summary::read_all(&mut audit)?;
-        let report = summary::report(&audit, &totals, &*service)?;
-        let reached = audit.coverage().reached();
-        if audit.is_empty() && !self.allow_empty {
-            return Err(empty_input(format_args!("{} is", self.file.display())));
-        }
-        if let Some(last) = self.require_through.filter(|last| reached.0 < *last) {
-            return Err(Failure::not_verified(format!(
-                "the snapshot ends at batch {reached}, before {last}: it is older, or batches were \
-                 removed; use another copy"
-            )));
-        }
-        self.offline.print(&report)
+    pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
+        let mut audit =
+            Audit::snapshot(&self.file, self.offline.genesis(globals)?, Arc::clone(&service))?;
+        let report = verify_all(&mut audit, &*service)?;
+        let through = self.require_through.map(Seq);
+        Requirements { from: None, through, allow_empty: self.allow_empty }.check(&audit)?;
+        globals.output().show(&report)
     }
 }

@@ -6,9 +6,18 @@ use super::{commands, evidence, operations};
 use crate::receipt::{ProvedOperation, SigningKey};
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
+use std::fmt;
+
+/// The text of `quorate receipt verify`.
+impl fmt::Display for Statement {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.report().fmt(out)
+    }
+}
 
 impl Statement {
     /// The statement as it is shown.
+    #[doc(hidden)]
     pub fn report(&self) -> Report {
         match self {
             Statement::Executed(receipt) => report_receipt(receipt),

@@ -14,7 +14,7 @@
 //!
 //! # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
 //! let statement = statement::verify(verifier, &std::fs::read("invoice-7.receipt")?)?;
-//! print!("{}", statement.report().to_text());
+//! print!("{}", statement.report());
 //! # Ok(())
 //! # }
 //! ```
@@ -27,11 +27,13 @@ mod executed;
 mod facts;
 mod operations;
 mod report;
+mod txn;
 mod verification;
 
 pub use executed::Encoding;
 pub use facts::report_signed;
 pub use report::{Describe, Fields, Report, Value, or_else};
+pub use txn::{NoTxnError, ProvedTxn};
 pub use verification::{
     ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,
     verify_evidence_record,

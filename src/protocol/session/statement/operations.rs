@@ -94,7 +94,7 @@ fn describe_action(action: &Action) -> Fields {
             type: "put",
             key,
             value: or_else(value, "unchanged"),
-            lease: or_else(&lease.map(Value::Lease), "unchanged"),
+            lease: lease.map_or(Value::Words("unchanged"), Value::Lease),
             returns_previous,
         }
         // In JSON, a value that is not UTF-8 is null, too.

@@ -10,18 +10,22 @@ use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp, View,
 };
 use quorate_core::wire::{Blob, List};
-use serde_json::{Map, Value as Json, json};
+use quorate_kv::LeaseId;
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
+use std::fmt;
 
 /// Maximum characters between the quotes on one line. A line that the terminal wraps could begin with
 /// text of the attacker's choice.
 const QUOTED_WIDTH: usize = 48;
 
 /// A statement as it is shown: the proven facts, and what a reader must not conclude from them.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Report {
     /// The kind of file.
     kind: &'static str,
     /// The first line of the text, unless it only says that the file is valid.
+    #[serde(skip)]
     verdict: Option<&'static str>,
     proven: Fields,
     not_proven: Fields,
@@ -120,11 +124,6 @@ impl Fields {
         Fields(values.into_iter().map(|(name, value)| (name, value.describe())).collect())
     }
 
-    /// The fields for people, as in [`Report::to_text`].
-    pub fn to_text(&self) -> String {
-        self.lines().join("\n") + "\n"
-    }
-
     pub fn and(mut self, more: Fields) -> Fields {
         self.0.extend(more.0);
         self
@@ -159,17 +158,6 @@ impl Report {
         self
     }
 
-    /// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
-    pub fn to_text(&self) -> String {
-        let Report { kind, proven, not_proven, verdict } = self;
-        let mut lines = vec![verdict.map_or_else(|| format!("The {kind} is valid."), Into::into)];
-        for (title, fields) in [("Proven:", proven), ("NOT proven:", not_proven)] {
-            lines.extend([String::new(), title.to_owned()]);
-            lines.extend(indented(fields.lines()));
-        }
-        lines.join("\n") + "\n"
-    }
-
     /// The report for a table: each name with the text of its value, which may have several lines.
     pub fn to_rows(&self) -> Vec<(String, String)> {
         let Report { kind: _, proven, not_proven, verdict: _ } = self;
@@ -185,12 +173,60 @@ impl Report {
         }
         rows
     }
+}
 
-    /// The report for programs. Bytes appear as `NAME`, which is null unless they are UTF-8, and as
-    /// `NAME_hex`. Times and durations appear as `NAME_us`, in microseconds.
-    pub fn to_json(&self) -> Json {
-        let Report { kind, proven, not_proven, verdict: _ } = self;
-        json!({ "kind": kind, "proven": proven.to_json(), "not_proven": not_proven.to_json() })
+/// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Report { kind, proven, not_proven, verdict } = self;
+        let mut lines = vec![verdict.map_or_else(|| format!("The {kind} is valid."), Into::into)];
+        for (title, fields) in [("Proven:", proven), ("NOT proven:", not_proven)] {
+            lines.extend([String::new(), title.to_owned()]);
+            lines.extend(indented(fields.lines()));
+        }
+        writeln!(out, "{}", lines.join("\n"))
+    }
+}
+
+impl fmt::Display for Fields {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "{}", self.lines().join("\n"))
+    }
+}
+
+/// Bytes appear as `NAME`, which is null unless they are UTF-8, and as `NAME_hex`. Durations appear as `NAME_ms`.
+impl Serialize for Fields {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        for (name, value) in &self.0 {
+            let unit = if matches!(value, Value::Span(_)) { "_ms" } else { "" };
+            object.serialize_entry(&format!("{name}{unit}"), value)?;
+            if let Value::Bytes(bytes) = value {
+                object.serialize_entry(&format!("{name}_hex"), &hex(bytes))?;
+            }
+        }
+        object.end()
+    }
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Value::Null(_) | Value::Lease(0) => serializer.serialize_none(),
+            Value::Words(words) => words.replace('\n', " ").serialize(serializer),
+            Value::Flag(flag) => flag.serialize(serializer),
+            Value::Number(number) => number.serialize(serializer),
+            Value::Lease(lease) => LeaseId(*lease).serialize(serializer),
+            Value::Span(span) if span.0.is_multiple_of(1_000) => {
+                span.as_millis().serialize(serializer)
+            }
+            Value::Span(span) => (span.0 as f64 / 1e3).serialize(serializer),
+            Value::Time(time) => time.serialize(serializer),
+            Value::Hex(bytes) => hex(bytes).serialize(serializer),
+            Value::Bytes(bytes) => str::from_utf8(bytes).ok().serialize(serializer),
+            Value::List(values) => values.serialize(serializer),
+            Value::Fields(fields) => fields.serialize(serializer),
+        }
     }
 }
 
@@ -215,19 +251,6 @@ impl Fields {
         }
         lines
     }
-
-    /// The fields for programs, as in [`Report::to_json`].
-    pub fn to_json(&self) -> Json {
-        let mut object = Map::new();
-        for (name, value) in &self.0 {
-            if let Value::Bytes(bytes) = value {
-                object.insert(format!("{name}_hex"), hex(bytes).into());
-            }
-            let unit = if matches!(value, Value::Span(_) | Value::Time(_)) { "_us" } else { "" };
-            object.insert(format!("{name}{unit}"), value.json());
-        }
-        Json::Object(object)
-    }
 }
 
 impl Value {
@@ -240,30 +263,14 @@ impl Value {
             Value::Flag(flag) => Text::Inline(if *flag { "yes" } else { "no" }.to_owned()),
             Value::Number(number) => Text::Inline(number.to_string()),
             Value::Lease(0) => Text::Inline("none".to_owned()),
-            Value::Lease(lease) => Text::Inline(format!("{lease:x}")),
-            Value::Span(span) => Text::Inline(format_seconds(*span)),
-            Value::Time(time) => Text::Inline(format_utc(*time)),
+            Value::Lease(lease) => Text::Inline(LeaseId(*lease).to_string()),
+            Value::Span(span) => Text::Inline(span.to_string()),
+            Value::Time(time) => Text::Inline(time.to_string()),
             Value::Hex(bytes) => Text::Inline(hex(bytes)),
             Value::Bytes(bytes) => quote(bytes),
             Value::List(values) => list_text(values),
             Value::Fields(fields) if fields.0.is_empty() => Text::Inline("none".to_owned()),
             Value::Fields(fields) => Text::Block(fields.lines()),
-        }
-    }
-
-    fn json(&self) -> Json {
-        match self {
-            Value::Null(_) => Json::Null,
-            Value::Words(words) => words.replace('\n', " ").into(),
-            Value::Flag(flag) => (*flag).into(),
-            Value::Number(number)
-            | Value::Lease(number)
-            | Value::Span(Span(number))
-            | Value::Time(Timestamp(number)) => (*number).into(),
-            Value::Hex(bytes) => hex(bytes).into(),
-            Value::Bytes(bytes) => std::str::from_utf8(bytes).ok().into(),
-            Value::List(values) => values.iter().map(Value::json).collect(),
-            Value::Fields(fields) => fields.to_json(),
         }
     }
 }
@@ -309,30 +316,4 @@ fn quote(bytes: &[u8]) -> Text {
     }
     lines.push(last);
     Text::Block(lines)
-}
-
-fn format_seconds(span: Span) -> String {
-    let exact = format!("{}.{:06}", span.0 / 1_000_000, span.0 % 1_000_000);
-    format!("{}s", exact.trim_end_matches('0').trim_end_matches('.'))
-}
-
-/// Formats a time as in RFC 3339. Unlike the system's time types, it accepts every timestamp.
-fn format_utc(time: Timestamp) -> String {
-    let (seconds, micros) = (time.0 / 1_000_000, time.0 % 1_000_000);
-    let is_leap = |year: u64| year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
-    let (mut year, mut month, mut day) = (1970, 1, seconds / 86_400);
-    loop {
-        let days = match month {
-            2 => 28 + u64::from(is_leap(year)),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-        if day < days {
-            break;
-        }
-        (year, month, day) = (year + month / 12, month % 12 + 1, day - days);
-    }
-    let (day, hour, minute, second) =
-        (day + 1, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }

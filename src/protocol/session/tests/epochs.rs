@@ -297,7 +297,7 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
     assert_eq!(verify(&current, &forged), Err(refusal));
     for (verifier, has_ended) in [(verifier(4), false), (current, true)] {
         let statement = crate::statement::verify(&verifier, &last.to_bytes()).expect("valid");
-        assert_eq!(statement.report().to_text().contains("ENDED"), has_ended);
+        assert_eq!(statement.report().to_string().contains("ENDED"), has_ended);
     }
 }
 

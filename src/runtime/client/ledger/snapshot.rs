@@ -13,7 +13,7 @@ use std::io::{self, BufWriter};
 use std::path::Path;
 
 /// What a saved snapshot contains.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize)]
 pub struct SavedSnapshot {
     /// The checkpoint of its state; 0 if it begins at the genesis.
     pub checkpoint: Seq,

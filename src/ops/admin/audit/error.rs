@@ -1,0 +1,42 @@
+//! Why an audit fails.
+
+use quorate_core::panic_guard::Panicked;
+use quorate_core::types::Seq;
+use quorate_ledger::FileError;
+use quorate_session::statement::VerifyError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum AuditError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Evidence(#[from] VerifyError),
+    /// A faulty quorum can sign a state over which the service panics.
+    #[error(
+        "the state cannot be read ({0}): this binary has another service or version than the cluster, \
+         or more than f replicas signed a false state"
+    )]
+    UnreadableState(Panicked),
+    #[error(
+        "the {input} is empty, and anyone can write an empty file: use another copy, or pass \
+         --allow-empty if the cluster had executed nothing"
+    )]
+    Empty { input: &'static str },
+    #[error(
+        "the ledger lacks the batches {first} to {last}: its follower was offline, or batches were \
+         removed; use another copy"
+    )]
+    Gap { first: Seq, last: Seq },
+    #[error(
+        "the {input} ends at batch {reached}, before {required}: it is older, or batches were \
+         removed; use another copy"
+    )]
+    EndsEarly { input: &'static str, reached: Seq, required: Seq },
+    #[error("no client was named {0:?} by the end of the ledger: see 'quorate client list'")]
+    UnknownClient(String),
+    #[error(
+        "the ledgers have no batch or checkpoint in common, so they cannot be compared: run \
+         'quorate ledger follow' on the shorter one"
+    )]
+    NoOverlap,
+}

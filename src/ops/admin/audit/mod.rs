@@ -1,0 +1,17 @@
+//! Judges snapshots and ledgers that [`quorate_ledger::Audit`] verifies: what they prove, whether they are
+//! complete, who did what, and whether two of them have the same history.
+
+mod comparison;
+mod error;
+mod filter;
+mod requirements;
+mod search;
+mod subjects;
+mod summary;
+
+pub use comparison::{Verdict, judge};
+pub use error::AuditError;
+pub use filter::OperationFilter;
+pub use requirements::Requirements;
+pub use search::Search;
+pub use summary::Totals;

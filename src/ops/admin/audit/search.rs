@@ -1,0 +1,172 @@
+//! Finds the operations that a ledger proves were executed.
+//!
+//! An operation is held back until the next checkpoint confirms its result. So a binary with another
+//! service fails before it shows wrong results, and each entry says whether it is confirmed.
+
+use super::OperationFilter;
+use super::subjects::ChangedClients;
+use quorate_core::types::Seq;
+use quorate_core::wire::Blob;
+use quorate_ledger::{Audit, Event, ExecutedBatch, ExecutedOperation, FileError, Status};
+use quorate_message::Configuration;
+use quorate_session::fields;
+use quorate_session::statement::{Describe, Encoding, Fields, or_else};
+use quorate_state::{Cause, KeyRange, Snapshot};
+use std::collections::VecDeque;
+
+/// The size of the held operations above which they are released without waiting for a checkpoint.
+const MAX_HELD_BYTES: usize = 64 << 20;
+
+/// The memory that a held operation or key takes besides its bytes, roughly.
+const OVERHEAD_BYTES: usize = 200;
+
+/// Turns the events of an [`Audit`] into entries. Call [`Search::drain`] after each event.
+pub struct Search<'a> {
+    filter: &'a OperationFilter,
+    encoding: Encoding,
+    /// The matching operations that wait for their checkpoint, with the clients that they revoked.
+    held: VecDeque<(ExecutedOperation, Vec<Blob>)>,
+    held_bytes: usize,
+    /// The first and last batch since the last gap that were released without a checkpoint, and still have none.
+    unconfirmed: Option<(Seq, Seq)>,
+    released: Vec<Entry>,
+}
+
+enum Entry {
+    /// Described only when it is drained, because a description takes far more memory.
+    Operation {
+        operation: Box<ExecutedOperation>,
+        revoked: Vec<Blob>,
+        checkpoint: Option<Seq>,
+    },
+    Described(Fields),
+}
+
+impl<'a> Search<'a> {
+    pub fn new(filter: &'a OperationFilter, encoding: Encoding) -> Search<'a> {
+        let (held, released) = (VecDeque::new(), Vec::new());
+        Search { filter, encoding, held, held_bytes: 0, unconfirmed: None, released }
+    }
+
+    /// Adds the event that the audit has just returned.
+    pub fn add(&mut self, event: &Event, audit: &Audit) -> Result<(), FileError> {
+        match event {
+            Event::Batch(batch) => self.hold(batch, audit)?,
+            Event::State { after, seq } if after < seq => self.add_gap(*after, *seq, audit)?,
+            Event::State { .. } | Event::Checkpoint(_) => self.confirm(audit),
+            Event::Epoch(epoch) => self.add_epoch(epoch, audit),
+            Event::Part | Event::Pending(_) => {}
+        }
+        if self.held_bytes > MAX_HELD_BYTES {
+            self.release_unconfirmed();
+        }
+        Ok(())
+    }
+
+    /// Stops waiting for the next checkpoint, for example at the end of the ledger.
+    pub fn release_unconfirmed(&mut self) {
+        self.release(Seq(u64::MAX), None);
+    }
+
+    /// Takes the released entries, in order.
+    pub fn drain(&mut self) -> impl Iterator<Item = Fields> {
+        self.released.drain(..).map(|entry| match entry {
+            Entry::Described(entry) => entry,
+            Entry::Operation { operation, revoked, checkpoint } => self
+                .encoding
+                .describe_operation(&operation, self.filter.keys.as_ref())
+                .and_if(!revoked.is_empty(), fields! { clients_revoked_in_batch: revoked[..] })
+                .and(fields! { confirmed_by_checkpoint: or_else(&checkpoint, "none so far") }),
+        })
+    }
+
+    fn hold(&mut self, batch: &ExecutedBatch, audit: &Audit) -> Result<(), FileError> {
+        let clients = ChangedClients::of(batch, audit.executor()?.state());
+        for operation in &batch.executed.operations {
+            let changes = |keys: &KeyRange| self.encoding.changes(operation, keys);
+            if self.filter.matches(operation, &clients.subjects_of(operation))
+                && self.filter.keys.as_ref().is_none_or(changes)
+            {
+                let revoked = clients.revoked_by(operation);
+                self.held_bytes += memory_of(operation, &revoked);
+                self.held.push_back((operation.clone(), revoked));
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases what the latest checkpoint confirms.
+    fn confirm(&mut self, audit: &Audit) {
+        let checkpoint = audit.replay().certified();
+        let mut stretches = audit.coverage().stretches().iter().rev();
+        let certified =
+            stretches.find(|it| it.last == checkpoint && it.status == Status::Certified);
+        let Some(certified) = certified else { return };
+        if let Some((_, last)) = self.unconfirmed.take_if(|(first, _)| *first <= checkpoint) {
+            self.unconfirmed = (last > checkpoint).then_some((checkpoint.next(), last));
+            let confirms_batches = fields! { first: certified.first, last: certified.last };
+            self.released.push(Entry::Described(fields! { kind: "checkpoint", confirms_batches }));
+        }
+        self.release(checkpoint, Some(checkpoint));
+    }
+
+    /// Releases the held operations up to a number.
+    fn release(&mut self, last: Seq, checkpoint: Option<Seq>) {
+        while self.held.front().is_some_and(|(operation, _)| operation.seq <= last) {
+            let Some((operation, revoked)) = self.held.pop_front() else { break };
+            self.held_bytes -= memory_of(&operation, &revoked);
+            if checkpoint.is_none() {
+                self.unconfirmed.get_or_insert((operation.seq, operation.seq)).1 = operation.seq;
+            }
+            self.released.push(Entry::Operation {
+                operation: operation.into(),
+                revoked,
+                checkpoint,
+            });
+        }
+    }
+
+    /// An approved change of the replicas or parameters is only a plan until an epoch begins with it.
+    fn add_epoch(&mut self, configuration: &Configuration, audit: &Audit) {
+        self.confirm(audit);
+        self.release(configuration.start, None);
+        let executor = audit.executor().ok().filter(|it| it.executed() == configuration.start);
+        let time = executor.map(|executor| executor.agreed().time);
+        if self.filter.matches_epoch(configuration.start, time) {
+            let agreed_time = or_else(&time, "unknown");
+            let entry = fields! { kind: "epoch", agreed_time, configuration };
+            self.released.push(Entry::Described(entry));
+        }
+    }
+
+    fn add_gap(&mut self, after: Seq, seq: Seq, audit: &Audit) -> Result<(), FileError> {
+        self.release_unconfirmed();
+        self.unconfirmed = None;
+        let executor = audit.executor()?;
+        let mut entry = fields! {
+            kind: "gap",
+            missing_batches: fields! { first: after.next(), last: seq },
+            warning: "They may contain matching operations.",
+            agreed_time_after_gap: executor.agreed().time,
+        };
+        if let Some(keys) = self.filter.keys.as_ref().filter(|keys| keys.is_single()) {
+            let data = Snapshot::new(executor.state().tree());
+            entry =
+                entry.and(fields! { key_after_gap: self.encoding.describe_key(&keys.from, &data) });
+        }
+        self.released.push(Entry::Described(entry));
+        Ok(())
+    }
+}
+
+fn memory_of(operation: &ExecutedOperation, revoked: &[Blob]) -> usize {
+    let own = match &operation.cause {
+        Cause::Request { operation, result, .. } => operation.len() + result.len(),
+        Cause::Expiry { .. } => 0,
+    };
+    let writes = operation.writes.iter().map(|write| {
+        let values = write.previous.iter().chain(&write.value).map(|value| value.len());
+        OVERHEAD_BYTES + write.key.len() + values.sum::<usize>()
+    });
+    OVERHEAD_BYTES * (1 + revoked.len()) + own + writes.sum::<usize>()
+}

@@ -1,0 +1,105 @@
+//! What a snapshot or ledger proves as a whole, and what it does not.
+
+use super::AuditError;
+use quorate_core::panic_guard::catch_panic;
+use quorate_core::types::Seq;
+use quorate_ledger::format::Kind;
+use quorate_ledger::{Audit, Event, Status, Stretch};
+use quorate_session::fields;
+use quorate_session::statement::{Describe, Fields, Report, Value, or_else, report_signed};
+use quorate_state::{RawService, Snapshot};
+
+/// What the records so far contained.
+#[derive(Default)]
+pub struct Totals {
+    operations: u64,
+    changes: u64,
+    prepared: u64,
+    /// The numbers of the batches that were not executed.
+    pending: Vec<Seq>,
+}
+
+impl Totals {
+    pub fn count(&mut self, event: &Event) {
+        if let Event::Batch(batch) = event {
+            self.operations += batch.executed.operations.len() as u64;
+            self.changes += batch.executed.changes.len() as u64;
+        }
+        if let Event::Pending(batch) = event {
+            self.prepared += u64::from(!batch.is_decided);
+            self.pending.push(batch.seq);
+        }
+    }
+
+    /// The first number without a batch, if later batches follow it.
+    fn first_missing(&self, executed: Seq) -> Option<Seq> {
+        let later = self.pending.iter().filter(|seq| **seq > executed);
+        let mut expected = (1..).map(|offset| executed.plus(offset)).zip(later);
+        expected.find(|(expected, found)| expected != *found).map(|(expected, _)| expected)
+    }
+
+    /// The report on an input that was read to its end.
+    pub fn report(&self, audit: &Audit, service: &dyn RawService) -> Result<Report, AuditError> {
+        let (executor, replay) = (audit.executor()?, audit.replay());
+        let (agreed, coverage) = (executor.agreed(), audit.coverage());
+        let positive = |seq: Seq| Some(seq).filter(|seq| *seq > Seq::GENESIS);
+        let time = Some(agreed.time).filter(|time| time.0 > 0);
+        let proven = fields! {
+            cluster: replay.verifier().epoch().cluster(),
+            reaches_sequence_number: agreed.seq,
+            agreed_time: or_else(&time, "none"),
+            epoch: replay.verifier().epoch().number(),
+            hash_chain: agreed.chain,
+            last_certified_checkpoint: or_else(&positive(replay.certified()), "none"),
+            batches_certified_by_checkpoints: stretches(audit, Status::Certified),
+            batches_only_committed: stretches(audit, Status::Decided),
+        };
+        let has_decided = coverage.stretches().iter().any(|it| it.status == Status::Decided);
+        let results = "No checkpoint confirms the results of the batches that are only\n\
+            committed. They are right if this binary has the cluster's service.";
+        let not_proven = fields! {}.and_if(has_decided, fields! { results });
+        let computed = fields! {
+            executed_operations: self.operations,
+            membership_and_client_changes: self.changes,
+        };
+        let end = "Later batches may exist. A file or directory that was cut off and\n\
+            rewritten cannot be detected offline.";
+        let epoch_end = replay.verifier().epoch().proven_end();
+        Ok(match audit.kind() {
+            Kind::Ledger => {
+                let gaps = "Nothing is known about the operations in the missing batches.";
+                let missing = fields! { missing_batches: stretches(audit, Status::Missing) };
+                let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
+                let not_proven = gaps.and(not_proven).and(fields! { end });
+                report_signed("ledger", epoch_end, proven.and(missing).and(computed), not_proven)
+            }
+            kind @ (Kind::Snapshot | Kind::Disk) => {
+                let state = coverage.gaps().next_back().map(|gap| gap.last);
+                let proven = proven.and(
+                    fields! { starts_from_checkpoint: or_else(&state, "none, from the genesis") },
+                );
+                let data = Snapshot::new(executor.state().tree());
+                let statistics = catch_panic(|| service.statistics(&data))
+                    .map_err(AuditError::UnreadableState)?;
+                // The genesis does not name the service, and a state does not show that it is another one's.
+                let not_proven =
+                    fields! { contents_as_this_binary_reads_them: Fields::of(statistics) }
+                        .and(not_proven);
+                let disk = fields! {
+                    prepared_batches: self.prepared,
+                    first_missing_batch: or_else(&self.first_missing(agreed.seq), "none"),
+                    disk: "The file is the disk of one replica. Its prepared batches may not\n\
+                        be decided, and other disks may have later ones.",
+                };
+                let not_proven = not_proven.and_if(kind == Kind::Disk, disk).and(fields! { end });
+                report_signed("snapshot", epoch_end, proven, not_proven)
+            }
+        })
+    }
+}
+
+/// The numbers of the batches with this status.
+pub(super) fn stretches(audit: &Audit, status: Status) -> Value {
+    let stretches = audit.coverage().stretches().iter().filter(|it| it.status == status);
+    stretches.map(|Stretch { first, last, .. }| fields! { first, last }).collect()
+}
