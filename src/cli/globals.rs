@@ -36,7 +36,7 @@ pub struct Globals {
 
 /// Parses a timeout greater than 0.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = Duration::from(text.parse::<Span>().map_err(|error| error.to_string())?);
     if time.is_zero() {
         Err("timeout must be greater than 0, e.g. 500ms or 5s".to_owned())
     } else {

@@ -10,14 +10,9 @@ use quorate_core::name::Name;
 use quorate_core::types::Span;
 use quorate_state::{KeyRange, Right, Rights};
 use std::fmt;
-use std::time::Duration;
 
 fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii().to_string().replace(' ', "\\x20"))
-}
-
-fn duration(span: Span) -> String {
-    format!("{:?}", Duration::from(span))
 }
 
 /// A list of names: `acme, bolt`.
@@ -91,7 +86,7 @@ impl fmt::Display for ClientChange {
                 write!(
                     out,
                     "replace the keys of {request}; the previous keys stay valid for {}",
-                    duration(*overlap)
+                    overlap
                 )
             }
             ClientChange::SetRights { name, from, to } => {

@@ -2,7 +2,7 @@
 
 use quorate_config::keys::{KeyError, KeyFiles, Keys};
 use quorate_config::parse::{Kind, parse};
-use quorate_config::text::{Time, table};
+use quorate_config::text::{RawSpan, table};
 use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
 use quorate_core::types::ClientId;
 use quorate_net::Directory;
@@ -45,11 +45,11 @@ struct RawClient {
 }
 
 table!(RawSettings of Settings {
-    retry_interval: Time > 0,
-    max_retry_interval: Time,
-    timeout: Time > 0,
-    read_timeout: Time > 0,
-    proof_timeout: Time > 0,
+    retry_interval: RawSpan > 0,
+    max_retry_interval: RawSpan,
+    timeout: RawSpan > 0,
+    read_timeout: RawSpan > 0,
+    proof_timeout: RawSpan > 0,
 });
 
 impl ClientConfig {

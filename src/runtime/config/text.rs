@@ -1,47 +1,46 @@
 //! Durations, sizes and tables in configuration files.
 
+use quorate_core::size::Size;
 use quorate_core::types::Span;
 use serde::de::{Deserialize, Deserializer, Error};
 use std::time::Duration;
 
 /// A duration in a file, such as `"200ms"` or `"1m 30s"`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Time(Span);
+pub struct RawSpan(Span);
 
-impl From<Span> for Time {
-    fn from(span: Span) -> Time {
-        Time(span)
+impl From<Span> for RawSpan {
+    fn from(span: Span) -> RawSpan {
+        RawSpan(span)
     }
 }
 
-impl From<Duration> for Time {
-    fn from(duration: Duration) -> Time {
-        Time(duration.into())
+impl From<Duration> for RawSpan {
+    fn from(duration: Duration) -> RawSpan {
+        RawSpan(duration.into())
     }
 }
 
-impl From<Time> for Duration {
-    fn from(time: Time) -> Duration {
+impl From<RawSpan> for Duration {
+    fn from(time: RawSpan) -> Duration {
         time.0.into()
     }
 }
 
-impl From<Time> for Span {
-    fn from(time: Time) -> Span {
+impl From<RawSpan> for Span {
+    fn from(time: RawSpan) -> Span {
         time.0
     }
 }
 
-impl<'de> Deserialize<'de> for Time {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Time, D::Error> {
+impl<'de> Deserialize<'de> for RawSpan {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RawSpan, D::Error> {
         let text = String::deserialize(deserializer).map_err(|_| {
             D::Error::custom("a duration needs a unit and quotes: write e.g. \"200ms\" or \"5s\"")
         })?;
-        let parsed = humantime::parse_duration(&text).map_err(|error| {
-            D::Error::custom(format!(
-                "{text:?} is not a duration ({error}): write e.g. \"200ms\", \"5s\" or \"2m\""
-            ))
-        })?;
+        let parsed = text
+            .parse::<Span>()
+            .map_err(|error| D::Error::custom(format!("{text:?} is not a duration: {error}")))?;
         if parsed > MAX_TIME {
             return Err(D::Error::custom(format!("{text:?} is longer than a year")));
         }
@@ -51,42 +50,37 @@ impl<'de> Deserialize<'de> for Time {
 
 /// A size in a file: a number of bytes, or a text such as `"4GiB"`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Size(u64);
+pub struct RawSize(u64);
 
-impl From<u64> for Size {
-    fn from(bytes: u64) -> Size {
-        Size(bytes)
+impl From<u64> for RawSize {
+    fn from(bytes: u64) -> RawSize {
+        RawSize(bytes)
     }
 }
 
-impl From<Size> for u64 {
-    fn from(size: Size) -> u64 {
+impl From<RawSize> for u64 {
+    fn from(size: RawSize) -> u64 {
         size.0
     }
 }
 
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Size, D::Error> {
+impl<'de> Deserialize<'de> for RawSize {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RawSize, D::Error> {
         let value = toml::Value::deserialize(deserializer)?;
         let bytes = match &value {
             toml::Value::Integer(bytes) => u64::try_from(*bytes).ok(),
-            toml::Value::String(text) => parse_size::parse_size(text).ok(),
+            toml::Value::String(text) => text.parse().ok().map(|Size(bytes)| bytes),
             _ => None,
         };
         // The file must be able to hold it as a number.
-        bytes.filter(|bytes| i64::try_from(*bytes).is_ok()).map(Size).ok_or_else(|| {
+        bytes.filter(|bytes| i64::try_from(*bytes).is_ok()).map(RawSize).ok_or_else(|| {
             D::Error::custom(format!("{value} is not a size: write e.g. 65536 or \"4GiB\""))
         })
     }
 }
 
 /// Maximum duration. Longer ones could overflow when they are added to a clock.
-const MAX_TIME: Duration = Duration::from_secs(366 * 24 * 60 * 60);
-
-/// Formats a duration as in a configuration file.
-pub fn written(time: impl Into<Duration>) -> String {
-    humantime::format_duration(time.into()).to_string()
-}
+const MAX_TIME: Span = Span::seconds(366 * 24 * 60 * 60);
 
 /// Declares a table of settings in a file. Missing settings have their defaults.
 ///

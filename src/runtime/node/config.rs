@@ -2,7 +2,7 @@
 
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{Kind, parse};
-use quorate_config::text::{Size, Time, table};
+use quorate_config::text::{RawSize, RawSpan, table};
 use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
 use quorate_core::types::ReplicaId;
 use quorate_net::{Directory, Limits};
@@ -143,33 +143,33 @@ struct RawReplica {
 table!(RawLog of Log { format: LogFormat, level: String });
 
 table!(RawSettings of Settings {
-    view_change_timeout: Time > 0,
-    max_view_change_timeout: Time,
-    term: Time > 0,
-    status_interval: Time > 0,
-    fetch_timeout: Time > 0,
+    view_change_timeout: RawSpan > 0,
+    max_view_change_timeout: RawSpan,
+    term: RawSpan > 0,
+    status_interval: RawSpan > 0,
+    fetch_timeout: RawSpan > 0,
     pipeline: u64 > 0,
     eager_batches: u64 > 0,
-    batching_delay: Time,
+    batching_delay: RawSpan,
     shared_checks_min_requests: usize,
-    shared_checks_timeout: Time > 0,
+    shared_checks_timeout: RawSpan > 0,
     vote_reservation: u64,
 });
 
 table!(RawLimits of Limits {
-    handshake_timeout: Time > 0,
+    handshake_timeout: RawSpan > 0,
     max_handshakes: usize > 0,
     max_handshakes_per_address: usize > 0,
     max_client_connections: usize > 0,
     max_connections_per_client: usize > 0,
     max_replica_connections_per_second: u32 > 0,
     max_client_connections_per_second: u32 > 0,
-    replica_idle_timeout: Time,
-    client_keepalive: Time,
-    message_timeout: Time > 0,
+    replica_idle_timeout: RawSpan,
+    client_keepalive: RawSpan,
+    message_timeout: RawSpan > 0,
 });
 
-table!(RawStorage of StorageSettings { segment_bytes: Size, ledger_bytes: Size });
+table!(RawStorage of StorageSettings { segment_bytes: RawSize, ledger_bytes: RawSize });
 
 impl ReplicaConfig {
     /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads
