@@ -10,9 +10,11 @@ mod clients;
 mod command_line;
 mod config_files;
 mod connections;
+mod consistent_values;
 #[cfg(all(feature = "console", feature = "testing"))]
 mod console;
 mod coordination;
+mod custom_service;
 #[cfg(all(feature = "console", feature = "gateway", feature = "testing"))]
 mod demo;
 mod disks;
@@ -26,13 +28,13 @@ mod founding;
 mod gateway;
 mod health;
 mod incidents;
-mod leases;
 mod members;
 #[cfg(feature = "gateway")]
 mod mirror;
 mod multi_core;
 mod operators;
 mod packaging;
+mod receipts;
 mod recipes;
 mod restore;
 mod sessions;
