@@ -2,10 +2,8 @@
 
 use crate::Failure;
 use clap::ValueEnum;
-use quorate_core::hex::hex;
 use quorate_core::types::Timestamp;
 use serde::Serialize;
-use serde_json::Value;
 use std::fmt;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::{Duration, SystemTime};
@@ -125,12 +123,6 @@ pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Reader::Closed),
         Err(error) => Err(Failure::local(format!("cannot write to standard output: {error}"))),
     }
-}
-
-/// Bytes for JSON: as text, or null if they are not UTF-8, and in hexadecimal.
-pub fn json_bytes(bytes: &[u8]) -> (Value, Value) {
-    let text = std::str::from_utf8(bytes).map_or(Value::Null, Value::from);
-    (text, Value::from(hex(bytes)))
 }
 
 /// The time by the local clock.

@@ -7,7 +7,6 @@ use super::parameters::Parameters;
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
 use super::requests::{AdminRequest, ClientRequest, PartyRequest};
 use quorate_core::name::Name;
-use quorate_core::types::Span;
 use quorate_state::{KeyRange, Right, Rights};
 use std::fmt;
 

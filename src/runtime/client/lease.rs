@@ -67,7 +67,7 @@ impl Lease {
         Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
     }
 
-    /// The number of the lease.
+    /// The ID of the lease. [`LeaseId`](crate::LeaseId) prints and parses it as the commands do.
     pub fn id(&self) -> u64 {
         self.id
     }

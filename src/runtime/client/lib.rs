@@ -92,8 +92,8 @@ pub use quorate_config::ConfigError;
 pub use quorate_core::types::{Seq, Timestamp};
 pub use quorate_core::wire::Blob;
 pub use quorate_kv::{
-    Action, Compare, Content, Delete, Event, Field, Filter, Item, KvOutcome, KvRefusal, Put, Range,
-    Relation, Sort, Target,
+    Action, Compare, Content, Delete, Event, Field, Filter, Item, KvOutcome, KvRefusal, LeaseId,
+    Put, Range, Relation, Sort, Target,
 };
 pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
 pub use quorate_session::{
