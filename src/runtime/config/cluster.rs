@@ -349,7 +349,8 @@ pub(super) fn name(owner: &str, text: &str) -> Result<Name, String> {
 }
 
 pub(super) fn grants(owner: &str, texts: &[String]) -> Result<Vec<Grant>, String> {
-    texts.iter().map(|text| text.parse().map_err(|error| format!("{owner}: {error}"))).collect()
+    let grants: Result<Vec<Grant>, _> = texts.iter().map(|text| text.parse()).collect();
+    grants.and_then(|grants| Grant::combine(&grants)).map_err(|error| format!("{owner}: {error}"))
 }
 
 /// The host and port of an address, in a form that ignores case and leading zeros of the port.

@@ -1,64 +1,145 @@
-//! The rights of first clients, as party files and the cluster file list them.
+//! Access rights as text: on the command line, in party files and in the cluster file.
 
-use quorate_state::{KeyRange, Right, Rights};
+use quorate_core::hex::unhex;
+use quorate_message::describe;
+use quorate_state::{ClientRefusal, KeyRange, Right, Rights};
 use std::fmt;
 use std::str::FromStr;
 
-/// Maximum bytes of a prefix.
-const MAX_PREFIX_BYTES: usize = 128;
-
-/// Access to the keys with a prefix: `r:PREFIX`, `w:PREFIX` or `rw:PREFIX`. The prefix is safe to print.
+/// Access to the keys with a prefix: `r:PREFIX`, `w:PREFIX` or `rw:PREFIX`; or `none`.
+///
+/// In a prefix, `\xNN` is any byte. Another party may have chosen the prefix, so it is printed as one word of
+/// ASCII, which parses to the same grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Grant {
-    read: bool,
-    write: bool,
-    prefix: String,
+pub struct Grant(Option<Right>);
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum GrantError {
+    #[error(
+        "{0:?} is not a right: write r:PREFIX, w:PREFIX, rw:PREFIX or none, with \\xNN for a control \
+         character and \\x5c for a backslash"
+    )]
+    Syntax(String),
+    #[error("the right 'none' contradicts the other rights: give only one of them")]
+    Contradiction,
+    #[error("{}", ClientRefusal::Rights)]
+    TooLarge,
 }
 
 impl Grant {
+    pub const NONE: Grant = Grant(None);
+
     /// Read and write access to all keys.
     pub fn everything() -> Grant {
-        Grant { read: true, write: true, prefix: String::new() }
+        Grant(Some(Right { keys: KeyRange::all(), read: true, write: true }))
+    }
+
+    /// Checks the grants of one client. `none` becomes the empty list.
+    pub fn combine(grants: &[Grant]) -> Result<Vec<Grant>, GrantError> {
+        match grants {
+            [Grant(None)] => Ok(Vec::new()),
+            _ if grants.contains(&Grant::NONE) => Err(GrantError::Contradiction),
+            _ if !Grant::rights(grants).are_valid() => Err(GrantError::TooLarge),
+            _ => Ok(grants.to_vec()),
+        }
     }
 
     /// The rights of a client with these grants.
     pub fn rights(grants: &[Grant]) -> Rights {
-        let right = |grant: &Grant| Right {
-            keys: KeyRange::prefix(grant.prefix.as_bytes()),
-            read: grant.read,
-            write: grant.write,
-        };
-        Rights { keys: grants.iter().map(right).collect(), ..Rights::default() }
+        let keys = grants.iter().filter_map(|grant| grant.0.clone()).collect();
+        Rights { keys, ..Rights::default() }
+    }
+
+    /// Prints a right as a grant. A hand-made proposal can contain any range, which must not pass for a prefix.
+    pub fn describe(right: &Right) -> String {
+        if right.keys == KeyRange::prefix(&right.keys.from) && (right.read || right.write) {
+            Grant(Some(right.clone())).to_string()
+        } else {
+            format!("({})", describe::right(right))
+        }
     }
 
     /// Whether it allows writes to keys without this prefix.
     pub fn writes_outside(&self, prefix: &str) -> bool {
-        self.write && !self.prefix.starts_with(prefix)
+        self.0.as_ref().is_some_and(|it| it.write && !it.keys.from.starts_with(prefix.as_bytes()))
+    }
+
+    /// Whether its author probably took `*` for a wildcard.
+    pub fn ends_with_star(&self) -> bool {
+        self.0.as_ref().is_some_and(|right| right.keys.from.ends_with(b"*"))
     }
 }
 
-impl FromStr for Grant {
-    type Err = String;
+fn unescape(text: &str) -> Option<Vec<u8>> {
+    let mut parts = text.split('\\');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.strip_prefix('x')?.split_at_checked(2)?;
+        bytes.extend(unhex(digits)?);
+        bytes.extend(rest.bytes());
+    }
+    Some(bytes)
+}
 
-    fn from_str(text: &str) -> Result<Grant, String> {
-        let is_plain = |prefix: &str| {
-            prefix.len() <= MAX_PREFIX_BYTES && prefix.chars().all(|c| c.is_ascii_graphic())
-        };
+impl FromStr for Grant {
+    type Err = GrantError;
+
+    fn from_str(text: &str) -> Result<Grant, GrantError> {
+        let invalid = || GrantError::Syntax(text.into());
         match text.split_once(':') {
-            Some((access @ ("r" | "w" | "rw"), prefix)) if is_plain(prefix) => {
-                Ok(Grant { read: access != "w", write: access != "r", prefix: prefix.into() })
+            None if text == "none" => Ok(Grant::NONE),
+            Some((access @ ("r" | "w" | "rw"), prefix)) if !prefix.contains(char::is_control) => {
+                let keys = KeyRange::prefix(&unescape(prefix).ok_or_else(invalid)?);
+                Ok(Grant(Some(Right { keys, read: access != "w", write: access != "r" })))
             }
-            _ => Err(format!(
-                "{text:?} is not a right: write r:PREFIX, w:PREFIX or rw:PREFIX, with a prefix of at \
-                 most {MAX_PREFIX_BYTES} printable ASCII characters and no spaces"
-            )),
+            _ => Err(invalid()),
         }
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (read, write) = (if self.read { "r" } else { "" }, if self.write { "w" } else { "" });
-        write!(out, "{read}{write}:{}", self.prefix)
+        let Some(Right { keys, read, write }) = &self.0 else { return out.write_str("none") };
+        write!(out, "{}{}:", if *read { "r" } else { "" }, if *write { "w" } else { "" })?;
+        keys.from.iter().try_for_each(|&byte| match byte {
+            b'!'..=b'~' if byte != b'\\' => write!(out, "{}", char::from(byte)),
+            _ => write!(out, "\\x{byte:02x}"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_prefix_is_printed_as_one_word_that_parses() {
+        for byte in 0..=u8::MAX {
+            let keys = KeyRange::prefix(&[byte, b'x', b'4', b'1', byte]);
+            let right = Right { keys, read: byte % 3 != 0, write: byte % 3 != 1 };
+            let text = Grant::describe(&right);
+            assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text}");
+            assert_eq!(text.parse(), Ok(Grant(Some(right))));
+        }
+        for grant in [Grant::NONE, Grant::everything()] {
+            assert_eq!(grant.to_string().parse(), Ok(grant));
+        }
+    }
+
+    #[test]
+    fn malformed_grants_are_refused() {
+        for text in
+            ["", "rw", ":a", "none:", "r:\n", r"r:\", r"r:\n", r"r:\x4", r"r:\x+4", r"r:\x4é"]
+        {
+            assert_eq!(text.parse::<Grant>(), Err(GrantError::Syntax(text.into())));
+        }
+    }
+
+    #[test]
+    fn range_is_not_shown_as_prefix() {
+        let right = |keys| Grant::describe(&Right { keys, read: true, write: true });
+        assert_eq!(right(KeyRange::prefix(b"dune/")), "rw:dune/");
+        let open = KeyRange { from: "dune/".into(), until: None };
+        assert_eq!(right(open), "(read and write all keys from \"dune/\" on)");
     }
 }
