@@ -5,7 +5,9 @@
 
 use super::parameters::Parameters;
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
-use super::requests::{AdminRequest, ClientRequest, PartyRequest};
+use super::requests::{
+    AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
+};
 use quorate_core::name::Name;
 use quorate_state::{KeyRange, Right, Rights};
 use std::fmt;
@@ -64,6 +66,13 @@ impl fmt::Display for ReplicaRef {
     }
 }
 
+impl fmt::Display for ReplicaRequest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ReplicaRequest { id, address, identity: _in_fingerprint, proof: _ } = self;
+        write!(out, "replica {id} at {}; fingerprint {}", quote(address), self.fingerprint())
+    }
+}
+
 impl fmt::Display for ClientRequest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ClientRequest { name, owner, keys: [key, _in_fingerprint], proofs: _ } = self;
@@ -109,7 +118,8 @@ impl fmt::Display for Change {
             Change::Admit { replica, address, replaces } => {
                 write!(
                     out,
-                    "admit {replica}; at {}{}",
+                    "admit {replica}; fingerprint {}; at {}{}",
+                    replica_fingerprint(replica.id, address, replica.identity),
                     quote(address),
                     replacing(replaces.as_ref())
                 )

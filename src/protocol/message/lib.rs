@@ -63,7 +63,7 @@ pub use proposal::{
     ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,
 };
 pub use reject::Reject;
-pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest};
+pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;
 pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};

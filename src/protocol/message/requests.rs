@@ -8,7 +8,7 @@ use quorate_core::crypto::{
     Check, ClusterId, PublicKey, Signature, Signer, SigningDomain, statement,
 };
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
+use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::{self, Blob};
 use quorate_state::{Owner, Rights};
 
@@ -60,6 +60,42 @@ impl ClientRequest {
             &wire::encode(&(&self.name, &self.owner, self.keys)),
         ])
     }
+}
+
+/// A replica that asks to be admitted. Only its proposer checks the signature: the replica proves to the
+/// cluster that it has the key when it connects.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct ReplicaRequest {
+    pub id: ReplicaId,
+    pub address: Blob,
+    /// Its permanent TLS key.
+    pub identity: PublicKey,
+    pub proof: Signature,
+}
+
+impl ReplicaRequest {
+    pub fn new(id: ReplicaId, address: Blob, cluster: &ClusterId, signer: &dyn Signer) -> Self {
+        let request = ReplicaRequest { id, address, identity: signer.key(), proof: UNSIGNED };
+        ReplicaRequest { proof: signer.sign(&request.statement(cluster)), ..request }
+    }
+
+    fn statement(&self, cluster: &ClusterId) -> Vec<u8> {
+        statement(b"quorate1 newrepl", cluster, &self.fingerprint())
+    }
+
+    /// The signatures that must be valid.
+    pub fn checks(&self, cluster: &ClusterId) -> Vec<Check> {
+        checks(&self.statement(cluster), &[self.identity], &[self.proof])
+    }
+
+    pub fn fingerprint(&self) -> Digest {
+        replica_fingerprint(self.id, &self.address, self.identity)
+    }
+}
+
+/// It covers only what an admission contains, so that each approver can compare it.
+pub(super) fn replica_fingerprint(id: ReplicaId, address: &Blob, identity: PublicKey) -> Digest {
+    Digest::of_parts(&[b"quorate1 newrepl", &wire::encode(&(id, address, identity))])
 }
 
 /// The key of a new administrator, or the next key of an existing one. The key is its fingerprint.
