@@ -64,7 +64,9 @@ enum ClusterCommand {
     #[command(subcommand)]
     Member(cluster::member::Command),
     #[command(subcommand)]
-    Client(cluster::clients::Command),
+    Client(cluster::client::Command),
+    #[command(subcommand)]
+    Admin(cluster::admin::Command),
     #[command(subcommand)]
     Proposal(cluster::proposal::Command),
     #[command(subcommand)]
@@ -84,14 +86,16 @@ impl ClusterCommand {
         first_request: (&str, &str),
     ) -> Result<(), Failure> {
         match self {
-            ClusterCommand::Init(command) => command.run(&service, first_request),
-            ClusterCommand::Party(command) => command.run(&*service),
+            ClusterCommand::Init(command) => command.run(globals, first_request),
+            ClusterCommand::Party(command) => command.run(globals, &*service),
+            ClusterCommand::Admin(command) => command.run(globals),
+            ClusterCommand::Config(Config::Parameters(command)) => command.run(globals),
             ClusterCommand::Config(Config::Check(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
             ClusterCommand::Status(command) => command.run(globals, None),
-            ClusterCommand::Member(command) => command.run(),
-            ClusterCommand::Client(command) => command.run(),
-            ClusterCommand::Proposal(command) => command.run(),
+            ClusterCommand::Member(command) => command.run(globals),
+            ClusterCommand::Client(command) => command.run(globals),
+            ClusterCommand::Proposal(command) => command.run(globals),
             ClusterCommand::Evidence(command) => command.run(globals),
             ClusterCommand::Snapshot(command) => command.run(globals, service),
             ClusterCommand::Ledger(command) => command.run(globals, service, Encoding::Bytes),
@@ -99,12 +103,11 @@ impl ClusterCommand {
     }
 }
 
-/// Inspect configuration files
+/// Show or change the cluster's parameters, and check configuration files
 #[derive(Subcommand)]
-#[command(after_help = "Examples:
-  quorate config check demo/config/*.toml
-  quorate config check demo/config/*.toml -o json | jq .valid")]
 enum Config {
+    #[command(flatten)]
+    Parameters(cluster::parameters::Command),
     Check(cluster::config_check::Check),
 }
 

@@ -355,7 +355,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
         auditor.text(code, "snapshot verify file")
     };
     let restore = |code, options: &str| {
-        auditor.text(code, format!("init --dir new --restore file {options}").trim_end())
+        auditor.text(code, format!("snapshot restore --dir new file {options}").trim_end())
     };
     let records = [&recorder.state(), &recorder.records[9..]].concat();
     let file = encode(&records);
@@ -405,12 +405,12 @@ fn restore_stops_before_a_missing_batch_and_warns() {
     recorder.fill(4);
     let auditor = Auditor::of(&recorder.solo);
     auditor.store_disk("hole", R0, &[1, 3].map(|seq| prepared(&recorder, 0, seq)));
-    let report = auditor.text(0, "init --dir short --restore hole");
+    let report = auditor.text(0, "snapshot restore --dir short hole");
     assert!(report.contains("up to sequence number 1,"));
     assert!(report.contains("WARNING: no input has batch 2, so batches 3 to 3 are left out"));
     assert!(auditor.text(0, "snapshot verify hole").contains("first missing batch: 2"));
     auditor.store_disk("rest", R2, &[prepared(&recorder, 0, 2), recorder.records[3].clone()]);
-    let report = auditor.text(0, "init --dir whole --restore hole rest");
+    let report = auditor.text(0, "snapshot restore --dir whole hole rest");
     assert!(report.contains("Batches 1 to 4 rest on prepared") && !report.contains("left out"));
 }
 
@@ -420,9 +420,9 @@ fn restore_continues_a_possibly_replaced_batch_only_on_request() {
     let recorder = Recorder::default();
     let auditor = Auditor::of(&recorder.solo);
     auditor.store_disk("stale", R0, &[prepared(&recorder, 0, 1), prepared(&recorder, 1, 2)]);
-    assert!(auditor.text(4, "init --dir no --restore stale").contains("follows batch 1"));
+    assert!(auditor.text(4, "snapshot restore --dir no stale").contains("follows batch 1"));
     let warns = |options: &str| {
-        auditor.text(0, &format!("init --restore stale {options}")).contains("may have replaced")
+        auditor.text(0, &format!("snapshot restore stale {options}")).contains("may have replaced")
     };
     assert!(!warns("--dir before --until-seq 1") && warns("--dir beyond --until-seq 2"));
     // Either certificate shows that one view had both batches.
@@ -439,7 +439,7 @@ fn restore_warns_whatever_the_labels_of_disks_claim() {
     auditor.store_disk("disk", R0, &[prepared(&recorder, 0, 1)]);
     auditor.store_disk("copy", R2, &[prepared(&recorder, 0, 1)]);
     auditor.store_disk("empty", R3, &[]);
-    let report = auditor.text(0, "init --dir new --restore disk copy empty");
+    let report = auditor.text(0, "snapshot restore --dir new disk copy empty");
     assert!(report.contains("WARNING: acknowledged writes may be missing"));
 }
 
@@ -455,7 +455,7 @@ fn restore_names_the_input_that_is_invalid_alone() {
     auditor.store("stateless", &recorder.records[18..]);
     for forged in ["partless", "stateless"] {
         for inputs in [format!("honest {forged}"), format!("{forged} honest")] {
-            let refusal = auditor.text(4, &format!("init --dir new --restore {inputs}"));
+            let refusal = auditor.text(4, &format!("snapshot restore --dir new {inputs}"));
             assert!(refusal.contains(forged) && !refusal.contains("honest"));
         }
     }

@@ -35,7 +35,7 @@ fn history_is_linearizable_through_all_changes() {
     let mut run = Run::start(&cluster, processes);
     for old in 0..4 {
         run.step(&format!("replace replica {old}"), old + 1..old + 5, |processes| {
-            join(processes, &format!("replace {old} --by"), old + 4);
+            join(processes, &format!("replace {old}"), old + 4);
         });
     }
     for id in 8..11 {
@@ -50,11 +50,11 @@ fn history_is_linearizable_through_all_changes() {
     });
     for id in (8..11).rev() {
         run.step(&format!("shrink to {}", id - 4), 4..id, |processes| {
-            change(processes, &format!("remove {id}"));
+            change(processes, &format!("member remove {id}"));
         });
     }
-    run.step("change the window", 4..8, |processes| change(processes, "set window=1024"));
-    assert_eq!(run.processes.json("member list")["parameters"]["window"], 1024);
+    run.step("change the window", 4..8, |processes| change(processes, "config set window=1024"));
+    assert_eq!(run.processes.json("config show")["parameters"]["window"], 1024);
     run.finish();
 }
 
@@ -147,9 +147,9 @@ impl Run {
     }
 }
 
-/// Runs `quorate member` with `--force`, because a byzantine replica may not count as available.
+/// Makes a change with `--force`, because a byzantine replica may not count as available.
 fn change(processes: &ReplicaProcesses, change: &str) {
-    processes.expect(0, &format!("member {change} --force --admin-key keys/admin-0.key"));
+    processes.expect(0, &format!("{change} --force --admin-key keys/admin-0.key"));
 }
 
 /// Creates, admits and starts a replica.
@@ -158,9 +158,7 @@ fn join(processes: &mut ReplicaProcesses, admission: &str, id: u16) {
     let replica = format!("{id} --address 127.0.0.1:{port}");
     let files = format!("--dir new-{id} --cluster config/cluster.toml");
     let new = format!("member new {files} --id {replica} --admin-port {admin_port}");
-    let made = expect_exit(processes.layout(), 0, &new);
-    let key = made.split_whitespace().skip_while(|word| *word != "--tls-key").nth(1);
-    change(processes, &format!("{admission} {replica} --tls-key {}", key.expect("a key")));
+    change(processes, &format!("member {admission} {}", processes.request(&new)));
     let config = processes.layout().directory.join(format!("new-{id}/config/replica-{id}.toml"));
     processes.add(config).expect("a valid configuration");
     processes.start(id).expect("the replica starts");

@@ -351,25 +351,20 @@ fn dead_machine_is_replaced_in_three_commands() {
     let new = path(&cluster.layout.directory.join("new"));
     let (port, admin_port) = quorate_config::ports::free(1)[0];
     let (address, admin_port) = (format!("127.0.0.1:{port}"), admin_port.to_string());
-    let made = quorate()
-        .args(["member", "new", "--id", "4", "--dir", &new, "--address", &address])
-        .args(["--admin-port", &admin_port, "--cluster", &path(&cluster.layout.cluster)])
-        .output()
-        .expect("the binary starts");
-    let text = String::from_utf8_lossy(&made.stdout).into_owned();
-    let key = text.split("--tls-key ").nth(1).and_then(|rest| rest.split_whitespace().next());
-    let key = key.expect("the command prints the key");
-    let admin_key = path(&cluster.layout.admins[0]);
+    let files = "--dir new --cluster config/cluster.toml";
+    let request = processes.request(&format!(
+        "member new {files} --id 4 --address {address} --admin-port {admin_port}"
+    ));
     // Replica 2 could be away while it moves, and replicas 0 and 1 are no quorum.
     let unsafe_move = format!("member move 2 --address {address} --admin-key keys/admin-0.key");
     let refusal = processes.expect(1, &unsafe_move);
     assert!(refusal.contains("of the other members are healthy, and 3 are needed"), "{refusal}");
-    let replace = ["member", "replace", "3", "--by", "4", "--address", &address];
-    let replace = [&replace[..], &["--tls-key", key, "--admin-key", &admin_key]].concat();
-    let taken = processes.run(&[&replace[..], &["--name", "replica-2"]].concat());
-    assert!(String::from_utf8_lossy(&taken.stderr).contains("replica 2 already has this name"));
-    assert!(processes.run(&replace).status.success());
-    assert_eq!(processes.run(&replace).status.code(), Some(1), "the number is in use");
+    let replace = format!("member replace 3 {request} --admin-key keys/admin-0.key");
+    let taken = processes.expect(1, &format!("{replace} --name replica-2"));
+    assert!(taken.contains("replica 2 already has this name"), "{taken}");
+    let (_, fingerprint) = request.split_once("--").expect("an option");
+    assert!(processes.expect(0, &replace).contains(fingerprint), "approvers can compare it");
+    processes.expect(1, &replace);
     until_found("the status names the change", || {
         let status = String::from_utf8(processes.run(&["status"]).stdout).ok()?;
         status.contains("Change in progress:\n  replica 4 may join: start it").then_some(())
@@ -409,23 +404,23 @@ fn dead_machine_is_replaced_in_three_commands() {
 fn change_needs_both_of_two_administrators() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let list = || processes.json("member list");
+    let show = || processes.json("config show");
     let in_epoch = |epoch: u64| {
-        until_found("the next epoch", || Some(list()).filter(|listed| listed["epoch"] == epoch))
+        until_found("the next epoch", || Some(show()).filter(|shown| shown["epoch"] == epoch))
     };
-    let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key keys/admin-1.key");
-    let key = expect_exit(&cluster.layout, 0, "member key keys/admin-1.key --name admin-1");
-    let admins = format!("member admins --set admin-1.admin --needed 2 {first}");
-    assert!(processes.expect(2, &admins).contains("nothing was signed"));
-    let admins = format!("{admins} --fingerprint {key}");
+    let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key second/keys/admin.key");
+    let request = processes.request("admin new admin-1 --dir second");
+    let unconfirmed = processes.expect(2, &format!("admin add admin-1.admin {first}"));
+    assert!(unconfirmed.contains("nothing was signed"));
+    let admins = format!("admin add {request} --approvals 2 {first}");
     assert!(processes.expect(1, &admins).contains("one lost key blocks all changes"));
     processes.expect(0, &format!("{admins} --force"));
-    assert_eq!(list()["admin_signatures"], 2);
-    let by_client = processes.expect(1, "member set window=64 --admin-key keys/client-0.key");
+    assert_eq!(processes.json("admin list")["approvals"], 2);
+    let by_client = processes.expect(1, "config set window=64 --admin-key keys/client-0.key");
     assert!(by_client.contains("is no administrator's key"), "{by_client}");
 
     // The proposer's key is on another machine.
-    let draft = processes.json("member set window=64 --save change --proposer admin-1");
+    let draft = processes.json("config set window=64 --save change --proposer admin-1");
     let digest = draft["digest"].as_str().expect("a digest");
     let approve =
         |code, what: &str, key| processes.expect(code, &format!("proposal approve {what} {key}"));
@@ -441,7 +436,7 @@ fn change_needs_both_of_two_administrators() {
     );
     assert_eq!(in_epoch(1)["parameters"]["window"], 64);
 
-    processes.expect(0, &format!("member set window=32 {first}"));
+    processes.expect(0, &format!("config set window=32 {first}"));
     assert!(
         processes
             .expect(0, &format!("proposal withdraw admin-0/2 {first}"))
@@ -479,7 +474,7 @@ fn change_needs_both_of_two_administrators() {
     processes.expect(0, &format!("{remove} --old-replica none"));
     assert!(
         processes
-            .expect(1, &format!("member set window=32 {second}"))
+            .expect(1, &format!("config set window=32 {second}"))
             .contains("is no administrator's key")
     );
 }
@@ -692,10 +687,10 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     assert_eq!(value(b"a"), "1".into());
 
     let admin_key = path(&cluster.layout.admins[0]);
-    let set = |change: &str| processes.run(&["member", "set", change, "--admin-key", &admin_key]);
+    let set = |change: &str| processes.run(&["config", "set", change, "--admin-key", &admin_key]);
     let refused = set("protocol_version=9");
     assert_eq!(refused.status.code(), Some(1), "no program supports this version");
-    let forced = "member set protocol_version=9 --force --admin-key keys/admin-0.key";
+    let forced = "config set protocol_version=9 --force --admin-key keys/admin-0.key";
     assert!(processes.expect(1, forced).contains("a quorum is enough"));
     for epoch in 1..=EPOCHS {
         assert!(set(&format!("batch_items={}", 500 + epoch)).status.success());

@@ -165,7 +165,7 @@ fn shows_a_cluster_with_a_liar() {
     check_data(&console);
     check_proof(&console);
 
-    processes.expect(0, "member set window=64 --force --admin-key keys/admin-0.key");
+    processes.expect(0, "config set window=64 --force --admin-key keys/admin-0.key");
     let proposal = &console.expect(200, "/api/proposals").json()["proposals"][0];
     assert_eq!(
         (&proposal["status"], &proposal["approved_by"]),

@@ -151,13 +151,13 @@ fn signed_files_still_verify() {
             ("receipt verify proof", "paid"),
             ("evidence verify evidence", "replica-3"),
             ("proposal show proposal", "approved by admin-0: 1 of 1"),
-            ("init --dir new --restore snapshot ledger", "new/config"),
+            ("snapshot restore --dir new snapshot ledger", "new/config"),
         ] {
             let output = run(directory, &format!("{line} --cluster cluster.toml"));
             assert!(output.contains(content), "{line}: {output}");
         }
         let parties = PARTIES.map(|name| format!("{name}.party")).join(" ");
-        run(directory, &format!("init --dir founded --name trade --party {parties}"));
+        run(directory, &format!("party assemble --dir founded --name trade {parties}"));
 
         let restored = directory.join("restored/cluster.toml");
         let origin = ClusterFile::load(&restored).expect("a valid cluster file").genesis().origin;

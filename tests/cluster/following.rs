@@ -140,7 +140,7 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
     // Slow downloads outlast several checkpoints, and one of them the epoch.
     let pace = Pace { bytes_per_second: 2 << 20, ..Pace::default() };
     let files = [cluster.layout.directory.join("snapshot")];
-    let set = ["member", "set", "batch_items=500", "--force"];
+    let set = ["config", "set", "batch_items=500", "--force"];
     let mut change = processes.command(&set);
     let mut change = change
         .arg("--admin-key")

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
-const INIT: &str = "init --name trade --party acme.party bolt.party cora.party dune.party";
+const ASSEMBLE: &str = "party assemble --name trade acme.party bolt.party cora.party dune.party";
 
 /// One directory for each host. `mail` is public, and `vault` is the machine with the admin key of dune.
 struct Hosts {
@@ -23,18 +23,18 @@ impl Hosts {
     fn with_parties() -> Hosts {
         let hosts =
             Hosts { root: tempfile::tempdir().expect("a directory"), ports: ports::free(5) };
-        keys::make_folder(&hosts.path("vault")).expect("a directory");
-        let admin_key = hosts.run("vault", 0, "member key admin.key");
+        let new = hosts.run("vault", 0, "admin new dune --dir .");
+        let admin_key = after(&new, "Fingerprint: ");
         for (id, name) in PARTIES.into_iter().enumerate() {
             let offline = format!("--admin-public-key {admin_key}");
             let options = if name == "dune" { offline.as_str() } else { "--max-bytes 100000" };
             hosts.run(name, 0, &format!("{} {options}", hosts.party_new(id)));
             hosts.send(&format!("{name}/{name}.party"), &format!("mail/{name}.party"));
         }
-        let refusal = hosts.run("mail", 4, &format!("{INIT} --dir out"));
+        let refusal = hosts.run("mail", 4, &format!("{ASSEMBLE} --dir out"));
         assert!(refusal.contains("the admin key of dune has not signed"), "{refusal}");
-        hosts.run("vault", 2, "party sign ../mail/acme.party --admin-key admin.key");
-        let sign = "party sign ../mail/dune.party --admin-key admin.key";
+        hosts.run("vault", 2, "party sign ../mail/acme.party --admin-key keys/admin.key");
+        let sign = "party sign ../mail/dune.party --admin-key keys/admin.key";
         let shown = hosts.run("vault", 2, sign);
         assert!(shown.contains("rw:dune/"), "{shown}");
         hosts.run("vault", 4, &format!("{sign} --fingerprint 00"));
@@ -121,12 +121,13 @@ fn add_client(hosts: &Hosts) {
     let shown = hosts.run("vault", 0, &format!("proposal show {file}"));
     assert!(shown.contains("may read and write keys under \"acme/billing/\""), "{shown}");
     let digest = after(&shown, "\ndigest ");
-    let asked = hosts.run("vault", 2, &format!("proposal approve {file} --admin-key admin.key"));
+    let asked =
+        hosts.run("vault", 2, &format!("proposal approve {file} --admin-key keys/admin.key"));
     assert!(asked.contains("withdrawn only once the proposal is open"), "{asked}");
     hosts.run(
         "vault",
         0,
-        &format!("proposal approve {file} --digest {digest} --admin-key admin.key"),
+        &format!("proposal approve {file} --digest {digest} --admin-key keys/admin.key"),
     );
     let executed = hosts.client("dune", 0, "proposal submit ../mail/change");
     let joined =
@@ -170,12 +171,19 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
     });
 }
 
+/// Creates a replica that never starts. Returns the arguments that propose it.
+fn request_replica(hosts: &Hosts, id: u16) -> String {
+    let files = format!("--dir etc-{id} --cluster ../mail/out/cluster.toml");
+    let new = hosts.run("spare", 0, &format!("member new --id {id} --address 127.0.0.1:1 {files}"));
+    format!("../spare/replica-{id}.member --fingerprint {}", after(&new, "Fingerprint: "))
+}
+
 /// The others put echo in the place of dune, and write its configuration.
 fn replace_party(hosts: &Hosts) {
     let (port, admin_port) = hosts.ports[4];
     let new = hosts.run("echo", 0, &format!("party new echo --address 127.0.0.1:{port} --dir etc"));
-    let key = keys::generate().expect("randomness").public();
-    let take_over = format!("member replace 3 --by 4 --address 127.0.0.1:1 --tls-key {key} {KEY}");
+    let request = request_replica(hosts, 4);
+    let take_over = format!("member replace 3 {request} {KEY}");
     assert!(hosts.client("cora", 1, &take_over).contains("only dune can propose"));
     assert!(
         hosts.client("cora", 1, &format!("party remove dune {KEY}")).contains("3 would be left")
@@ -199,15 +207,17 @@ fn add_and_remove_party(hosts: &Hosts) {
     let keys = keys.join(" ");
     let add =
         format!("party add ../fern/fern.party --fingerprint {}", after(&new, "Fingerprint: "));
-    let refusal = hosts.client("cora", 1, &format!("{add} --needed 3 {keys}"));
+    let refusal = hosts.client("cora", 1, &format!("{add} --approvals 3 {keys}"));
     assert!(refusal.contains("any 3 of the 5 administrators could take over"), "{refusal}");
     // On a slow machine, not all four members may be healthy yet.
     let added = hosts.client("cora", 0, &format!("{add} --force {keys}"));
     assert!(added.contains("Afterwards, 4 of 5") && added.contains("Executed"), "{added}");
-    assert_eq!(hosts.client("cora", 0, "member list").matches("fern").count(), 2);
+    let is_listed =
+        || ["member list", "admin list"].map(|list| hosts.client("cora", 0, list).contains("fern"));
+    assert_eq!(is_listed(), [true; 2]);
     let removed = hosts.client("cora", 0, &format!("party remove fern {keys}"));
     assert!(removed.contains("Afterwards, 3 of 4") && removed.contains("Executed"), "{removed}");
-    assert!(!hosts.client("cora", 0, "member list").contains("fern"));
+    assert_eq!(is_listed(), [false; 2]);
 }
 
 /// Nobody may propose the name of a removed party, so its successor does not inherit it (GV-5).
@@ -215,10 +225,9 @@ fn replace_replica_of_removed_party(hosts: &Hosts) {
     let keys =
         ["cora", "bolt", "echo"].map(|name| format!("--admin-key ../{name}/etc/keys/admin.key"));
     let options = format!("--force {}", keys.join(" "));
-    hosts.client("cora", 0, &format!("member admins --remove acme --needed 3 {options}"));
-    let key = keys::generate().expect("randomness").public();
-    let replace =
-        format!("member replace 0 --by 9 --address 127.0.0.1:1 --tls-key {key} {options}");
+    hosts.client("cora", 0, &format!("admin remove acme --approvals 3 {options}"));
+    let request = request_replica(hosts, 9);
+    let replace = format!("member replace 0 {request} {options}");
     let replaced = hosts.client("cora", 0, &replace);
     assert!(
         replaced.contains("admit replica 9 with") && replaced.contains("Executed"),
@@ -261,8 +270,8 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let hosts = Hosts::with_parties();
     let mut secrets = private_keys(&hosts);
     assert_eq!(secrets.len(), 4 * 5);
-    let mut printed = hosts.run("mail", 0, &format!("{INIT} --dir out"));
-    let reversed = "init --name trade --party dune.party cora.party bolt.party acme.party";
+    let mut printed = hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
+    let reversed = "party assemble --name trade dune.party cora.party bolt.party acme.party";
     hosts.run("mail", 0, &format!("{reversed} --dir other"));
     assert_eq!(hosts.read("mail/out/cluster.toml"), hosts.read("mail/other/cluster.toml"));
     let cluster = hosts.path("mail/out/cluster.toml");
@@ -317,6 +326,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let members = until_found("the next epoch", || {
         Some(hosts.client("cora", 0, "member list")).filter(|list| list.starts_with("epoch 1"))
     });
+    let members = members + &hosts.client("cora", 0, "admin list");
     assert!(members.matches("echo").count() == 2 && !members.contains("dune"), "{members}");
     assert!(members.contains(&format!("127.0.0.1:{}", hosts.ports[0].0)), "{members}");
     let clients = hosts.client("echo", 0, "client list");
@@ -343,7 +353,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| files_in(&hosts.path(path)));
     let before = files();
     printed += &hosts.run("acme", 0, &format!("{} --max-bytes 100000", hosts.party_new(0)));
-    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
     assert!(join(0).contains("already joined"));
     hosts.run("acme", 7, "party new acme --address other.example:1 --dir etc");
     assert!(files() == before);
@@ -362,10 +372,10 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
 }
 
 #[test]
-fn init_refuses_tampered_and_conflicting_party_files() {
+fn assemble_refuses_tampered_and_conflicting_party_files() {
     let hosts = Hosts::with_parties();
     let refused = |code, files: &str, complaint: &str| {
-        let line = format!("init --name trade --dir out --party bolt.party cora.party {files}");
+        let line = format!("party assemble --name trade --dir out bolt.party cora.party {files}");
         let refusal = hosts.run("mail", code, &line);
         assert!(refusal.contains(complaint), "{complaint:?} is not in: {refusal}");
         assert!(!hosts.path("mail/out").exists());
@@ -396,7 +406,7 @@ fn init_refuses_tampered_and_conflicting_party_files() {
 #[test]
 fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     let hosts = Hosts::with_parties();
-    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
     let text = hosts.read("mail/out/cluster.toml");
     let file = ClusterFile::load(&hosts.path("mail/out/cluster.toml")).expect("a valid file");
     let join = |code, text: String| {
@@ -440,7 +450,7 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
 #[test]
 fn party_that_joins_later_sees_the_founders_and_their_rights() {
     let hosts = Hosts::with_parties();
-    hosts.run("mail", 0, &format!("{INIT} --dir out"));
+    hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
     hosts.run("echo", 0, "party new echo --address 127.0.0.1:1 --dir etc");
     let join = "party join ../mail/out/cluster.toml --replica 4 --client 4 --dir etc";
     let output = hosts.run("echo", 0, join);

@@ -26,6 +26,7 @@ mod following;
 mod founding;
 #[cfg(feature = "gateway")]
 mod gateway;
+mod governance;
 mod health;
 mod incidents;
 mod members;

@@ -12,7 +12,7 @@ use quorate_core::types::{ReplicaId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
     Change, ClientChange, Command, CommandRefusal, Overview, Parameters, Proposal, ProposalId,
-    ProposalStatus, ReplicaRef, Response, SignedProposal, Verdict,
+    ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal, Verdict,
 };
 use quorate_node::{NodeBuilder, NodeError};
 use quorate_state::{KeyRange, Owner};
@@ -98,8 +98,7 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let directory = cluster.layout.directory.join(format!("new-{id}"));
     let file = &cluster.layout.cluster;
     let made = config::init_replica(&directory, file, id, &address, admin_port);
-    let (path, identity) = made.expect("new files");
-    let (id, address) = (ReplicaId(id), Blob::from(address.as_str()));
+    let (path, ReplicaRequest { id, address, identity, .. }) = made.expect("new files");
     let replaces = match replaces {
         Some(old) => Some(admin.member(old).await),
         None => None,

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const RESTORE: &str = "--restore a.snap b.snap --cluster config/cluster.toml";
+const RESTORE: &str = "a.snap b.snap --cluster config/cluster.toml";
 const LONG_LEASE: u64 = 7;
 const SHORT_LEASE: u64 = 8;
 
@@ -140,14 +140,19 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 1;
     fs::write(layout.directory.join("b.snap"), bad).expect("a writable disk");
-    let refusal = expect_exit(layout, 4, &format!("init --dir new {RESTORE}"));
+    let refusal = expect_exit(layout, 4, &format!("snapshot restore --dir new {RESTORE}"));
     assert!(refusal.contains("b.snap") && refusal.contains("changed"), "{refusal}");
     assert!(!layout.directory.join("new").exists());
     fs::write(layout.directory.join("b.snap"), good).expect("a writable disk");
-    let report = expect_exit(layout, 0, &format!("init --dir new --clients 1 {RESTORE} -o json"));
+    let report = expect_exit(
+        layout,
+        0,
+        &format!("snapshot restore --dir new --clients 1 {RESTORE} -o json"),
+    );
     let report: Value = serde_json::from_str(&report).expect("one object");
     let clients = report["clients"].as_array().expect("a list").iter();
-    let clients: Vec<_> = clients.map(|it| (it["name"].as_str(), it["revoked"] == true)).collect();
+    let clients: Vec<_> =
+        clients.map(|it| (it["name"].as_str(), it["is_revoked"] == true)).collect();
     assert_eq!(
         clients,
         [(Some("client-0"), false), (Some("client-1"), true), (Some("billing"), false)]
@@ -159,7 +164,8 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     // A second restore of the same inputs must start above the revisions of the first.
     let margin = "--revision-margin 2000000000";
     assert!(assumptions.contains(margin), "{assumptions}");
-    let second = expect_exit(layout, 0, &format!("init --dir second {RESTORE} {margin}"));
+    let second =
+        expect_exit(layout, 0, &format!("snapshot restore --dir second {RESTORE} {margin}"));
     assert!(second.contains(&format!("to {},", raised + 1_000_000_000)), "{second}");
 
     let layout = trial_layout(&layout.directory.join("new"));
@@ -217,8 +223,9 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     old.kill(0);
     expect_exit(layout, 0, "snapshot save empty.snap --from-data data/replica-0");
     fs::copy(layout.directory.join("a.snap"), layout.directory.join("copy.snap")).expect("a copy");
-    let one = "init --dir one --restore a.snap copy.snap empty.snap --cluster config/cluster.toml";
-    let report = expect_exit(layout, 0, &format!("{one} --until-time 2999-01-01T00:00:00Z"));
+    let one =
+        "snapshot restore --dir one a.snap copy.snap empty.snap --cluster config/cluster.toml";
+    let report = expect_exit(layout, 0, &format!("{one} --until-time 2999-01-01"));
     for line in ["acknowledged writes may be missing", "had no voting key", "nothing is left out"] {
         assert!(report.contains(line), "{report}");
     }
@@ -231,11 +238,12 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
             &format!("party new {name} --address 127.0.0.1:{port} --dir {name}"),
         );
     }
-    let init = "init --name trade --party acme.party bolt.party cora.party dune.party";
-    let report = expect_exit(layout, 0, &format!("{init} --dir out {RESTORE}"));
+    let restore =
+        "snapshot restore --name trade --party acme.party bolt.party cora.party dune.party";
+    let report = expect_exit(layout, 0, &format!("{restore} --dir out {RESTORE}"));
     assert!(report.contains("its owner is not in the new cluster"), "{report}");
     let swapped = RESTORE.replace("a.snap b.snap", "b.snap a.snap");
-    expect_exit(layout, 0, &format!("{init} --dir again {swapped}"));
+    expect_exit(layout, 0, &format!("{restore} --dir again {swapped}"));
     let [out, again] =
         ["out", "again"].map(|name| content(&layout.directory.join(name)).into_values());
     assert!(out.eq(again), "each party gets the same bytes");
@@ -261,12 +269,12 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     fs::remove_file(layout.directory.join("out/base.state")).expect("a base");
     assert!(expect_exit(layout, 0, "party join out/cluster.toml --dir acme").contains("already"));
     expect_exit(layout, 0, "snapshot save c.snap --from-data bolt/data/replica");
-    let second = format!("{init} --dir second --restore c.snap --cluster out/cluster.toml");
+    let second = format!("{restore} --dir second c.snap --cluster out/cluster.toml");
     assert!(
         expect_exit(layout, 2, &second).contains("has the keys of a replica of the old cluster")
     );
     let refusal =
-        expect_exit(layout, 4, "init --dir x --restore a.snap --cluster out/cluster.toml");
+        expect_exit(layout, 4, "snapshot restore --dir x a.snap --cluster out/cluster.toml");
     assert!(refusal.contains("belongs to cluster"), "{refusal}");
     for (name, (port, _)) in parties.iter().zip(&ports) {
         fs::remove_file(layout.directory.join(format!("{name}.party"))).expect("a party file");
@@ -305,12 +313,13 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
 
     let options =
         format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq.0 - 1);
-    let refusal = expect_exit(layout, 2, &format!("init --dir new --restore late.snap {options}"));
+    let refusal =
+        expect_exit(layout, 2, &format!("snapshot restore --dir new late.snap {options}"));
     assert!(refusal.contains("cannot stop there"), "{refusal}");
     let report = expect_exit(
         layout,
         0,
-        &format!("init --dir new --restore late.snap ledger early.snap {options}"),
+        &format!("snapshot restore --dir new late.snap ledger early.snap {options}"),
     );
     assert!(report.contains("it was revoked later"), "{report}");
     let layout = trial_layout(&layout.directory.join("new"));
@@ -330,7 +339,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     expect_exit(
         &layout,
         0,
-        "init --dir again --restore ledger --cluster config/cluster.toml --until-seq 1",
+        "snapshot restore --dir again ledger --cluster config/cluster.toml --until-seq 1",
     );
     new.expect(0, "ledger follow late --once");
     expect_exit(&layout, 4, "ledger verify late --require-from 1 --cluster config/cluster.toml");
@@ -355,7 +364,7 @@ async fn last_disk_restores_its_archive_even_without_its_state() {
     let require_all_decided = |name: &str| {
         expect_exit(layout, 0, &format!("snapshot save {name}.snap --from-data data/replica-1"));
         let line = format!(
-            "init --dir {name} --restore {name}.snap --cluster config/cluster.toml -o json"
+            "snapshot restore --dir {name} {name}.snap --cluster config/cluster.toml -o json"
         );
         let report: Value =
             serde_json::from_str(&expect_exit(layout, 0, &line)).expect("an object");
@@ -386,6 +395,6 @@ async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
     let saved = expect_exit(layout, 0, "snapshot save a.snap --from-data data/replica-1");
     assert!(saved.contains(", checkpoint "), "{saved}");
     let report =
-        expect_exit(layout, 0, "init --dir new --restore a.snap --cluster config/cluster.toml");
+        expect_exit(layout, 0, "snapshot restore --dir new a.snap --cluster config/cluster.toml");
     assert!(report.contains("does not count: its log is damaged"), "{report}");
 }

@@ -279,6 +279,13 @@ impl ReplicaProcesses {
         expect_exit(self.layout(), code, &line)
     }
 
+    /// Runs a `new` command. Returns the arguments that pass its request file, and confirm it.
+    pub fn request(&self, line: &str) -> String {
+        let written = self.json(line);
+        let field = |name: &str| written[name].as_str().expect("a text");
+        format!("{} --fingerprint {}", field("file"), field("fingerprint"))
+    }
+
     /// Runs a command of client 0 until it ends.
     pub fn run(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().expect("the binary starts")

@@ -226,7 +226,7 @@ async fn backups_of_an_ended_epoch_are_marked() {
     founders.expect(0, "snapshot save snapshot");
     Chain::of(&cluster).extend(&cluster, replace_all).save(&cluster);
     let run = |line| expect_exit(layout, 0, &format!("{line} --cluster config/cluster.toml"));
-    let restored = run("init --dir new --restore snapshot");
+    let restored = run("snapshot restore --dir new snapshot");
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
     for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
         assert!(shown.contains("ENDED") && !shown.contains("were decided"), "{shown}");

@@ -161,7 +161,7 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     let runtime = Runtime::new().expect("threads");
     let timeout = format!("--timeout {}s", TEST_TIMEOUT.as_secs());
     let switch =
-        format!("member set protocol_version={NEW} --admin-key keys/admin-0.key {timeout}");
+        format!("config set protocol_version={NEW} --admin-key keys/admin-0.key {timeout}");
 
     let old_load = Load::start(&runtime, runtime.block_on(cluster.client(1)), "old/");
     old_load.wait_for_writes(10);

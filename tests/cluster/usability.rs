@@ -41,7 +41,7 @@ fn common_mistakes_get_advice() {
         assert!(printed.contains(text), "{text}: {printed}");
     };
     has(2, "get key", "QUORATE_CONFIG");
-    expect_exit(layout, 0, "member key new/keys/admin.key");
+    expect_exit(layout, 0, "admin new echo --dir new/vault");
 
     let (check, file) = ("config check config/replica-0.toml", &layout.replicas[0]);
     replace_in_file(file, "\n[storage]\n", "\n[storage]\nview_change_timeout = 2\n");

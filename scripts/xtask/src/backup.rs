@@ -106,9 +106,9 @@ impl Experiment {
         print("snapshot save", save);
         let mut verify = cluster.quorate("snapshot verify --cluster");
         print("snapshot verify", self.measure(verify.arg(&genesis).arg(&file))?);
-        let mut restore = cluster.quorate("init --dir");
+        let mut restore = cluster.quorate("snapshot restore --dir");
         restore.arg(cluster.directory.join("restored")).arg("--cluster").arg(&genesis);
-        print("init --restore", self.measure(restore.arg("--restore").arg(&file))?);
+        print("snapshot restore", self.measure(restore.arg(&file))?);
         println!(
             "\nWrites/s: {before:.0} before the save, {during:.0} during it; ratio {:.2}.\n",
             during / before

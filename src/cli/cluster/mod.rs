@@ -1,9 +1,15 @@
 //! Commands that found a cluster, inspect it and change it.
 
-pub mod clients;
+pub mod admin;
+pub mod client;
 pub mod config_check;
+mod errors;
 pub mod init;
 pub mod member;
+pub mod parameters;
 pub mod party;
 pub mod proposal;
+mod proposing;
+mod requests;
+mod rights;
 pub mod status;

@@ -1,11 +1,11 @@
 //! `quorate volume`: prepares the volume of a replica in a container, which has no shell.
 
 use crate::Failure;
-use crate::cluster::party::update_cluster_file;
 use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
 use crate::signals::Stops;
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_admin::founding::update_cluster_file;
 use quorate_config::volume::{Volume, VolumeError};
 use serde::Serialize;
 use std::io::stdin;

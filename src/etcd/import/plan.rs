@@ -53,7 +53,7 @@ pub enum Problem {
     #[error("there are {leases} leases, but the limit for one client is {MAX_LEASES_EACH}")]
     TooManyLeases { leases: u64 },
     #[error(
-        "the store would hold {bytes} bytes, but its limit is {limit}: raise it with 'quorate member set data_bytes'"
+        "the store would hold {bytes} bytes, but its limit is {limit}: raise it with 'quorate config set data_bytes'"
     )]
     Full { bytes: u64, limit: u64 },
     #[error(

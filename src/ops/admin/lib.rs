@@ -5,6 +5,7 @@
 
 pub mod audit;
 pub mod evidence;
+pub mod founding;
 pub mod governance;
 pub mod health;
 pub mod items;

@@ -442,7 +442,7 @@ pub enum KvRefusal {
     /// The data would exceed the limit of the cluster.
     #[error(
         "the cluster is full: its data would exceed {limit} bytes. Delete keys, or raise the limit \
-         with 'quorate member set data_bytes'"
+         with 'quorate config set data_bytes'"
     )]
     Full {
         /// The maximum, in bytes.

@@ -28,7 +28,7 @@ pub struct Origin {
 pub enum ClientConflict {
     #[error(
         "the first clients do not have the numbers that follow from the restored clients: create the \
-         cluster file again with 'quorate init --restore'"
+         cluster file again with 'quorate snapshot restore'"
     )]
     Numbers,
     #[error(

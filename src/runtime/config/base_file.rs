@@ -31,7 +31,7 @@ pub fn load(
     let file = Counting { inner: file, done: 0, total, progress };
     Base::read(BufReader::with_capacity(BUFFER_BYTES, file), origin.base).map(Some).map_err(
         |error| {
-            let fix = "copy it again, or repeat 'quorate init --restore'";
+            let fix = "copy it again, or repeat 'quorate snapshot restore'";
             wrong(
                 &path,
                 format!("this is not the state that the cluster file names ({error}): {fix}"),

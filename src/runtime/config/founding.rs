@@ -63,19 +63,19 @@ pub enum FoundingError {
     /// The cluster file has entries that belong to no party.
     #[error(
         "the cluster file does not list exactly one replica, administrator and client for each party, \
-         or lists later members: do not use it; build it yourself with 'quorate init --party'"
+         or lists later members: do not use it; build it yourself with 'quorate party assemble'"
     )]
     NotFounding,
     /// The cluster file does not list this party.
     #[error(
-        "the cluster file does not list {0}: build it with 'quorate init --party', with your file \
+        "the cluster file does not list {0}: build it with 'quorate party assemble', with your file \
          among the others"
     )]
     NotListed(Name),
     /// The cluster file has another entry for this party.
     #[error(
         "the cluster file lists {field} = {found} for {party}, but your party file has {expected}: do \
-         not use it; build it yourself with 'quorate init --party'"
+         not use it; build it yourself with 'quorate party assemble'"
     )]
     Altered { party: Name, field: &'static str, found: String, expected: String },
     /// The party has joined another cluster.
@@ -103,7 +103,7 @@ pub struct PartyOptions {
     pub name: Name,
     /// Address of its replica, as `host:port`.
     pub address: String,
-    /// Rights of its first client.
+    /// Rights of its first client, from [`Grant::combine`].
     pub allow: Vec<Grant>,
     /// Rate limit of its first client, in writes per second.
     pub max_rate: Option<u32>,
@@ -116,8 +116,9 @@ pub struct PartyOptions {
 /// Creates the keys of a party, and writes its party file to `output`.
 pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, FoundingError> {
     require_address(&options.address).map_err(FoundingError::Option)?;
-    if !Grant::rights(&options.allow).are_valid() {
-        return Err(FoundingError::Option("too many rights: give at most 64".into()));
+    // TOML has no larger integers.
+    if options.max_bytes.is_some_and(|bytes| i64::try_from(bytes).is_err()) {
+        return Err(FoundingError::Option("--max-bytes is too large: omit it for no quota".into()));
     }
     if let Some(Err(reason)) = options.admin_key.map(PublicKey::listed) {
         return Err(FoundingError::Option(format!("invalid admin key: {reason}")));

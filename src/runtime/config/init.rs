@@ -9,7 +9,7 @@ use quorate_core::types::{MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
 use quorate_durable::{self as durable, Access};
 use quorate_message::address::is_host;
 use quorate_message::origin::ClientConflict;
-use quorate_message::{Admins, EpochProof, Origin, Parameters};
+use quorate_message::{AdminRequest, Admins, EpochProof, Origin, Parameters, ReplicaRequest};
 use quorate_state::ClientRecord;
 use std::fs;
 use std::io;
@@ -178,13 +178,13 @@ impl NewParty {
 /// Makes new keys, and writes the files of a cluster, its replicas and its clients. Writes nothing
 /// if one of the files exists, or if the options are invalid.
 pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
-    init_with(options, |_| Ok(()))
+    init_with(options, |_| ())
 }
 
-/// Like [`init`], but `edit` may first change the names and parameters, which the cluster id covers.
+/// Like [`init`], but `edit` may first change the names, which the cluster id covers.
 pub fn init_with(
     options: &InitOptions,
-    edit: impl FnOnce(&mut ClusterFile) -> Result<(), String>,
+    edit: impl FnOnce(&mut ClusterFile),
 ) -> Result<Layout, InitError> {
     if !is_host(&options.host) {
         return Err(InitError::Host(options.host.clone()));
@@ -201,7 +201,7 @@ pub fn init_with(
 
     let cluster = options.directory.join(CONFIG).join("cluster.toml");
     let mut file = options.listing(&replicas, &clients, &admins, &ports);
-    edit(&mut file).map_err(|what| super::wrong(&cluster, what))?;
+    edit(&mut file);
     let text = file.to_text();
     let parsed = ClusterFile::parse(&cluster, &text)?;
     if options.origin.is_some() {
@@ -240,14 +240,14 @@ pub fn init_with(
 }
 
 /// Writes the files of a replica that joins a running cluster. Returns the path of its configuration,
-/// and its public TLS key.
+/// and its public request.
 pub fn init_replica(
     directory: &Path,
     cluster: &Path,
     id: u16,
     address: &str,
     admin_port: u16,
-) -> Result<(PathBuf, PublicKey), InitError> {
+) -> Result<(PathBuf, ReplicaRequest), InitError> {
     let text = fs::read_to_string(cluster)
         .map_err(|error| ConfigError::Read { path: cluster.to_path_buf(), error })?;
     let file = ClusterFile::parse(cluster, &text)?;
@@ -269,7 +269,18 @@ pub fn init_replica(
         write_new(&copy, &text)?;
     }
     write_new(&config, &template::joining_replica(file.id(), id, admin_port, address))?;
-    Ok((config, secret.public()))
+    Ok((config, ReplicaRequest::new(ReplicaId(id), address.into(), &file.id(), &secret)))
+}
+
+/// Creates an admin key, and returns its public request.
+pub fn init_admin(directory: &Path, name: Name) -> Result<AdminRequest, InitError> {
+    let path = create_key_directory(directory)?.join("admin.key");
+    if path.exists() {
+        return Err(InitError::Exists(path));
+    }
+    let secret = keys::generate().map_err(InitError::Randomness)?;
+    keys::store(&path, &secret)?;
+    Ok(AdminRequest::new(name, &secret))
 }
 
 /// Requires that a new replica with this number and permanent key can start from a file.

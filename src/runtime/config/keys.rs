@@ -225,7 +225,7 @@ pub fn require_private(path: &Path, found: &Metadata) -> Result<(), KeyError> {
 }
 
 /// Checks that only this process's user and root have access to the folder of a key.
-pub fn require_private_parent(path: &Path) -> Result<(), KeyError> {
+fn require_private_parent(path: &Path) -> Result<(), KeyError> {
     require_private_folder(match path.parent() {
         Some(folder) if folder != Path::new("") => folder,
         _ => Path::new("."),

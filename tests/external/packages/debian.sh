@@ -35,7 +35,7 @@ for id in 1 2 3; do
     (cd "$folder" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
     install -m 644 "$folder/$party.party" "$root/etc/quorate"
 done
-as_quorate "quorate init --name trade --party *.party --dir out
+as_quorate "quorate party assemble *.party --name trade --dir out
     quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
 for id in 1 2 3; do
     party=$folder/${others[id - 1]}

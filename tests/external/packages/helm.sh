@@ -26,7 +26,7 @@ mkdir "$folder/parties"
 for party in "${parties[@]}"; do
     (cd "$folder/parties" && "$QUORATE" party new "$party" --address "$party:7100" --dir "$party" >/dev/null)
 done
-"$QUORATE" init --name trade --party "$folder"/parties/*.party --dir "$folder/parties/out" >/dev/null
+"$QUORATE" party assemble --name trade "$folder"/parties/*.party --dir "$folder/parties/out" >/dev/null
 load_image
 podman network create --subnet 10.89.0.0/24 pods >/dev/null
 await "the API server serves" 240 kubectl get --raw /readyz

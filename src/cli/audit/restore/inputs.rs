@@ -2,16 +2,10 @@
 
 use crate::Failure;
 use crate::audit::ledger::offline::{empty_input, progress_bar};
+use quorate_admin::founding::Disk;
 use quorate_core::crypto::ClusterId;
-use quorate_ledger::format::DiskLabel;
 use quorate_ledger::restore::{Input, InputFile};
 use std::path::PathBuf;
-
-/// An input that is a disk.
-pub(super) struct Disk {
-    pub(super) path: PathBuf,
-    pub(super) label: DiskLabel,
-}
 
 /// Returns the inputs, and the disks among them.
 pub(super) fn open(

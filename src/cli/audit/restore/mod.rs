@@ -1,66 +1,154 @@
-//! `quorate init --restore`: turns snapshots, disks and ledgers into the base of a new cluster.
+//! `quorate snapshot restore`: turns snapshots, disks and ledgers into the base of a new cluster.
 
 mod inputs;
-mod report;
-
-pub use report::{Report, describe_base};
 
 use super::ledger::offline::{decode_state, empty_input};
 use crate::Failure;
+use crate::cluster::init::{CreatedTrial, NewCluster, Trial, describe_trial};
+use crate::cluster::party::assemble::describe_published;
+use crate::globals::Globals;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quorate_config::{ClusterFile, base_file};
-use quorate_core::crypto::{ClusterId, Ed25519};
-use quorate_core::name::Name;
+use quorate_admin::founding::{Restore, RestoreReport, SetupError, load_party};
+use quorate_config::{ClusterFile, InitError, base_file, founding};
+use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Seq, Timestamp};
-use quorate_ledger::restore::{self, Options, REVISION_MARGIN, RestoreError, Restored, Until};
-use quorate_message::{Origin, origin};
-use quorate_state::{Base, ClientRecord, RawService};
-use std::path::PathBuf;
+use quorate_ledger::restore::{self, Options, REVISION_MARGIN, RestoreError, Until};
+use quorate_message::Origin;
+use quorate_state::RawService;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
+/// Create a new cluster from snapshots and ledgers of an old one
+///
+/// The new cluster starts with the keys, clients, leases and parameters of the old one. The command verifies all
+/// inputs, and writes base.state, which has all data. Stop the old cluster and its lock holders first: see
+/// "Backup and restore" in docs/operations.md.
+///
+/// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial cluster.
 #[derive(Args)]
-#[command(next_help_heading = "Restore")]
-pub struct RestoreArgs {
-    /// Start with the keys, clients and leases of an old cluster: its snapshot files and ledger directories
-    #[arg(long, value_name = "FILE", num_args = 1.., requires = "cluster")]
-    restore: Vec<PathBuf>,
+#[command(after_help = "Examples:
+  quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial
+  quorate snapshot restore ledger --until-time 2030-01-31 --cluster old/cluster.toml --dir trial
+  quorate snapshot restore *.snapshot --cluster old/cluster.toml --dir out --name trade --party *.party")]
+pub struct Command {
+    /// Snapshot files and ledger directories of the old cluster
+    #[arg(required = true, value_name = "FILE")]
+    inputs: Vec<PathBuf>,
     /// The latest cluster.toml of the old cluster, to verify the inputs
-    #[arg(long, value_name = "FILE", requires = "restore")]
-    cluster: Option<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
     /// Stop after the batch with this sequence number, as 'quorate ledger show' prints it
-    #[arg(long, value_name = "N", requires = "restore", conflicts_with = "until_time")]
+    #[arg(long, value_name = "N", conflicts_with = "until_time")]
     until_seq: Option<u64>,
     /// Stop after the last batch at or before this time in UTC, e.g. 2030-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", requires = "restore", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME")]
     until_time: Option<Timestamp>,
     /// How far the revision rises above the highest one in the inputs; it must exceed the number of
     /// writes that they may lack. Raise it if they were restored before
-    #[arg(long, value_name = "N", requires = "restore", default_value_t = REVISION_MARGIN,
+    #[arg(long, value_name = "N", default_value_t = REVISION_MARGIN,
           value_parser = clap::value_parser!(u64).range(1..))]
     revision_margin: u64,
     /// Accept an empty snapshot or ledger, or inputs that are all empty, although anyone can write them
-    #[arg(long, requires = "restore")]
+    #[arg(long)]
     allow_empty: bool,
+    #[command(flatten)]
+    new: NewCluster,
+    /// Name of the new cluster [default for a trial: demo]
+    #[arg(long)]
+    name: Option<String>,
+    /// New party files from 'quorate party new', one for each party
+    #[arg(long, value_name = "FILE", num_args = 1.., requires = "name", conflicts_with = "Trial")]
+    party: Vec<PathBuf>,
+    /// Number of parties that must approve a change [default: a quorum, e.g. 3 of 4]
+    #[arg(long, value_name = "N", requires = "party", conflicts_with = "Trial")]
+    approvals: Option<u16>,
+    #[command(flatten, next_help_heading = "Trial cluster")]
+    trial: Trial,
 }
 
-fn parse_time(text: &str) -> Result<Timestamp, String> {
-    let time = humantime::parse_rfc3339_weak(text).ok();
-    let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let micros = since.and_then(|since| u64::try_from(since.as_micros()).ok());
-    micros
-        .map(Timestamp)
-        .ok_or_else(|| "expected a time in UTC, such as 2030-01-31T12:00:00Z".into())
+#[derive(Serialize)]
+struct RestoredCluster<C> {
+    #[serde(flatten)]
+    cluster: C,
+    #[serde(flatten)]
+    report: RestoreReport,
 }
 
-/// A verified restore that is not written yet.
-pub struct Restore {
-    pub restored: Restored,
-    /// The id of the old cluster.
-    old: ClusterId,
-    disks: Vec<inputs::Disk>,
-    until: Until,
+impl Command {
+    pub fn run(&self, globals: &Globals, service: &Arc<dyn RawService>) -> Result<(), Failure> {
+        match &self.name {
+            Some(name) if !self.party.is_empty() => self.assemble(globals, service, name),
+            name => self.create_trial(globals, service, name.as_deref().unwrap_or("demo")),
+        }
+    }
+
+    fn create_trial(
+        &self,
+        globals: &Globals,
+        service: &Arc<dyn RawService>,
+        name: &str,
+    ) -> Result<(), Failure> {
+        // A restore may take long, so this is checked first.
+        if let Some(existing) = self.new.existing_trial() {
+            return Err(Failure::local(InitError::Exists(existing)));
+        }
+        let (restore, options) = (self.verify(service)?, self.trial.options(&self.new, name));
+        let (layout, report) = restore.create_trial(&options, &self.new.set)?;
+        let stored = store_base(&layout.cluster, &restore)?;
+        let created = describe_trial(&options, &layout, ("status", ""));
+        let text = format!("{}\n{stored}\n\n{created}", report.text);
+        let cluster = CreatedTrial { cluster: layout.id.0 };
+        globals.output().print(&text, &RestoredCluster { cluster, report })
+    }
+
+    fn assemble(
+        &self,
+        globals: &Globals,
+        service: &Arc<dyn RawService>,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let parties = self.party.iter().map(load_party).collect::<Result<Vec<_>, _>>()?;
+        let restore = self.verify(service)?;
+        let (terms, report) = restore.assemble(name, &parties, self.approvals, &self.new.set)?;
+        let path = founding::publish(&self.new.dir, &terms.file)?;
+        let stored = store_base(&path, &restore)?;
+        let text = format!("{terms}\n{stored}\n{}", describe_published(&path));
+        globals.output().print(&text, &RestoredCluster { cluster: terms, report })
+    }
+
+    fn verify(&self, service: &Arc<dyn RawService>) -> Result<Restore, Failure> {
+        let path = &self.cluster;
+        let genesis = Arc::clone(ClusterFile::load(path)?.directory_of(path)?.genesis());
+        let old = genesis.cluster();
+        let until = self.until_seq.map(Seq).map(Until::Seq).or(self.until_time.map(Until::Time));
+        let options =
+            Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
+        let (inputs, disks) = inputs::open(&self.inputs, old, self.allow_empty)?;
+        let load_base = |origin: &Origin| {
+            let base = base_file::load(path, origin, show_progress("loading"));
+            Ok(base.map_err(SetupError::Received)?)
+        };
+        let restored = decode_state(|| {
+            restore::restore(genesis, service, Ed25519, inputs, options, load_base)
+        })?;
+        let restore = Restore { restored, old, disks, until: options.until };
+        if restore.is_empty() && !self.allow_empty {
+            return Err(empty_input("all inputs are"));
+        }
+        Ok(restore)
+    }
+}
+
+/// Writes the base, and returns a line about it.
+fn store_base(cluster: &Path, restore: &Restore) -> Result<String, Failure> {
+    let path = base_file::store(cluster, &restore.restored.base, show_progress("writing"))
+        .map_err(Failure::local)?;
+    Ok(format!(
+        "Wrote {}. It has all data, and each replica needs it until the first checkpoint.",
+        path.display()
+    ))
 }
 
 impl From<RestoreError> for Failure {
@@ -81,58 +169,6 @@ impl From<RestoreError> for Failure {
             | E::ViewChange { .. } => Failure::not_verified(error),
         }
     }
-}
-
-impl RestoreArgs {
-    /// Verifies and combines the inputs. None without `--restore`.
-    pub fn run(&self, service: &Arc<dyn RawService>) -> Result<Option<Restore>, Failure> {
-        let Some(path) = &self.cluster else { return Ok(None) };
-        let genesis = Arc::clone(ClusterFile::load(path)?.directory_of(path)?.genesis());
-        let old = genesis.cluster();
-        let until = self.until_seq.map(Seq).map(Until::Seq).or(self.until_time.map(Until::Time));
-        let options =
-            Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
-        let (inputs, disks) = inputs::open(&self.restore, old, self.allow_empty)?;
-        let load_base = |origin: &Origin| {
-            base_file::load(path, origin, show_progress("loading"))
-                .map_err(crate::cluster::party::unusable)
-        };
-        let restored = decode_state(|| {
-            restore::restore(genesis, service, Ed25519, inputs, options, load_base)
-        })?;
-        if restored.end == Seq::GENESIS && restored.left_out.is_none() && !self.allow_empty {
-            return Err(empty_input("all inputs are"));
-        }
-        Ok(Some(Restore { restored, old, disks, until: options.until }))
-    }
-}
-
-impl Restore {
-    /// The origin of a new cluster whose first clients have these names.
-    pub fn origin<'a>(&self, clients: impl IntoIterator<Item = &'a Name>) -> Origin {
-        let Restored { base, seq, .. } = &self.restored;
-        let client_ids = origin::number_clients(clients, base.clients());
-        Origin { cluster: self.old, seq: *seq, base: base.digest(), client_ids }
-    }
-
-    /// Refuses party files of the old cluster. Their voting keys are gone, and their client keys may have been
-    /// replaced since (RS-5).
-    pub fn require_new_parties(&self, file: &ClusterFile) -> Result<(), Failure> {
-        let old = &self.restored.old_replicas;
-        match file.replicas.iter().find(|replica| old.contains(&replica.tls_key)) {
-            None => Ok(()),
-            Some(replica) => Err(Failure::usage(format!(
-                "the party file of {0} has the keys of a replica of the old cluster: {0} must run \
-                 'quorate party new' with a new --dir, and send the new file",
-                replica.name
-            ))),
-        }
-    }
-}
-
-/// The clients with which a restored cluster starts.
-pub fn clients_at_start(file: &ClusterFile, base: &Base) -> Result<Vec<ClientRecord>, Failure> {
-    file.genesis().clients_at_start(base.clients()).map_err(Failure::not_verified)
 }
 
 /// A progress bar for the file of a base, if standard error is a terminal. It disappears when it is dropped.

@@ -10,7 +10,7 @@ use clap::Subcommand;
 use quorate_state::RawService;
 use std::sync::Arc;
 
-/// Save and verify snapshots of the cluster's state
+/// Save, verify and restore snapshots of the cluster's state
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate snapshot save monday.snapshot
@@ -18,6 +18,7 @@ use std::sync::Arc;
 pub enum Command {
     Save(save::Save),
     Verify(verify::Verify),
+    Restore(super::restore::Command),
 }
 
 impl Command {
@@ -25,6 +26,7 @@ impl Command {
         match self {
             Command::Save(command) => command.run(globals, service),
             Command::Verify(command) => command.run(globals, service),
+            Command::Restore(command) => command.run(globals, &service),
         }
     }
 }

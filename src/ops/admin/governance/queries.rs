@@ -31,7 +31,7 @@ pub async fn overview(client: &Client) -> Result<Overview, QueryError> {
     }
 }
 
-pub async fn fetch(
+pub(super) async fn fetch(
     client: &Client,
     id: &ProposalId,
 ) -> Result<(SignedProposal, ProposalStatus), QueryError> {

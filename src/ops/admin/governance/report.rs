@@ -1,5 +1,7 @@
 //! Shows a proposal. The text about its content depends only on the bytes that votes sign.
 
+use super::RefusedError;
+use super::checks::admins_after;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
@@ -32,7 +34,7 @@ impl ProposalReport {
         ProposalReport { warnings: warnings(&proposal), proposal, approvers, status }
     }
 
-    pub fn after_vote(
+    pub(super) fn after_vote(
         proposal: Proposal,
         Standing { status, approvers }: Standing,
     ) -> ProposalReport {
@@ -70,7 +72,7 @@ impl ProposalReport {
     /// The proposal, and who has approved it.
     pub fn text(&self, file: &ClusterFile) -> String {
         let Proposal { id, expires, admins, admins_version, changes } = &self.proposal;
-        let mut text = format!("Proposal {id}, expires {expires}\n");
+        let mut text = format!("Proposal {id}, expires {}\n", expires.rounded());
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
         for change in changes {
@@ -96,7 +98,7 @@ impl ProposalReport {
         };
         if changes.iter().any(changes_admins) {
             text += "  This changes the administrators, which closes all other proposals.\n";
-            let (count, needed) = admins_after(&self.proposal);
+            let (count, needed) = admins_after(admins, changes);
             text += &format!(
                 "  Afterwards, {needed} of {count} administrators must approve a change.\n"
             );
@@ -127,10 +129,7 @@ impl ProposalReport {
                  it again with your party's own client to retry, or withdraw it."
             ),
             Some(ProposalStatus::Executed(applied)) => {
-                let steps =
-                    self.proposal.changes.iter().filter_map(|change| next_step(change, applied));
-                let steps: String = steps.map(|step| format!("\n{step}")).collect();
-                format!("Executed as change {}.{steps}", applied.number)
+                format!("Executed as change {}.", applied.number)
             }
             Some(ProposalStatus::Refused(refusal)) => {
                 format!("Proposal {id} was refused: {refusal}")
@@ -149,9 +148,18 @@ impl ProposalReport {
         }
     }
 
-    /// Whether an approval has executed the proposal, or left it waiting for others.
-    pub fn is_success(&self) -> bool {
-        matches!(self.status, None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)))
+    /// What operators do now that the proposal was executed. `binary` runs the cluster's service.
+    pub fn next_steps(&self, binary: &str) -> Vec<String> {
+        let changes = self.proposal.changes.iter();
+        changes.filter_map(|change| next_step(change, self.applied()?, binary)).collect()
+    }
+
+    /// Fails if an approval has neither executed the proposal nor left it waiting for others.
+    pub(super) fn require_success(self) -> Result<ProposalReport, RefusedError> {
+        match self.status {
+            None | Some(ProposalStatus::Open | ProposalStatus::Executed(_)) => Ok(self),
+            Some(_) => Err(RefusedError::NotExecuted(Box::new(self))),
+        }
     }
 
     pub fn is_open(&self) -> bool {
@@ -174,7 +182,7 @@ struct ProposalJson<'a> {
     status: &'static str,
     expires: Timestamp,
     changes: Vec<String>,
-    approved_by: Vec<&'a str>,
+    approved_by: &'a [Name],
     needed: u16,
     change_number: Option<u64>,
     client_ids: Vec<u32>,
@@ -195,7 +203,7 @@ impl Serialize for ProposalReport {
             status: self.status_word(),
             expires: proposal.expires,
             changes: proposal.changes.iter().map(Change::to_string).collect(),
-            approved_by: self.approvers.iter().map(Name::as_str).collect(),
+            approved_by: &self.approvers,
             needed: proposal.needed(),
             change_number: applied.map(|applied| applied.number),
             client_ids: applied.iter().flat_map(|it| &it.clients).map(|id| id.0).collect(),
@@ -246,7 +254,7 @@ fn warnings(proposal: &Proposal) -> Vec<String> {
 }
 
 /// What an operator does after a change was executed.
-pub fn next_step(change: &Change, applied: &Applied) -> Option<String> {
+fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String> {
     let client = match &applied.clients[..] {
         [only] => only.to_string(),
         _ => "ID".into(),
@@ -254,7 +262,7 @@ pub fn next_step(change: &Change, applied: &Applied) -> Option<String> {
     Some(match change {
         Change::Admit { replica, .. } => format!("Start {} now.", replica.name.label(replica.id)),
         Change::AddParty { party, replica, .. } => format!(
-            "On the host of {}: quorate party join cluster.toml --replica {replica} --client {client} --dir DIR",
+            "On the host of {}: {binary} party join cluster.toml --replica {replica} --client {client} --dir DIR",
             party.name
         ),
         Change::Remove(replica) => format!(
@@ -275,25 +283,4 @@ pub fn next_step(change: &Change, applied: &Applied) -> Option<String> {
             return None;
         }
     })
-}
-
-/// The number of administrators after a proposal, and how many of them must approve.
-pub fn admins_after(proposal: &Proposal) -> (usize, u16) {
-    let (mut admins, mut needed) = (proposal.admins.names.len(), proposal.admins.needed);
-    for change in &proposal.changes {
-        match change {
-            Change::AddParty { .. } => admins += 1,
-            Change::SetAdmin(request) => {
-                admins += usize::from(!proposal.admins.names.contains(&request.name))
-            }
-            Change::RemoveAdmin(_) => admins = admins.saturating_sub(1),
-            Change::SetNeeded(count) => needed = *count,
-            Change::Admit { .. }
-            | Change::Remove(_)
-            | Change::Move(..)
-            | Change::SetParameters { .. }
-            | Change::Client(_) => {}
-        }
-    }
-    (admins, needed)
 }

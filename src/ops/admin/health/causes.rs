@@ -116,7 +116,7 @@ impl Cause {
             ),
             Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
                 "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
-                 delete data, or raise data_bytes with 'quorate member set'"
+                 delete data, or raise data_bytes with 'quorate config set'"
             ),
             Cause::PastDivergence { replica, seq } => format!(
                 "replica {} reports that its state differed from the certified one at checkpoint \

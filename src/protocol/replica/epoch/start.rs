@@ -140,7 +140,7 @@ pub enum StartError {
     /// A restored cluster has no checkpoint yet, and the replica has no base.
     #[error(
         "this cluster starts from a restored state, but base.state is missing: put the file that \
-         'quorate init --restore' wrote beside this replica's cluster.toml"
+         'quorate snapshot restore' wrote beside this replica's cluster.toml"
     )]
     NoBase,
     /// The genesis does not fit its base.

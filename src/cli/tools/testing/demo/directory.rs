@@ -76,7 +76,6 @@ impl DemoDirectory {
             for (name, readable) in replicas.chain(clients) {
                 *name = readable.parse().expect("a valid name");
             }
-            Ok(())
         };
         let layout = quorate_config::init_with(&options, rename).map_err(Failure::local)?;
         let file = ClusterFile::load(&layout.cluster)?;

@@ -1,29 +1,48 @@
 //! Changes that the cluster would execute, but that could stop it. Each approver repeats these checks, because
 //! a faulty proposer skips them.
 
-use crate::Failure;
-use crate::cluster::member::{address_of, admin_quorum};
-use crate::globals::Globals;
-use crate::output::now_us;
-use quorate_admin::governance::admins_after;
-use quorate_admin::health::Problem;
-use quorate_client::Client;
+use super::members::address_of;
+use super::{ArgumentError, Carrier, GovernanceError, RefusedError};
+use crate::health::Problem;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::proposal::MAX_LIFETIME;
-use quorate_message::{
-    Change, CommandRefusal, Learner, NextMember, Overview, Parameters, Proposal,
-};
+use quorate_message::{Admins, Change, Learner, NextMember, Overview, Parameters, Proposal};
 use quorate_net::status::Status;
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Maximum time for which a command waits until enough members take part: after a change, they need a moment.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
+/// The number of approvals that faulty administrators can neither give nor withhold.
+pub(super) fn admin_quorum(count: usize) -> usize {
+    u16::try_from(count).ok().and_then(Committee::new).map_or(count / 2 + 1, Committee::quorum)
+}
+
+/// The number of administrators after some changes, and how many of them must approve.
+pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) {
+    let (mut names, mut needed) = (BTreeSet::from_iter(&admins.names), admins.needed);
+    for change in changes {
+        match change {
+            Change::AddParty { party, .. } => _ = names.insert(&party.name),
+            Change::SetAdmin(request) => _ = names.insert(&request.name),
+            Change::RemoveAdmin(name) => _ = names.remove(name),
+            Change::SetNeeded(count) => needed = *count,
+            Change::Admit { .. }
+            | Change::Remove(_)
+            | Change::Move(..)
+            | Change::SetParameters { .. }
+            | Change::Client(_) => {}
+        }
+    }
+    (names.len(), needed)
+}
+
 /// The checks that need no connection.
-pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {
+pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), GovernanceError> {
     for change in &proposal.changes {
         match change {
             Change::SetParameters { from, to } => require_safe_times(from, to)?,
@@ -31,43 +50,33 @@ pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Failure> {
             _ => {}
         }
     }
-    let (admins, needed) = admins_after(proposal);
+    let (admins, needed) = admins_after(&proposal.admins, &proposal.changes);
     let is_changed = (admins, needed) != (proposal.admins.names.len(), proposal.admins.needed);
     if !force && is_changed && admins > 1 && usize::from(needed) == admins {
-        return Err(Failure::refused(format!(
-            "all {admins} administrators would have to approve each change, so one lost key blocks all \
-             changes forever: choose a lower --needed, or use --force"
-        )));
+        return Err(RefusedError::Unanimity(admins).into());
     }
     let quorum = admin_quorum(admins);
     if !force && is_changed && usize::from(needed) < quorum {
-        return Err(Failure::refused(format!(
-            "any {needed} of the {admins} administrators could take over the cluster: choose --needed \
-             {quorum}, or use --force"
-        )));
+        return Err(RefusedError::Takeover { needed, admins, quorum }.into());
     }
+    let now = Span::from(UNIX_EPOCH.elapsed().unwrap_or_default());
     // Its proposer could keep the approvals, and open it much later. A day allows for wrong clocks.
-    if proposal.expires.0.saturating_sub(now_us()) > MAX_LIFETIME.plus(Span::seconds(86_400)).0 {
-        return Err(Failure::refused(
-            "the proposal expires in more than 30 days: ask for one with a shorter --expires",
-        ));
+    if proposal.expires.0.saturating_sub(now.0) > MAX_LIFETIME.plus(Span::seconds(86_400)).0 {
+        return Err(RefusedError::Lifetime.into());
     }
     Ok(())
 }
 
 /// Refuses a replica with the name of another party before it gathers approvals in vain (GV-5).
-fn require_own_name(name: &Name, proposal: &Proposal) -> Result<(), Failure> {
+fn require_own_name(name: &Name, proposal: &Proposal) -> Result<(), GovernanceError> {
     if *name == proposal.id.proposer || !proposal.admins.names.contains(name) {
         return Ok(());
     }
-    Err(Failure::refused(format!(
-        "only {name} can propose a replica with its name: let {name} propose it, or, if its admin key is \
-         lost, use 'quorate party replace {name}'"
-    )))
+    Err(RefusedError::OtherPartysName(name.clone()).into())
 }
 
 /// Refuses a removal that leaves too few members before it gathers approvals in vain (EP-10).
-fn require_enough_members(overview: &Overview, proposal: &Proposal) -> Result<(), Failure> {
+fn require_enough_members(overview: &Overview, proposal: &Proposal) -> Result<(), GovernanceError> {
     let removes = |next: &&NextMember| {
         proposal
             .changes
@@ -78,47 +87,38 @@ fn require_enough_members(overview: &Overview, proposal: &Proposal) -> Result<()
     if u16::try_from(left).ok().and_then(Committee::new).is_some() {
         return Ok(());
     }
-    Err(Failure::refused(format!(
-        "{}, and {left} would be left: add another one first, or use 'quorate party replace' or \
-         'quorate member replace'",
-        CommandRefusal::Size
-    )))
+    Err(RefusedError::TooFewMembers(left).into())
 }
 
 /// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
-fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), Failure> {
+fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), GovernanceError> {
     let (tolerance, spacing) = (next.time_tolerance, next.recovery_spacing);
     let is_safe = (Span::seconds(1)..=Span::seconds(60)).contains(&tolerance);
     if tolerance != current.time_tolerance && !is_safe {
         // No command could undo it: backups would accept no batch.
-        let message = "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch";
-        return Err(Failure::usage(message));
+        return Err(ArgumentError::TimeTolerance.into());
     }
     let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
     if spacing != current.recovery_spacing && !is_safe {
-        return Err(Failure::usage(
-            "recovery_spacing must be from 1m to 1d: with a lower value, one faulty replica could force constant epoch changes",
-        ));
+        return Err(ArgumentError::RecoverySpacing.into());
     }
     Ok(())
 }
 
 /// All checks. After an earlier change, they may take some seconds.
 pub(super) async fn online(
-    client: &Client,
-    common: &Globals,
+    carrier: &Carrier<'_>,
     proposal: &Proposal,
     force: bool,
-) -> Result<(), Failure> {
+) -> Result<(), GovernanceError> {
     offline(proposal, force)?;
     if proposal.changes.iter().all(|change| matches!(change, Change::Client(_))) {
         return Ok(());
     }
-    let timeout = common.timeout().unwrap_or(Duration::from_secs(2));
-    let survey = Survey::new(common.client_builder()?, timeout).map_err(Failure::local)?;
+    let survey = carrier.survey()?;
     let due = Instant::now() + MAX_WAIT;
     let overview = loop {
-        let overview = super::overview(client).await?;
+        let overview = super::overview(carrier.client).await?;
         if force {
             break overview;
         }
@@ -128,16 +128,12 @@ pub(super) async fn online(
             break overview;
         }
         if Instant::now() >= due {
-            return Err(Failure::refused(format!(
-                "the change would break quorum: only {left} of the other members are healthy, and \
-                 {quorum} are needed; check 'quorate status' and repair them first, or use --force"
-            )));
+            return Err(RefusedError::BreaksQuorum { left, quorum }.into());
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
-    let file = common.config()?.cluster;
     for change in &proposal.changes {
-        require_free_address(change, &overview, &file)?;
+        require_free_address(change, &overview, &carrier.config.cluster)?;
         if let Change::SetParameters { from, to } = change
             && from.protocol_version != to.protocol_version
         {
@@ -152,7 +148,7 @@ fn require_free_address(
     change: &Change,
     overview: &Overview,
     file: &ClusterFile,
-) -> Result<(), Failure> {
+) -> Result<(), GovernanceError> {
     let (id, address) = match change {
         Change::Admit { replica, address, .. } | Change::Move(replica, address) => {
             (replica.id, address)
@@ -165,33 +161,27 @@ fn require_free_address(
     match contacts.find(|other| other.id != id && address_of(other, file).as_bytes() == &**address)
     {
         None => Ok(()),
-        Some(other) => Err(Failure::usage(format!(
-            "replica {} already has this address: choose another one",
-            other.id
-        ))),
+        Some(other) => Err(ArgumentError::AddressInUse(other.id).into()),
     }
 }
 
 /// Refuses a protocol version that this binary or a member's does not support. With `force`, a quorum of members
 /// is enough, so that a faulty member cannot prevent an upgrade.
-async fn require_support(survey: &Survey, version: u16, force: bool) -> Result<(), Failure> {
+async fn require_support(
+    survey: &Survey,
+    version: u16,
+    force: bool,
+) -> Result<(), GovernanceError> {
     let statuses = survey.statuses().await;
     let supports = |status: &Status| status.protocol_version >= version;
-    let others = statuses.iter().filter(|(_, status)| !status.as_ref().is_ok_and(supports));
-    let others: Vec<String> = others.map(|(id, _)| id.to_string()).collect();
-    let has_quorum = statuses.len() - others.len() >= survey.epoch().committee().quorum();
-    if !(others.is_empty() || force && has_quorum) {
-        return Err(Failure::refused(format!(
-            "not all members support protocol version {version}: upgrade and restart replica {} first; \
-             with --force, a quorum is enough, and the others drop out",
-            others.join(", ")
-        )));
+    let outdated = statuses.iter().filter(|(_, status)| !status.as_ref().is_ok_and(supports));
+    let outdated: Vec<ReplicaId> = outdated.map(|(id, _)| *id).collect();
+    let has_quorum = statuses.len() - outdated.len() >= survey.epoch().committee().quorum();
+    if !(outdated.is_empty() || force && has_quorum) {
+        return Err(RefusedError::OutdatedMembers { version, outdated }.into());
     }
     if !quorate_message::version::is_supported(version) {
-        return Err(Failure::refused(format!(
-            "this binary does not support protocol version {version}, so the cluster would refuse it: \
-             upgrade all clients and gateways first"
-        )));
+        return Err(RefusedError::OutdatedBinary(version).into());
     }
     Ok(())
 }

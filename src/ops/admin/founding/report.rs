@@ -1,34 +1,82 @@
 //! Tells the operator what a restore contains, and what it rests on.
 
-use super::{Restore, clients_at_start};
-use crate::Failure;
+use super::{Restore, SetupError};
+use crate::governance::clients::ListedClient;
 use quorate_config::ClusterFile;
-use quorate_core::types::{ClientId, Timestamp};
+use quorate_core::types::{ClientId, Digest, Seq, Timestamp};
 use quorate_ledger::format::Condition;
 use quorate_ledger::restore::{LaterChange, LeftOut, Restored, Until};
 use quorate_message::describe;
 use quorate_state::{Base, ClientKeys, ClientRecord, RawService};
-use serde_json::{Value, json};
-use std::time::{Duration, UNIX_EPOCH};
+use serde::Serialize;
 
-/// The last time that has a year of four digits.
-const MAX_TIME: Duration = Duration::from_secs(253_402_300_799);
-
-/// The description of a restore, for people and for scripts.
-pub struct Report {
+#[derive(Serialize)]
+pub struct RestoreReport {
+    /// The same for people.
+    #[serde(skip)]
     pub text: String,
-    pub json: Value,
+    from_cluster: Digest,
+    base: Digest,
+    seq: Seq,
+    time: Timestamp,
+    last_decided_seq: Seq,
+    last_seq: Seq,
+    left_out: Option<LeftOutJson>,
+    revision: Option<u64>,
+    clients: Vec<RestoredClient>,
+    assumptions: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct LeftOutJson {
+    first_seq: Seq,
+    last_seq: Seq,
+    decided: usize,
+    prepared: usize,
+}
+
+#[derive(Serialize)]
+struct RestoredClient {
+    #[serde(flatten)]
+    client: ListedClient,
+    notes: Vec<&'static str>,
 }
 
 impl Restore {
     /// Fails if the restored clients do not fit the new cluster file.
-    pub fn report(&self, file: &ClusterFile) -> Result<Report, Failure> {
-        let Restored { base, seq, time, decided, end, revisions, later_changes, .. } =
-            &self.restored;
-        let clients = clients_at_start(file, base)?;
+    pub(super) fn report(&self, file: &ClusterFile) -> Result<RestoreReport, SetupError> {
+        let (restored, base) = (&self.restored, &self.restored.base);
+        let clients = file.genesis().clients_at_start(base.clients())?;
+        let client = |(id, record)| RestoredClient {
+            client: ListedClient::new(id, record),
+            notes: notes(id, file, base, record, &restored.later_changes),
+        };
+        let left_out = |LeftOut { first, last, decided, prepared }| LeftOutJson {
+            first_seq: first,
+            last_seq: last,
+            decided,
+            prepared,
+        };
+        Ok(RestoreReport {
+            text: self.describe(file, &clients),
+            from_cluster: self.old.0,
+            base: base.digest(),
+            seq: restored.seq,
+            time: restored.time,
+            last_decided_seq: restored.decided,
+            last_seq: restored.end,
+            left_out: restored.left_out.map(left_out),
+            revision: restored.revisions.map(|(_, raised)| raised),
+            clients: (0..).map(ClientId).zip(&clients).map(client).collect(),
+            assumptions: self.assumptions(),
+        })
+    }
+
+    fn describe(&self, file: &ClusterFile, clients: &[ClientRecord]) -> String {
+        let Restored { base, seq, time, end, revisions, later_changes, .. } = &self.restored;
         let mut text =
             format!("Restored cluster {} up to sequence number {seq}", self.old.0.short());
-        text += &if time.0 > 0 { format!(", at {}.\n", utc(*time)) } else { ".\n".into() };
+        text += &if time.0 > 0 { format!(", at {time}.\n") } else { ".\n".into() };
         if seq < end {
             text += &format!("The later batches, up to number {end}, are left out.\n");
         }
@@ -38,37 +86,11 @@ impl Restore {
             );
         }
         text += "Leases start their time again. Sessions and open proposals are dropped.\n\n";
-        text += &list_clients(file, base, &clients, later_changes);
+        text += &list_clients(file, base, clients, later_changes);
         let assumptions = self.assumptions();
         text += "\nThe signatures in all inputs are valid, but nothing can prove that the inputs are complete:\n";
         text.extend(assumptions.iter().map(|line| format!("  - {line}\n")));
-        let key = |it: &ClientKeys| json!({ "key": it.signing.to_string(), "tls_key": it.tls.to_string() });
-        let client = |(id, record): (u32, &ClientRecord)| {
-            json!({
-                "id": id,
-                "name": record.name.escape_ascii().to_string(),
-                "owner": record.owner.to_string(),
-                "revoked": record.is_revoked,
-                "rights": describe::rights(&record.rights),
-                "keys": record.keys.iter().map(key).collect::<Vec<_>>(),
-                "notes": notes(ClientId(id), file, base, record, later_changes),
-            })
-        };
-        let left_out = |LeftOut { first, last, decided, prepared }| json!({ "first_seq": first.0, "last_seq": last.0, "decided": decided, "prepared": prepared });
-        let json = json!({
-            "cluster": file.id().0.to_string(),
-            "from_cluster": self.old.0.to_string(),
-            "base": base.digest().to_string(),
-            "seq": seq.0,
-            "time_us": time.0,
-            "last_decided_seq": decided.0,
-            "last_seq": end.0,
-            "left_out": self.restored.left_out.map(left_out),
-            "revision": revisions.map(|(_, raised)| raised),
-            "clients": (0..).zip(&clients).map(client).collect::<Vec<_>>(),
-            "assumptions": assumptions,
-        });
-        Ok(Report { text, json })
+        text
     }
 
     fn assumptions(&self) -> Vec<String> {
@@ -102,7 +124,7 @@ impl Restore {
                  They may have acknowledged writes, but also writes that the old cluster never executed there.\n    \
                  --until-seq {decided} restores the last state that provably existed.",
                 decided.next()
-));
+            ));
         }
         if self.restored.has_epoch_ended {
             lines.push(format!(
@@ -163,12 +185,12 @@ impl Restore {
 }
 
 /// Says in plain words with which state a party agrees to start.
-pub fn describe_base(
+pub(super) fn describe_base(
     file: &ClusterFile,
     base: &Base,
     service: &dyn RawService,
-) -> Result<String, Failure> {
-    let mut text = list_clients(file, base, &clients_at_start(file, base)?, &[]);
+) -> Result<String, SetupError> {
+    let mut text = list_clients(file, base, &file.genesis().clients_at_start(base.clients())?, &[]);
     if let Some(revision) = service.revision(&base.data()) {
         text += &format!("The restored data starts at revision {revision}.\n");
     }
@@ -225,9 +247,4 @@ fn notes(
         Some(_) => None,
     };
     later.chain(own).collect()
-}
-
-fn utc(time: Timestamp) -> String {
-    let time = UNIX_EPOCH + Duration::from_micros(time.0).min(MAX_TIME);
-    humantime::format_rfc3339_micros(time).to_string()
 }

@@ -1,0 +1,137 @@
+//! Creates a client's keys, proposes them, and writes its configuration.
+
+use crate::cluster::proposing::{Proposing, print_proposal};
+use crate::cluster::requests::{Fingerprint, NewRequest, require_writable};
+use crate::globals::Globals;
+use crate::{Failure, binary_name, files};
+use clap::Args;
+use quorate_admin::governance::clients::{self, LocalKeys};
+use quorate_admin::governance::{Planner, PublicFile};
+use quorate_config::{ClusterFile, new_client};
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Digest};
+use quorate_message::{ClientChange, ClientRequest};
+use serde::Serialize;
+use std::path::PathBuf;
+
+/// Anyone who carried the cluster file could have swapped it for that of another cluster.
+const COMPARE: &str = "Compare this id with the client's owner, over a channel that you trust.";
+
+#[derive(Args)]
+pub struct New {
+    /// Name of the client
+    name: Name,
+    /// The party that owns the client [default: the only founding administrator]
+    #[arg(long, value_name = "PARTY")]
+    owner: Option<Name>,
+    /// The cluster file, cluster.toml
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// New directory for its keys and configuration
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+}
+
+#[derive(Args)]
+pub struct Join {
+    /// Name of the client
+    name: Name,
+    /// Its number, as 'quorate client list' shows it
+    #[arg(long, value_name = "N")]
+    id: u32,
+    /// The directory that was given to 'quorate client new'
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+}
+
+#[derive(Args)]
+pub struct NewKeys {
+    /// A file from 'quorate client new'; or, with --dir, the name of the client
+    #[arg(value_name = "REQUEST|NAME")]
+    request: PathBuf,
+    /// For a client that runs on this host: create its keys and configuration in this new directory
+    #[arg(long, value_name = "DIR", conflicts_with = "fingerprint")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    fingerprint: Fingerprint,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+#[derive(Serialize)]
+struct JoinedClient {
+    client: Name,
+    id: u32,
+    config: String,
+    cluster: Digest,
+}
+
+impl New {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let New { name, owner, cluster, dir } = self;
+        let (cluster, file) = (ClusterFile::load(&cluster)?, format!("{name}.request"));
+        require_writable(&file)?;
+        let request = clients::create(&dir, &name, owner.as_ref(), &cluster)?;
+        files::replace(file.as_ref(), request.to_text().as_bytes())?;
+        let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
+        let (cluster, owner, dir) = (cluster.id().0, request.owner, dir.display());
+        written.cluster = Some(cluster);
+        let text = format!(
+            "{written}
+Cluster id: {cluster}
+{COMPARE}
+
+Next steps:
+  Send the file to {owner}, and tell them the fingerprint over another channel:
+    quorate client add {file} --allow rw:PREFIX --admin-key FILE
+  When that is executed:
+    quorate client join {name} --id N --dir {dir}
+"
+        );
+        globals.output().print(&text, &written)
+    }
+}
+
+impl Join {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let Join { name, id, dir } = self;
+        let path = new_client::write_config(&dir, &name, ClientId(id)).map_err(Failure::local)?;
+        let cluster = ClusterFile::load(&path.with_file_name("cluster.toml"))?.id().0;
+        let (binary, config) = (binary_name(), path.display().to_string());
+        let text = format!(
+            "Wrote the configuration of {name}.\nCluster id: {cluster}\n{COMPARE}\n\
+             To test it:\n  {binary} status --config {config}\n"
+        );
+        globals.output().print(&text, &JoinedClient { client: name, id, config, cluster })
+    }
+}
+
+impl NewKeys {
+    /// Proposes a change that installs the keys.
+    pub fn install(
+        self,
+        globals: &Globals,
+        change: impl FnOnce(Box<ClientRequest>) -> ClientChange,
+    ) -> Result<(), Failure> {
+        let cluster = globals.config()?.cluster;
+        let Some(dir) = self.dir else {
+            let request = ClientRequest::load(&self.request, &cluster.id())?;
+            let (fingerprint, change) = (request.fingerprint(), change(Box::new(request)));
+            self.fingerprint.confirm(&change.to_string(), fingerprint)?;
+            return self.proposing.run(globals, |planner| planner.change_client(change));
+        };
+        let name: Name = self.request.to_string_lossy().parse().map_err(Failure::usage)?;
+        let mut keys = LocalKeys::new(&dir);
+        let plan = |planner: Planner<'_>| {
+            planner.change_client(change(Box::new(keys.create(&name, &planner)?)))
+        };
+        let result = self.proposing.propose(globals, Box::new(plan))?;
+        let report = result.inspect_err(|error| keys.clean_up_after(error))?;
+        if let Some(id) = report.applied().and_then(|applied| applied.clients.first()) {
+            return Join { name, id: id.0, dir }.run(globals);
+        }
+        print_proposal(globals, &report, &cluster)?;
+        note!("When it is executed: quorate client join {name} --id ID --dir {}", dir.display());
+        Ok(())
+    }
+}

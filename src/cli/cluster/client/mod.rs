@@ -1,0 +1,159 @@
+//! `quorate client`: the clients of a running cluster.
+
+mod keys;
+mod list;
+
+use super::proposing::{Proposing, with_carrier};
+use super::rights::RightsArgs;
+use crate::Failure;
+use crate::globals::Globals;
+use clap::{Subcommand, ValueEnum};
+use quorate_admin::governance::clients;
+use quorate_config::Grant;
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Span};
+use quorate_message::ClientChange;
+use quorate_state::ClientRecord;
+use serde::Serialize;
+
+/// Add, change or revoke clients of a running cluster
+///
+/// Each change is a proposal, except that a client may revoke itself.
+#[derive(Subcommand)]
+pub enum Command {
+    /// List all clients
+    #[command(after_help = "Examples:
+  quorate client list")]
+    List,
+    /// Create a client's private keys on its own host, and a public request for its owner
+    ///
+    /// Writes NAME.request to the current directory. To rotate the keys of a client, use its name and a new --dir.
+    #[command(after_help = "Examples:
+  quorate client new billing --owner acme --cluster cluster.toml --dir billing")]
+    New(keys::New),
+    /// Propose to add a client; only the owner that its request names can
+    #[command(after_help = "Examples:
+  quorate client add billing.request --allow rw:acme/billing/ --max-bytes 1GiB --admin-key keys/admin.key
+  quorate client add trial --dir trial --allow rw: --admin-key keys/admin-0.key")]
+    Add {
+        #[command(flatten)]
+        rights: RightsArgs,
+        #[command(flatten)]
+        keys: keys::NewKeys,
+    },
+    /// Write the configuration of a client whose request was executed
+    #[command(after_help = "Examples:
+  quorate client join billing --id 4 --dir billing")]
+    Join(keys::Join),
+    /// Replace a client's keys; only its owner can, and needs no other approval
+    ///
+    /// Restart the client with its new files within the --overlap period.
+    #[command(after_help = "Examples:
+  quorate client rotate billing.request --admin-key keys/admin.key")]
+    Rotate {
+        /// How long the previous keys stay valid; use 0s if they were compromised
+        #[arg(long, value_name = "DURATION", default_value = "1h")]
+        overlap: Span,
+        #[command(flatten)]
+        keys: keys::NewKeys,
+    },
+    /// Revoke a client permanently
+    ///
+    /// Its connections are closed, and its name cannot be used again. Its owner needs no other approval. A
+    /// client that revokes itself needs no admin key.
+    #[command(after_help = "Examples:
+  quorate client revoke billing --admin-key keys/admin.key")]
+    Revoke {
+        /// Name of the client
+        name: Name,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
+    /// Propose to replace all rights and limits of a client
+    ///
+    /// The new rights take effect with the client's next operation.
+    #[command(after_help = "Examples:
+  quorate client rights billing --allow r: --max-rate 100 --admin-key keys/admin.key")]
+    Rights {
+        /// Name of the client
+        name: Name,
+        #[command(flatten)]
+        rights: RightsArgs,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
+    /// Check whether a client may read or write a key
+    ///
+    /// Prints the right that grants access, or exits with 1 if access is denied.
+    #[command(after_help = "Examples:
+  quorate client check billing write acme/billing/7")]
+    Check {
+        /// Name of the client
+        name: Name,
+        /// Kind of access to check
+        access: Access,
+        /// The key
+        key: String,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+#[derive(Serialize)]
+struct Allowed {
+    allowed: bool,
+    right: String,
+}
+
+#[derive(Serialize)]
+struct Revoked {
+    client: Name,
+}
+
+impl Command {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        match self {
+            Command::List => list::run(globals),
+            Command::New(command) => command.run(globals),
+            Command::Add { keys, rights } => {
+                let rights = rights.rights()?;
+                keys.install(globals, |request| ClientChange::Add { request, rights })
+            }
+            Command::Join(command) => command.run(globals),
+            Command::Rotate { keys, overlap } => {
+                keys.install(globals, |request| ClientChange::Rotate { request, overlap })
+            }
+            Command::Revoke { name, proposing } => revoke(globals, name, proposing),
+            Command::Rights { name, rights, proposing } => {
+                let (to, (_, record)) = (rights.rights()?, find(globals, &name)?);
+                let change = ClientChange::SetRights { name, from: record.rights, to };
+                proposing.run(globals, |planner| planner.change_client(change))
+            }
+            Command::Check { name, access, key } => {
+                let ((_, record), is_write) = (find(globals, &name)?, access == Access::Write);
+                let right = clients::deciding_right(&record.rights, key.as_bytes(), is_write);
+                let right = Grant::describe(right.map_err(Failure::refused)?);
+                let text = format!("allowed by the right {right}\n");
+                globals.output().print(&text, &Allowed { allowed: true, right })
+            }
+        }
+    }
+}
+
+fn find(globals: &Globals, name: &Name) -> Result<(ClientId, ClientRecord), Failure> {
+    globals.with_client(async |client| Ok(clients::find(client, name).await?))
+}
+
+fn revoke(globals: &Globals, name: Name, proposing: Proposing) -> Result<(), Failure> {
+    let (id, record) = find(globals, &name)?;
+    let change = clients::revocation(&name, record)?;
+    if proposing.has_admin() || id != globals.config()?.id {
+        return proposing.run(globals, |planner| planner.change_client(change));
+    }
+    with_carrier(globals, async |carrier| Ok(carrier.revoke_self(name.clone()).await?))?;
+    globals.output().print(&format!("Revoked {name}.\n"), &Revoked { client: name })
+}

@@ -1,0 +1,197 @@
+//! `quorate member`: the replicas of a running cluster.
+
+use super::proposing::{Proposing, query_overview};
+use super::requests::{Fingerprint, NewRequest, require_writable};
+use crate::globals::Globals;
+use crate::{Failure, binary_name, files};
+use clap::{Args, Subcommand};
+use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::governance::PublicFile;
+use quorate_admin::governance::members::{ListedReplica, Membership};
+use quorate_config::{ClusterFile, init_replica};
+use quorate_core::name::Name;
+use quorate_core::types::ReplicaId;
+use quorate_message::address::is_address;
+use quorate_message::{CommandRefusal, ReplicaRequest};
+use std::path::PathBuf;
+
+/// List, add, replace or remove the replicas of a running cluster
+#[derive(Subcommand)]
+pub enum Command {
+    /// List the members and any pending change
+    #[command(after_help = "Examples:
+  quorate member list")]
+    List,
+    /// Create a new replica's private keys and configuration, and its public request
+    ///
+    /// Run this on the host of the new replica. It writes replica-N.member to the current directory.
+    #[command(after_help = "Examples:
+  quorate member new --id 4 --address db5:7100 --cluster cluster.toml --dir /etc/quorate")]
+    New(New),
+    /// Propose to add a new replica
+    #[command(after_help = "Examples:
+  quorate member add replica-4.member --admin-key keys/admin.key")]
+    Add(Add),
+    /// Propose to replace a member with a new replica
+    ///
+    /// The old member stays until the new one has copied the state and takes over.
+    #[command(after_help = "Examples:
+  quorate member replace 3 replica-4.member --admin-key keys/admin.key")]
+    Replace {
+        /// ID of the member to replace
+        id: u16,
+        #[command(flatten)]
+        new: Add,
+    },
+    /// Propose to remove a member, or a replica that has not joined yet
+    #[command(after_help = "Examples:
+  quorate member remove 4 --admin-key keys/admin.key")]
+    Remove {
+        /// ID of the replica
+        id: u16,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
+    /// Propose to change the address of a member
+    ///
+    /// Run this while the replica is still at its old address. Move it once the next epoch has started.
+    #[command(after_help = "Examples:
+  quorate member move 2 --address db6:7100 --admin-key keys/admin.key")]
+    Move {
+        /// ID of the member
+        id: u16,
+        /// New address for replicas and clients, as host:port
+        #[arg(long)]
+        address: String,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
+}
+
+#[derive(Args)]
+pub struct New {
+    /// Directory for the new files
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// The cluster file, cluster.toml
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// ID of the new replica; must not be used by a current member
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..128))]
+    id: u16,
+    /// Address for replicas and clients, as host:port
+    #[arg(long)]
+    address: String,
+    /// Admin port for metrics and health checks, on loopback only
+    #[arg(long, value_name = "PORT", default_value_t = 7200)]
+    admin_port: u16,
+}
+
+#[derive(Args)]
+pub struct Add {
+    /// The new replica's request, from 'quorate member new'
+    file: PathBuf,
+    /// Name of the new replica; a party's replica has the party's name [default: that of the member it
+    /// replaces, unless its party was removed; or replica-ID]
+    #[arg(long)]
+    name: Option<Name>,
+    #[command(flatten)]
+    fingerprint: Fingerprint,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+impl Command {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        match self {
+            Command::List => {
+                let members =
+                    Membership::new(&query_overview(globals)?, &globals.config()?.cluster);
+                let (epoch, state) = (members.epoch, describe_epoch(&members));
+                let text = format!("epoch {epoch}: {state}\n\n{}\n", table(&members));
+                globals.output().print(&text, &members)
+            }
+            Command::New(command) => command.run(globals),
+            Command::Add(new) => new.run(globals, None),
+            Command::Replace { id, new } => new.run(globals, Some(ReplicaId(id))),
+            Command::Remove { id, proposing } => {
+                proposing.run(globals, |planner| planner.remove_replica(ReplicaId(id)))
+            }
+            Command::Move { id, address, proposing } => {
+                proposing.run(globals, |planner| planner.move_replica(ReplicaId(id), &address))
+            }
+        }
+    }
+}
+
+impl New {
+    fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let New { dir, cluster, id, address, admin_port } = self;
+        if !is_address(&address) {
+            return Err(Failure::usage(CommandRefusal::Address));
+        }
+        let file = format!("replica-{id}.member");
+        require_writable(&file)?;
+        let (config, request) =
+            init_replica(&dir, &cluster, id, &address, admin_port).map_err(Failure::local)?;
+        files::replace(file.as_ref(), request.to_text().as_bytes())?;
+        let installed = ClusterFile::load(&config.with_file_name("cluster.toml"))?;
+        let (cluster, epoch) = (installed.id().0, installed.describe_epoch());
+        let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
+        written.cluster = Some(cluster);
+        let (binary, config) = (binary_name(), config.display());
+        let text = format!(
+            "{written}
+The replica is for cluster {cluster},
+in {epoch}.
+
+Next steps:
+  Compare both ids with 'quorate config check cluster.toml' at a running replica.
+  Tell the administrators the fingerprint over another channel. With the file, one of them runs either:
+    quorate member add {file} --admin-key FILE
+    quorate member replace OLD {file} --admin-key FILE
+  When that is executed, start the replica here:
+    {binary} node --config {config}
+"
+        );
+        globals.output().print(&text, &written)
+    }
+}
+
+impl Add {
+    fn run(self, globals: &Globals, replaces: Option<ReplicaId>) -> Result<(), Failure> {
+        let request = ReplicaRequest::load(&self.file, &globals.config()?.cluster.id())?;
+        self.fingerprint.confirm(&request.to_string(), request.fingerprint())?;
+        self.proposing.run(globals, |planner| planner.admit_replica(request, self.name, replaces))
+    }
+}
+
+fn describe_epoch(members: &Membership) -> String {
+    let missing = members.next_members.iter().filter(|next| !next.has_announced_key);
+    let missing = Vec::from_iter(missing.map(|next| next.replica.name.label(next.replica.id)));
+    match (members.end, members.is_ending) {
+        (Some(end), _) => format!("ends at number {end}"),
+        (None, true) => format!("a change waits about two minutes for {}", missing.join(", ")),
+        (None, false) => "no end is planned".into(),
+    }
+}
+
+fn table(Membership { members, next_members, joining, .. }: &Membership) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(["REPLICA", "NAME", "STATE", "ADDRESS", "TLS KEY"]);
+    let mut add = |ListedReplica { id, name, address, tls_key }: &ListedReplica, state: &str| {
+        table.add_row([&id.to_string(), name.as_str(), state, address, &tls_key.to_string()]);
+    };
+    let next = || next_members.iter().map(|next| &next.replica);
+    for member in members {
+        add(member, if next().any(|next| next.id == member.id) { "member" } else { "leaves" });
+    }
+    for new in next().filter(|next| members.iter().all(|member| member.id != next.id)) {
+        add(new, "joins");
+    }
+    for new in joining {
+        let state = new.replaces.map_or("may join".into(), |id| format!("may replace {id}"));
+        add(&new.replica, &state);
+    }
+    table
+}

@@ -1,0 +1,114 @@
+//! Creates and signs a party file.
+
+use crate::cluster::requests::{Fingerprint, NewRequest};
+use crate::cluster::rights::RightsArgs;
+use crate::globals::Globals;
+use crate::{Failure, binary_name, files};
+use clap::Args;
+use quorate_admin::founding::load_party;
+use quorate_config::founding::{PartyOptions, new_party};
+use quorate_config::keys;
+use quorate_config::party::default_grants;
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
+use serde::Serialize;
+use std::path::PathBuf;
+
+/// Create a party's private keys, and its public party file
+///
+/// Run this on the host of the party's replica. It writes NAME.party to the current directory. It never
+/// overwrites a key, and is safe to repeat.
+///
+/// The rights and limits are those of the party's first client. Without --allow, it gets rw:NAME/ and r:.
+#[derive(Args)]
+#[command(mut_arg("allow", |allow| allow.required(false)))]
+#[command(after_help = "Examples:
+  quorate party new acme --address q.acme.example:7100 --dir /etc/quorate")]
+pub struct New {
+    /// Name of the party, and of its replica, administrator and first client
+    name: Name,
+    /// Address of its replica, as host:port
+    #[arg(long)]
+    address: String,
+    /// Directory for its keys and configuration
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    #[command(flatten)]
+    rights: RightsArgs,
+    /// Use the admin key of another machine: the fingerprint that 'quorate admin new' printed there
+    #[arg(long, value_name = "KEY")]
+    admin_public_key: Option<PublicKey>,
+}
+
+/// Sign a party file with an admin key that is kept on another machine
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate party sign acme.party --admin-key keys/admin.key")]
+pub struct Sign {
+    /// The party file; the signature is added to it
+    file: PathBuf,
+    /// Private admin key
+    #[arg(long, value_name = "FILE")]
+    admin_key: PathBuf,
+    #[command(flatten)]
+    fingerprint: Fingerprint,
+}
+
+#[derive(Serialize)]
+struct SignedParty {
+    file: String,
+    fingerprint: String,
+}
+
+impl New {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let New { name, address, dir, rights, admin_public_key } = self;
+        let file = format!("{name}.party");
+        let options = PartyOptions {
+            directory: dir.clone(),
+            allow: if rights.allow.is_empty() { default_grants(&name) } else { rights.grants()? },
+            max_rate: rights.max_rate,
+            max_bytes: rights.max_bytes.map(|size| size.0),
+            admin_key: admin_public_key,
+            name,
+            address,
+        };
+        let party = new_party(&options, file.as_ref())?;
+        let written = NewRequest::new(&file, party.founder().fingerprint(), &dir);
+        let (binary, dir) = (binary_name(), dir.display());
+        let mut text = format!("{written}\nNext steps:\n");
+        if !party.is_complete() {
+            text += "  On the machine with the admin key:\n";
+            text += &format!("    quorate party sign {file} --admin-key FILE\n");
+        }
+        text += &format!(
+            "  Send {file} to the other parties. With the files of all parties:
+    {binary} party assemble *.party --name CLUSTER --dir out
+    {binary} party join out/cluster.toml --dir {dir}
+  To join a running cluster instead, tell each party the fingerprint, and let one run:
+    quorate party add {file} --admin-key FILE
+"
+        );
+        globals.output().print(&text, &written)
+    }
+}
+
+impl Sign {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let (file, party) = (self.file.display().to_string(), load_party(&self.file)?);
+        let party =
+            party.signed_by_admin(&keys::load(&self.admin_key, false)?).ok_or_else(|| {
+                Failure::usage(format!(
+                    "{file} lists another admin key: pass the key whose public key was given to \
+                 'quorate party new'"
+                ))
+            })?;
+        let (fingerprint, fields) = (party.founder().fingerprint(), party.founder().fields());
+        let fields = fields.iter().map(|(name, value)| format!("  {name} = {value}\n"));
+        let shown = format!("{file}:\n{}Fingerprint: {fingerprint}", String::from_iter(fields));
+        self.fingerprint.confirm(&shown, &fingerprint)?;
+        files::replace(&self.file, party.to_text().as_bytes())?;
+        let text = format!("Signed {file}. Send it to the other parties.\n");
+        globals.output().print(&text, &SignedParty { file, fingerprint })
+    }
+}

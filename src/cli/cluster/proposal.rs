@@ -1,0 +1,206 @@
+//! `quorate proposal`: the changes that wait for administrators, and their votes.
+
+use super::proposing::{print_proposal, with_carrier};
+use super::requests::confirm;
+use crate::globals::Globals;
+use crate::{Failure, files};
+use clap::{Args, Subcommand};
+use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::governance::{AdminKey, ProposalReport, PublicFile, Review, fetch_all};
+use quorate_config::ClusterFile;
+use quorate_message::{ProposalId, SignedProposal, Verdict};
+use serde::Serialize;
+use std::fmt;
+use std::path::PathBuf;
+
+/// List, show, approve or withdraw proposed changes
+///
+/// The commands 'party', 'member', 'client', 'admin' and 'config set' create proposals. A proposal is executed
+/// as soon as enough administrators have approved it.
+#[derive(Subcommand)]
+pub enum Command {
+    /// List the open proposals
+    #[command(after_help = "Examples:
+  quorate proposal list --all")]
+    List {
+        /// Include the closed proposals that the cluster still keeps
+        #[arg(long)]
+        all: bool,
+    },
+    /// Show a proposal, and who has approved it
+    #[command(after_help = "Examples:
+  quorate proposal show acme/7
+  quorate proposal show acme/7 --save change")]
+    Show {
+        #[command(flatten)]
+        source: Source,
+        /// Write the proposal with its votes to this file, for an administrator without a connection
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
+    },
+    /// Approve a proposal
+    ///
+    /// Shows the proposal and asks before it signs, unless --digest is given. With a file, it contacts no
+    /// replica, and adds the approval to the file.
+    #[command(after_help = "Examples:
+  quorate proposal approve acme/7 --admin-key keys/admin.key
+  quorate proposal approve change --cluster cluster.toml --admin-key keys/admin.key")]
+    Approve {
+        #[command(flatten)]
+        voting: Voting,
+        /// The digest that 'quorate proposal show' printed; only that proposal is signed
+        #[arg(long)]
+        digest: Option<String>,
+        /// Approve the change even if the cluster could lose its quorum
+        #[arg(long)]
+        force: bool,
+    },
+    /// Withdraw your own proposal, or your approval of another one
+    ///
+    /// This is final. With a file, it contacts no replica, and adds the withdrawal to the file.
+    #[command(after_help = "Examples:
+  quorate proposal withdraw acme/7 --admin-key keys/admin.key")]
+    Withdraw(Voting),
+    /// Send the votes in a file to the cluster; needs no admin key
+    #[command(after_help = "Examples:
+  quorate proposal submit change")]
+    Submit {
+        /// A file that --save wrote
+        file: PathBuf,
+        /// Submit the change even if the cluster could lose its quorum
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args)]
+pub struct Source {
+    /// Id of a proposal, e.g. acme/7, or a file that --save wrote
+    #[arg(value_name = "ID|FILE")]
+    proposal: PathBuf,
+    /// The cluster file; for a FILE on a machine without a client
+    #[arg(long, value_name = "FILE")]
+    cluster: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct Voting {
+    #[command(flatten)]
+    source: Source,
+    /// Private admin key
+    #[arg(long, value_name = "FILE")]
+    admin_key: PathBuf,
+}
+
+impl Command {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        match self {
+            Command::List { all } => {
+                let (_, kept) = globals.with_client(async |client| Ok(fetch_all(client).await?))?;
+                let shown = kept.into_iter().filter(|(_, status)| all || status.is_open());
+                let shown =
+                    shown.map(|(signed, status)| ProposalReport::new(&signed, Some(status)));
+                globals.output().show(&ProposalList { proposals: shown.collect() })
+            }
+            Command::Show { source, save } => {
+                let (file, review) = source.load(globals)?;
+                if let Some(path) = save {
+                    files::write_new(&path, review.signed.to_text().as_bytes())?;
+                }
+                print_proposal(globals, &review.report, &file)
+            }
+            Command::Approve { voting, digest, force } => {
+                voting.run(globals, Verdict::Approve, digest.as_deref(), force)
+            }
+            Command::Withdraw(voting) => voting.run(globals, Verdict::Withdraw, None, false),
+            Command::Submit { file, force } => {
+                let cluster = globals.config()?.cluster;
+                let signed = SignedProposal::load(&file, &cluster.id())?;
+                let report = with_carrier(globals, async |carrier| {
+                    Ok(carrier.submit(signed, force).await?)
+                })?;
+                print_proposal(globals, &report, &cluster)
+            }
+        }
+    }
+}
+
+impl Source {
+    fn id(&self) -> Option<ProposalId> {
+        let (proposer, serial) = self.proposal.to_str()?.split_once('/')?;
+        Some(ProposalId { proposer: proposer.parse().ok()?, serial: serial.parse().ok()? })
+    }
+
+    fn load(&self, globals: &Globals) -> Result<(ClusterFile, Review), Failure> {
+        let file = match &self.cluster {
+            Some(path) => ClusterFile::load(path)?,
+            None => globals.config()?.cluster,
+        };
+        let review = match self.id() {
+            None => Review::of_file(SignedProposal::load(&self.proposal, &file.id())?, &file),
+            Some(id) if globals.config()?.cluster.id() != file.id() => {
+                return Err(Failure::usage(format!(
+                    "cannot fetch {id}: the client belongs to another cluster than --cluster; pass another --config"
+                )));
+            }
+            Some(id) => {
+                with_carrier(globals, async |carrier| Ok(Review::fetch(carrier, &id).await?))?
+            }
+        };
+        Ok((file, review))
+    }
+}
+
+impl Voting {
+    fn run(
+        self,
+        globals: &Globals,
+        verdict: Verdict,
+        digest: Option<&str>,
+        force: bool,
+    ) -> Result<(), Failure> {
+        let (file, mut review) = self.source.load(globals)?;
+        let key = AdminKey::load(&self.admin_key)?;
+        if verdict == Verdict::Approve {
+            review = review.for_approval(&key, force)?;
+            confirm(&review.report.text(&file), review.signed.proposal.digest(), "digest", digest)?;
+        }
+        let report = if self.source.id().is_some() {
+            with_carrier(globals, async |carrier| {
+                Ok(review.vote(carrier, &key, verdict, force).await?)
+            })?
+        } else {
+            let signed = review.sign(&key, verdict)?;
+            files::replace(&self.source.proposal, signed.to_text().as_bytes())?;
+            ProposalReport::new(&signed, None)
+        };
+        print_proposal(globals, &report, &file)
+    }
+}
+
+#[derive(Serialize)]
+struct ProposalList {
+    proposals: Vec<ProposalReport>,
+}
+
+impl fmt::Display for ProposalList {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.proposals.is_empty() {
+            return writeln!(out, "no proposals");
+        }
+        let mut table = Table::new();
+        table.load_style(NOTHING).set_header(["ID", "STATUS", "APPROVED BY", "EXPIRES", "CHANGES"]);
+        for report in &self.proposals {
+            let summary = |text: String| text.split("; ").next().unwrap_or_default().to_owned();
+            let changes = report.proposal.changes.iter().map(|change| summary(change.to_string()));
+            table.add_row([
+                report.proposal.id.to_string(),
+                report.status_word().into(),
+                report.approvals(),
+                report.proposal.expires.rounded().to_string(),
+                Vec::from_iter(changes).join("\n"),
+            ]);
+        }
+        writeln!(out, "{table}")
+    }
+}

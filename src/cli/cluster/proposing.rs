@@ -1,0 +1,115 @@
+//! The options and the output of every command that proposes a change.
+
+use crate::globals::Globals;
+use crate::{Failure, binary_name, files};
+use clap::Args;
+use quorate_admin::governance::{
+    AdminKey, Carrier, GovernanceError, Planner, ProposalReport, Proposer, PublicFile, overview,
+};
+use quorate_config::ClusterFile;
+use quorate_core::name::Name;
+use quorate_core::types::Span;
+use quorate_message::proposal::MAX_LIFETIME;
+use quorate_message::{Change, Overview};
+use std::path::PathBuf;
+
+/// Boxed, so that the steps of proposing are compiled once and not for each command.
+type Plan<'a> = Box<dyn FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError> + 'a>;
+
+#[derive(Args)]
+pub struct Proposing {
+    /// Private admin key of the proposer; repeat it to add the approvals of other administrators
+    #[arg(long = "admin-key", value_name = "FILE")]
+    admin_keys: Vec<PathBuf>,
+    /// Time after which the proposal can no longer be executed; at most 30d
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    expires: Span,
+    /// Write the proposal to this file, and do not submit it
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// Save it unsigned, for this administrator whose key is on another machine
+    #[arg(long, value_name = "NAME", requires = "save", conflicts_with = "admin_keys")]
+    proposer: Option<Name>,
+    /// Propose the change even if the cluster could lose its quorum or an open proposal, or if the number of
+    /// approvals is unsafe
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Args)]
+pub struct Approvals {
+    /// Number of administrators who must approve later changes [default: a quorum, e.g. 3 of 4, if the
+    /// number of administrators changes]
+    #[arg(long = "approvals", id = "approvals", value_name = "N")]
+    pub count: Option<u16>,
+}
+
+fn parse_lifetime(text: &str) -> Result<Span, String> {
+    let lifetime = text.parse::<Span>().map_err(|error| error.to_string())?;
+    let is_allowed = lifetime.0 > 0 && lifetime <= MAX_LIFETIME;
+    is_allowed.then_some(lifetime).ok_or_else(|| "a proposal expires after 1s to 30d".into())
+}
+
+impl Proposing {
+    /// Whether the options name an administrator.
+    pub fn has_admin(&self) -> bool {
+        !self.admin_keys.is_empty() || self.save.is_some()
+    }
+
+    /// Proposes the planned changes, and prints the proposal.
+    pub fn run(
+        self,
+        globals: &Globals,
+        plan: impl FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError>,
+    ) -> Result<(), Failure> {
+        let report = self.propose(globals, Box::new(plan))??;
+        print_proposal(globals, &report, &globals.config()?.cluster)
+    }
+
+    /// Sends or saves a proposal. The outer error is about the options and files on this host.
+    pub fn propose(
+        self,
+        globals: &Globals,
+        plan: Plan<'_>,
+    ) -> Result<Result<ProposalReport, GovernanceError>, Failure> {
+        let Proposing { admin_keys, expires: lifetime, save, proposer: name, force } = self;
+        if admin_keys.is_empty() && name.is_none() {
+            return Err(Failure::usage(
+                "an administrator must propose this change: pass --admin-key, or --save FILE --proposer NAME \
+                 to sign it on another machine",
+            ));
+        }
+        let keys = admin_keys.iter().map(|path| AdminKey::load(path)).collect::<Result<_, _>>()?;
+        let proposer = Proposer { keys, name, lifetime, force };
+        with_carrier(globals, async |carrier| match (proposer.draft(carrier, plan).await, save) {
+            (Ok(signed), Some(path)) => {
+                files::write_new(&path, signed.to_text().as_bytes())?;
+                Ok(Ok(ProposalReport::new(&signed, None)))
+            }
+            (Ok(signed), None) => Ok(carrier.open(signed).await),
+            (Err(error), _) => Ok(Err(error)),
+        })
+    }
+}
+
+pub fn with_carrier<T>(
+    globals: &Globals,
+    work: impl AsyncFnOnce(&Carrier<'_>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let (config, survey_timeout) = (&globals.config()?, globals.timeout());
+    globals.with_client(async |client| work(&Carrier { client, config, survey_timeout }).await)
+}
+
+pub fn query_overview(globals: &Globals) -> Result<Overview, Failure> {
+    globals.with_client(async |client| Ok(overview(client).await?))
+}
+
+pub fn print_proposal(
+    globals: &Globals,
+    report: &ProposalReport,
+    file: &ClusterFile,
+) -> Result<(), Failure> {
+    let mut text = format!("{}{}\n", report.text(file), report.outcome());
+    text.extend(report.next_steps(binary_name()).into_iter().map(|step| step + "\n"));
+    globals.output().print(&text, report)
+}

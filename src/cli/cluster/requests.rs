@@ -1,0 +1,83 @@
+//! Request files for new keys, and the confirmation that precedes a signature.
+
+use crate::{Failure, files};
+use clap::Args;
+use quorate_core::types::Digest;
+use serde::Serialize;
+use std::fmt;
+use std::io::IsTerminal;
+use std::path::Path;
+
+/// The result of each `new` command.
+#[derive(Serialize)]
+pub struct NewRequest {
+    file: String,
+    fingerprint: String,
+    keys: String,
+    /// The only cluster that accepts the request.
+    pub cluster: Option<Digest>,
+}
+
+impl NewRequest {
+    pub fn new(file: &str, fingerprint: impl ToString, directory: &Path) -> NewRequest {
+        let keys = directory.join(quorate_config::paths::KEYS).display().to_string();
+        NewRequest { file: file.into(), fingerprint: fingerprint.to_string(), keys, cluster: None }
+    }
+}
+
+impl fmt::Display for NewRequest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "Wrote {}: public keys, signed by their owner.", self.file)?;
+        writeln!(out, "Fingerprint: {}", self.fingerprint)?;
+        writeln!(out, "The private keys are in {}, and must stay on this host.", self.keys)
+    }
+}
+
+/// Fails before any key is created, if its request file cannot be created. An older request is replaced.
+pub fn require_writable(file: &str) -> Result<(), Failure> {
+    if Path::new(file).exists() { Ok(()) } else { files::require_new(file.as_ref()) }
+}
+
+#[derive(Args)]
+pub struct Fingerprint {
+    /// The file's fingerprint, as its author told you; without it, the command asks
+    #[arg(long)]
+    fingerprint: Option<String>,
+}
+
+impl Fingerprint {
+    /// Anyone who carried the file could have swapped it, and there may be no other approver.
+    pub fn confirm(&self, shown: &str, actual: impl ToString) -> Result<(), Failure> {
+        confirm(shown, actual, "fingerprint", self.fingerprint.as_deref())
+    }
+}
+
+/// Requires that the user has seen what is about to be signed: by passing its digest with `--OPTION`, or by
+/// answering on a terminal. Someone else may have chosen what an id or a file stands for.
+pub fn confirm(
+    shown: &str,
+    digest: impl ToString,
+    option: &str,
+    given: Option<&str>,
+) -> Result<(), Failure> {
+    match given {
+        Some(given) if given == digest.to_string() => return Ok(()),
+        Some(_) => {
+            return Err(Failure::not_verified(format!(
+                "nothing was signed: --{option} differs, so this is not what you have read:\n{shown}"
+            )));
+        }
+        None => note!("{shown}"),
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage(format!(
+            "nothing was signed: read the text above, and confirm it with --{option} and its {option}"
+        )));
+    }
+    note!("Sign this? Compare new keys and fingerprints with their owners first. Type 'yes':");
+    let mut answer = String::new();
+    match std::io::stdin().read_line(&mut answer) {
+        Ok(_) if answer.trim() == "yes" => Ok(()),
+        _ => Err(Failure::refused("nothing was signed")),
+    }
+}

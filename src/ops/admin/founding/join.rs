@@ -1,0 +1,66 @@
+//! A party checks a cluster file with its restored state, and installs both.
+
+use super::report::describe_base;
+use super::{SetupError, Terms};
+use quorate_config::founding::{self, FoundingError, Joined};
+use quorate_config::paths::CONFIG;
+use quorate_config::{ClusterFile, base_file, install_epochs};
+use quorate_state::{Base, RawService};
+use std::path::Path;
+
+pub struct JoinOptions<'a> {
+    /// The cluster file that the party has received.
+    pub cluster: &'a Path,
+    /// The directory with the party's keys.
+    pub directory: &'a Path,
+    /// The replica's data directory, as an absolute path.
+    pub data: Option<&'a str>,
+    pub admin_port: u16,
+    /// The IDs of its replica and its client, if a proposal added the party to a running cluster.
+    pub admitted: Option<(u16, u32)>,
+}
+
+/// Writes the party's configuration. `progress` gets the verb of each step that processes `base.state`.
+pub fn join<P: FnMut(u64, u64)>(
+    options: &JoinOptions<'_>,
+    service: &dyn RawService,
+    progress: impl Fn(&'static str) -> P,
+) -> Result<(Joined, Terms), SetupError> {
+    let JoinOptions { cluster, directory, data, admin_port, admitted } = *options;
+    let file = ClusterFile::load(cluster).map_err(SetupError::Received)?;
+    let base = load_base(options, &file, progress("checking"))?;
+    let restored = base.as_ref().map(|base| describe_base(&file, base, service)).transpose()?;
+    let joined = founding::join(directory, &file, admin_port, data, admitted)?;
+    // A repeated join keeps the installed file, whose addresses and epoch may differ.
+    let installed = joined.replica.with_file_name("cluster.toml");
+    let file = update_cluster_file(&installed, file)?;
+    if let Some(base) = &base {
+        base_file::store(&installed, base, progress("copying"))?;
+    }
+    let own = admitted.is_none().then(|| joined.name.clone());
+    Ok((joined, Terms { file, own, restored }))
+}
+
+/// The checked base of a restored cluster. A party that joins later fetches the state instead.
+fn load_base(
+    options: &JoinOptions<'_>,
+    file: &ClusterFile,
+    progress: impl FnMut(u64, u64),
+) -> Result<Option<Base>, SetupError> {
+    let Some(origin) = file.origin.as_ref().filter(|_| options.admitted.is_none()) else {
+        return Ok(None);
+    };
+    // The base is deleted after the first checkpoint, and a repeated join does not need it.
+    let has_joined = options.directory.join(CONFIG).join("cluster.toml").exists();
+    match base_file::load(options.cluster, origin, progress).map_err(SetupError::Received)? {
+        None if !has_joined => Err(SetupError::NoBase(base_file::path(options.cluster))),
+        base => Ok(base),
+    }
+}
+
+/// Adds the later epochs of a given cluster file to an installed one. Returns the installed one.
+pub fn update_cluster_file(path: &Path, given: ClusterFile) -> Result<ClusterFile, SetupError> {
+    install_epochs(path, given.id(), given.epoch_proofs)
+        .map_err(|error| SetupError::Update { path: path.into(), error })?;
+    Ok(ClusterFile::load(path).map_err(FoundingError::from)?)
+}

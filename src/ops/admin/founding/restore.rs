@@ -1,0 +1,79 @@
+//! Founds a cluster on a restored state. It keeps the old parameters: its data and clients may need the limits.
+
+use super::{RestoreReport, SetupError, Terms};
+use quorate_config::founding::{self, FoundingError};
+use quorate_config::party::PartyFile;
+use quorate_config::{ClusterFile, InitOptions, Layout};
+use quorate_core::crypto::ClusterId;
+use quorate_core::name::Name;
+use quorate_core::types::Seq;
+use quorate_ledger::format::DiskLabel;
+use quorate_ledger::restore::{Restored, Until};
+use quorate_message::parameters::Assignment;
+use quorate_message::{Origin, origin};
+use std::path::PathBuf;
+
+/// A verified restore that is not written yet.
+pub struct Restore {
+    pub restored: Restored,
+    /// The id of the old cluster.
+    pub old: ClusterId,
+    pub disks: Vec<Disk>,
+    pub until: Until,
+}
+
+/// An input that is a disk.
+pub struct Disk {
+    pub path: PathBuf,
+    pub label: DiskLabel,
+}
+
+impl Restore {
+    /// Whether no input has a state or a batch. Anyone can write such inputs.
+    pub fn is_empty(&self) -> bool {
+        self.restored.end == Seq::GENESIS && self.restored.left_out.is_none()
+    }
+
+    /// Like [`quorate_config::init()`]. The caller stores the base.
+    pub fn create_trial(
+        &self,
+        options: &InitOptions,
+        assignments: &[Assignment],
+    ) -> Result<(Layout, RestoreReport), SetupError> {
+        let options = InitOptions {
+            parameters: self.restored.parameters.with(assignments),
+            origin: Some(self.origin(&Name::sequence("client", options.clients as usize))),
+            restored_clients: self.restored.base.clients().to_vec(),
+            ..options.clone()
+        };
+        let layout = quorate_config::init(&options)?;
+        let file = ClusterFile::load(&layout.cluster).map_err(FoundingError::from)?;
+        Ok((layout, self.report(&file)?))
+    }
+
+    /// Like [`founding::assemble`]. Writes nothing.
+    pub fn assemble(
+        &self,
+        name: &str,
+        parties: &[PartyFile],
+        approvals: Option<u16>,
+        assignments: &[Assignment],
+    ) -> Result<(Terms, RestoreReport), SetupError> {
+        let Restored { parameters, old_replicas, .. } = &self.restored;
+        let mut file = founding::assemble(name, parties, approvals, parameters.with(assignments))?;
+        // The voting key of an old party file is gone, and its client keys may have been replaced since (RS-5).
+        if let Some(old) = file.replicas.iter().find(|it| old_replicas.contains(&it.tls_key)) {
+            return Err(SetupError::OldParty(old.name.clone()));
+        }
+        file.origin = Some(self.origin(file.clients.iter().map(|client| &client.name)));
+        let report = self.report(&file)?;
+        Ok((Terms { file, own: None, restored: Some(report.text.clone()) }, report))
+    }
+
+    /// The origin of a new cluster whose first clients have these names.
+    fn origin<'a>(&self, clients: impl IntoIterator<Item = &'a Name>) -> Origin {
+        let Restored { base, seq, .. } = &self.restored;
+        let client_ids = origin::number_clients(clients, base.clients());
+        Origin { cluster: self.old, seq: *seq, base: base.digest(), client_ids }
+    }
+}

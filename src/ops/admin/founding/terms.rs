@@ -1,0 +1,150 @@
+//! Says in plain words what the parties of a new cluster agree to.
+
+use quorate_config::ClusterFile;
+use quorate_core::name::Name;
+use quorate_core::types::{Committee, Digest};
+use quorate_message::command::MAX_COMMAND_BYTES;
+use quorate_message::parameters::Difference;
+use quorate_message::{Parameters, describe};
+use serde::{Serialize, Serializer};
+use std::fmt;
+
+pub struct Terms {
+    pub file: ClusterFile,
+    /// The party that reads them.
+    pub(super) own: Option<Name>,
+    /// Describes the base and all clients of a restored cluster.
+    pub(super) restored: Option<String>,
+}
+
+impl Terms {
+    pub fn new(file: ClusterFile) -> Terms {
+        Terms { file, own: None, restored: None }
+    }
+
+    fn committee(&self) -> Committee {
+        let committee = u16::try_from(self.file.replicas.len()).ok().and_then(Committee::new);
+        committee.expect("a loaded cluster file is valid")
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let ClusterFile { admins, replicas, clients, parameters, .. } = &self.file;
+        let (needed, quorum) = (usize::from(admins.needed), self.committee().quorum());
+        let mut warnings = Vec::new();
+        if needed < quorum {
+            warnings.push(format!(
+                "any {needed} of the parties can take over the cluster; the default is {quorum}"
+            ));
+        } else if needed > replicas.len() - self.committee().faults() {
+            warnings.push("faulty parties can block every change, even their own removal".into());
+        }
+        for client in clients {
+            let name = &client.name;
+            if client.allow.iter().any(|grant| grant.writes_outside(&format!("{name}/"))) {
+                warnings.push(format!("the client of {name} may write outside \"{name}/\""));
+            }
+        }
+        if parameters.bundle_bytes.min(parameters.result_bytes) < 2 * MAX_COMMAND_BYTES as u64 {
+            warnings
+                .push("bundle_bytes or result_bytes is so low that proposals may not fit".into());
+        }
+        warnings
+    }
+
+    fn write_parties(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ClusterFile { name, replicas, admins, .. } = &self.file;
+        let (name, count, faults) =
+            (name.escape_debug(), replicas.len(), self.committee().faults());
+        writeln!(out, "Cluster {name}: {count} parties, tolerates {faults} faulty.")?;
+        writeln!(out, "\nEach party has one replica and one admin key:")?;
+        for (id, replica) in replicas.iter().enumerate() {
+            let (name, address) = (&replica.name, replica.address.escape_debug());
+            let you = if Some(name) == self.own.as_ref() { " (you)" } else { "" };
+            writeln!(out, "  {name}{you}: replica {id} at {address}")?;
+        }
+        writeln!(out, "\nChanges need the approval of {} of the {count} parties.", admins.needed)
+    }
+
+    fn write_clients(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(origin) = &self.file.origin {
+            let unknown = "Without base.state, only 'quorate client list' can show the clients.\n";
+            return write!(
+                out,
+                "\nThe cluster continues cluster {}\nafter its sequence number {}. To prove that, each \
+                 party runs the same 'snapshot restore'.\n\n{}",
+                origin.cluster.0,
+                origin.seq,
+                self.restored.as_deref().unwrap_or(unknown)
+            );
+        }
+        writeln!(out, "\nFirst clients:")?;
+        for client in &self.file.clients {
+            writeln!(out, "  {} {}", client.name, describe::rights(&client.rights()))?;
+        }
+        if self.file.clients.iter().any(|client| client.max_bytes.is_none()) {
+            writeln!(
+                out,
+                "  A client without a quota can fill the store: see 'quorate party new --max-bytes'."
+            )?;
+        }
+        Ok(())
+    }
+
+    fn write_parameters(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let changed = Vec::from_iter(Parameters::default().diff(self.file.parameters));
+        if changed.is_empty() {
+            return writeln!(out, "\nAll parameters have their defaults.");
+        }
+        writeln!(out, "\nParameters that differ from the defaults:")?;
+        for Difference { name, from: default, to: value } in changed {
+            writeln!(out, "  {name} = {value} (default: {default})")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Terms {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_parties(out)?;
+        self.write_clients(out)?;
+        self.write_parameters(out)?;
+        for warning in self.warnings() {
+            writeln!(out, "\nWARNING: {warning}.")?;
+        }
+        writeln!(
+            out,
+            "\nCluster id: {}\nThe id covers all keys and everything above except the addresses. Whoever \
+             controls an\naddress can cut that replica off, but cannot impersonate it.",
+            self.file.id().0
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct TermsJson<'a> {
+    cluster: Digest,
+    parties: Vec<PartyJson<'a>>,
+    approvals: u16,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct PartyJson<'a> {
+    name: &'a Name,
+    address: &'a str,
+}
+
+impl Serialize for Terms {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let replicas = self.file.replicas.iter();
+        let json = TermsJson {
+            cluster: self.file.id().0,
+            parties: replicas
+                .map(|it| PartyJson { name: &it.name, address: &it.address })
+                .collect(),
+            approvals: self.file.admins.needed,
+            warnings: self.warnings(),
+        };
+        json.serialize(serializer)
+    }
+}

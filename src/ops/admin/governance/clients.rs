@@ -1,0 +1,123 @@
+//! The clients of a cluster, and the keys of new ones.
+
+use super::{ArgumentError, GovernanceError, Planner, RefusedError};
+use quorate_client::Client;
+use quorate_config::{ClusterFile, Grant, new_client};
+use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
+use quorate_core::size::Size;
+use quorate_core::types::{ClientId, Timestamp};
+use quorate_message::{ClientChange, ClientRequest, CommandRefusal};
+use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights};
+use serde::Serialize;
+use std::path::Path;
+
+/// A client's record, with texts that are safe to print.
+#[derive(Serialize)]
+pub struct ListedClient {
+    pub id: ClientId,
+    pub name: String,
+    pub owner: String,
+    pub is_revoked: bool,
+    pub rights: Vec<String>,
+    pub max_rate: Option<u32>,
+    pub max_bytes: Option<Size>,
+    pub keys: Vec<ListedKeys>,
+}
+
+#[derive(Serialize)]
+pub struct ListedKeys {
+    pub key: PublicKey,
+    pub tls_key: PublicKey,
+    pub valid_until: Option<Timestamp>,
+}
+
+impl ListedClient {
+    pub fn new(id: ClientId, record: &ClientRecord) -> ListedClient {
+        let keys = record.keys.iter().map(|keys| ListedKeys {
+            key: keys.signing,
+            tls_key: keys.tls,
+            valid_until: keys.until,
+        });
+        ListedClient {
+            id,
+            name: record.name.escape_ascii().to_string(),
+            owner: record.owner.to_string(),
+            is_revoked: record.is_revoked,
+            rights: record.rights.keys.iter().map(Grant::describe).collect(),
+            max_rate: record.rights.max_rate,
+            max_bytes: record.rights.max_bytes.map(Size),
+            keys: keys.collect(),
+        }
+    }
+}
+
+/// Queries a client that was not revoked.
+pub async fn find(
+    client: &Client,
+    name: &Name,
+) -> Result<(ClientId, ClientRecord), GovernanceError> {
+    let mut valid = client.clients().await?.into_iter().filter(|(_, record)| !record.is_revoked);
+    let found = valid.find(|(_, record)| *record.name == *name.as_str().as_bytes());
+    found.ok_or_else(|| RefusedError::UnknownClient(name.clone()).into())
+}
+
+/// The right that allows reading or writing a key.
+pub fn deciding_right<'a>(
+    rights: &'a Rights,
+    key: &[u8],
+    is_write: bool,
+) -> Result<&'a Right, Denial> {
+    let mut covering = rights.keys.iter().filter(|right| right.keys.contains(key));
+    let found = covering.find(|right| if is_write { right.write } else { right.read });
+    found.ok_or_else(|| Denial::Forbidden { keys: KeyRange::single(key), is_write })
+}
+
+pub fn revocation(name: &Name, record: ClientRecord) -> Result<ClientChange, GovernanceError> {
+    if record.is_party_client() {
+        return Err(CommandRefusal::PartyClient.into());
+    }
+    Ok(ClientChange::Revoke { name: name.clone(), owner: record.owner })
+}
+
+/// Creates a client's keys in a new directory. The default owner is the only founding administrator.
+pub fn create(
+    directory: &Path,
+    name: &Name,
+    owner: Option<&Name>,
+    file: &ClusterFile,
+) -> Result<ClientRequest, GovernanceError> {
+    let only = file.admins.names.first().filter(|_| file.admins.names.len() == 1);
+    let owner = owner.or(only).ok_or_else(|| ArgumentError::NoOwner(name.clone()))?;
+    Ok(new_client::create(directory, name, Owner::Party(owner.clone()), file)?)
+}
+
+/// The directory of a client whose keys are created while they are proposed.
+pub struct LocalKeys<'a> {
+    directory: &'a Path,
+    is_created: bool,
+}
+
+impl LocalKeys<'_> {
+    pub fn new(directory: &Path) -> LocalKeys<'_> {
+        LocalKeys { directory, is_created: false }
+    }
+
+    /// Creates the keys of a client of the proposer.
+    pub fn create(
+        &mut self,
+        name: &Name,
+        planner: &Planner<'_>,
+    ) -> Result<ClientRequest, GovernanceError> {
+        let request = create(self.directory, name, Some(planner.proposer), planner.file)?;
+        self.is_created = true;
+        Ok(request)
+    }
+
+    /// Deletes the keys, unless the cluster may have them or a blocked proposal can still install them.
+    pub fn clean_up_after(&self, error: &GovernanceError) {
+        if self.is_created && error.is_final() {
+            let _ = std::fs::remove_dir_all(self.directory);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Why a change was not proposed, approved or executed.
+
+use super::{ProposalReport, QueryError};
+use quorate_client::{ConnectError, Error};
+use quorate_config::{ConfigError, InitError};
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, ReplicaId, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_message::genesis::BadGenesis;
+use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
+use quorate_message::{CommandRefusal, ProposalId};
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub enum GovernanceError {
+    #[error(transparent)]
+    Refused(#[from] RefusedError),
+    #[error(transparent)]
+    Argument(#[from] ArgumentError),
+    #[error(transparent)]
+    Client(#[from] Error),
+    /// The cluster may have recorded the votes.
+    #[error("{error}; check 'quorate proposal show {id}'")]
+    Vote { id: ProposalId, error: Error },
+    #[error(
+        "{loss}. The command used those keys, so the cluster sends it no confirmation: run \
+         'quorate proposal show {id}' with valid keys"
+    )]
+    Unconfirmed { id: ProposalId, loss: KeyLossError },
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Init(#[from] InitError),
+}
+
+impl GovernanceError {
+    /// Whether the cluster has not executed the change, and has no open proposal with it.
+    pub(super) fn is_final(&self) -> bool {
+        match self {
+            Self::Refused(RefusedError::NotExecuted(report)) => !report.is_open(),
+            Self::Refused(_) => true,
+            Self::Client(error) | Self::Vote { error, .. } => {
+                matches!(error, Error::Service(_) | Error::InvalidRequest(_))
+            }
+            _ => false,
+        }
+    }
+}
+
+impl From<CommandRefusal> for GovernanceError {
+    fn from(refusal: CommandRefusal) -> GovernanceError {
+        RefusedError::Cluster(refusal).into()
+    }
+}
+
+impl From<QueryError> for GovernanceError {
+    fn from(error: QueryError) -> GovernanceError {
+        match error {
+            QueryError::Client(error) => error.into(),
+            QueryError::Refused(refusal) => refusal.into(),
+        }
+    }
+}
+
+/// Why the keys of the client that carried a vote became invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyLossError {
+    #[error("client {} is now revoked, as the proposal asks", .0.escape_ascii())]
+    Revoked(Blob),
+    #[error(
+        "the previous keys of client {0} are now invalid, as the proposal asks (write its new \
+         configuration with 'quorate client join {0} --id {1} --dir DIR')"
+    )]
+    Rotated(Name, ClientId),
+    #[error("the outcome is unknown, because this client's keys became invalid")]
+    Unexplained,
+}
+
+/// The cluster refuses a change, or would be harmed by it.
+#[derive(Debug, thiserror::Error)]
+pub enum RefusedError {
+    #[error(transparent)]
+    Cluster(CommandRefusal),
+    #[error("{}", .0.outcome())]
+    NotExecuted(Box<ProposalReport>),
+    #[error("{0} is no administrator's key: 'quorate admin list' shows the current administrators")]
+    UnknownKey(PathBuf),
+    #[error("no client has the name {0}: see 'quorate client list'")]
+    UnknownClient(Name),
+    #[error("{0} is already an administrator: it can replace its key with 'quorate admin rotate'")]
+    AdminExists(Name),
+    #[error("the request names {0} as the owner, so only {0} can propose it, with its --admin-key")]
+    OtherOwner(Name),
+    #[error(
+        "only {0} can propose a replica with its name: let {0} propose it, or, if its admin key is \
+         lost, use 'quorate party replace {0}'"
+    )]
+    OtherPartysName(Name),
+    #[error(
+        "no replica has the name {0}, so the party's replica would keep its vote: find it with \
+         'quorate member list' and pass --old-replica N, or --old-replica none if it has no replica"
+    )]
+    NoPartyReplica(Name),
+    #[error(
+        "all {0} administrators would have to approve each change, so one lost key blocks all \
+         changes forever: require fewer approvals, or use --force"
+    )]
+    Unanimity(usize),
+    #[error(
+        "any {needed} of the {admins} administrators could take over the cluster: require {quorum} \
+         approvals, or use --force"
+    )]
+    Takeover { needed: u16, admins: usize, quorum: usize },
+    #[error("the proposal expires in more than 30 days: ask for one with a shorter --expires")]
+    Lifetime,
+    #[error(
+        "{size}, and {0} would be left: add another one first, or use 'quorate party replace' or \
+         'quorate member replace'",
+        size = CommandRefusal::Size
+    )]
+    TooFewMembers(usize),
+    #[error(
+        "the change would break quorum: only {left} of the other members are healthy, and \
+         {quorum} are needed; check 'quorate status' and repair them first, or use --force"
+    )]
+    BreaksQuorum { left: usize, quorum: usize },
+    #[error(
+        "not all members support protocol version {version}: upgrade and restart replica {} first; \
+         with --force, a quorum is enough, and the others drop out",
+        Vec::from_iter(outdated.iter().map(ToString::to_string)).join(", ")
+    )]
+    OutdatedMembers { version: u16, outdated: Vec<ReplicaId> },
+    #[error(
+        "this binary does not support protocol version {0}, so the cluster would refuse it: \
+         upgrade all clients and gateways first"
+    )]
+    OutdatedBinary(u16),
+    #[error(
+        "the cluster keeps only your last {KEPT_PROPOSALS} proposals, and {0} is still open: \
+         withdraw it, or use --force to drop it"
+    )]
+    DropsOpenProposal(ProposalId),
+    #[error("{0} has withdrawn, which is final: propose the change again")]
+    Withdrawn(Name),
+    #[error("its proposer has not approved this file: let the proposer sign first")]
+    Unsigned,
+    #[error("the proposal was already executed: propose the opposite change")]
+    AlreadyExecuted,
+    #[error(
+        "{}: {id} is not open yet, because its proposer's next serial number is {next}. It can \
+         still be executed until {expires}, unless the administrators change: submit this file again as \
+         soon as 'quorate proposal list' shows it",
+        if *is_withdrawal { "NOT withdrawn" } else { "no vote was recorded" }
+    )]
+    NotOpenYet { id: ProposalId, next: u64, expires: Timestamp, is_withdrawal: bool },
+}
+
+/// The arguments of a change are invalid, or do not fit the cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ArgumentError {
+    #[error("--proposer is no administrator: see 'quorate admin list'")]
+    UnknownProposer,
+    #[error("{0} needs an owner: name its party with --owner")]
+    NoOwner(Name),
+    #[error("replica {0} already has this address: choose another one")]
+    AddressInUse(ReplicaId),
+    #[error(
+        "replica {0} has the name {1}: omit --old-replica, and remove any other replica of the \
+         party with 'quorate member remove'"
+    )]
+    OtherPartyReplica(ReplicaId, Name),
+    #[error(transparent)]
+    Parameters(BadGenesis),
+    #[error("the cluster already has these parameters")]
+    SameParameters,
+    #[error("the cluster already needs this many approvals")]
+    SameApprovals,
+    #[error(
+        "a proposal has at most {MAX_CHANGES} changes, that of --approvals included: make several"
+    )]
+    TooManyChanges,
+    #[error(
+        "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch"
+    )]
+    TimeTolerance,
+    #[error(
+        "recovery_spacing must be from 1m to 1d: with a lower value, one faulty replica could force \
+         constant epoch changes"
+    )]
+    RecoverySpacing,
+}

@@ -1,0 +1,98 @@
+//! Drafts and signs new proposals.
+
+use super::{ArgumentError, Carrier, GovernanceError, Planner, RefusedError, checks, overview};
+use quorate_client::Client;
+use quorate_config::{KeyError, keys};
+use quorate_core::crypto::{ClusterId, SecretKey};
+use quorate_core::name::Name;
+use quorate_core::types::{Span, Timestamp};
+use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
+use quorate_message::{
+    Admins, Change, Command, Proposal, ProposalId, Response, SignedProposal, Verdict,
+};
+use std::path::{Path, PathBuf};
+
+/// A private admin key, with its path for messages.
+pub struct AdminKey {
+    path: PathBuf,
+    secret: SecretKey,
+}
+
+impl AdminKey {
+    pub fn load(path: &Path) -> Result<AdminKey, KeyError> {
+        Ok(AdminKey { path: path.to_owned(), secret: keys::load(path, false)? })
+    }
+
+    pub(super) fn name_in<'a>(&self, admins: &'a Admins) -> Result<&'a Name, RefusedError> {
+        let found = admins.iter().find(|(_, key)| **key == self.secret.public());
+        found.map(|(name, _)| name).ok_or_else(|| RefusedError::UnknownKey(self.path.clone()))
+    }
+
+    pub(super) fn vote(
+        &self,
+        signed: &mut SignedProposal,
+        verdict: Verdict,
+        cluster: &ClusterId,
+    ) -> Result<(), RefusedError> {
+        let voter = signed.vote(verdict, cluster, &self.secret);
+        voter.map(drop).ok_or_else(|| RefusedError::UnknownKey(self.path.clone()))
+    }
+}
+
+/// The administrator who proposes a change.
+pub struct Proposer {
+    /// Its key, followed by those of other administrators who approve immediately.
+    pub keys: Vec<AdminKey>,
+    /// Its name, if its key is on another machine.
+    pub name: Option<Name>,
+    pub lifetime: Span,
+    /// Skips the checks that an operator may override.
+    pub force: bool,
+}
+
+impl Proposer {
+    /// Builds a proposal with the planned changes, checks it, and signs it with all keys. Sends no vote.
+    pub async fn draft(
+        &self,
+        carrier: &Carrier<'_>,
+        plan: impl FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError>,
+    ) -> Result<SignedProposal, GovernanceError> {
+        let (overview, file) = (&overview(carrier.client).await?, &carrier.config.cluster);
+        let admins = &overview.admins;
+        let name = self.keys.first().map(|key| key.name_in(admins)).transpose()?;
+        let index = name.or(self.name.as_ref()).and_then(|name| admins.position(name));
+        let index = index.ok_or(ArgumentError::UnknownProposer)?;
+        let proposer = &admins.names[index];
+        let proposal = Proposal {
+            id: ProposalId { proposer: proposer.clone(), serial: overview.next_serials[index] },
+            expires: Timestamp(overview.time.0.saturating_add(self.lifetime.0)),
+            admins: admins.clone(),
+            admins_version: overview.admins_version,
+            changes: plan(Planner { overview, file, proposer })?.into(),
+        };
+        if proposal.changes.len() > MAX_CHANGES {
+            return Err(ArgumentError::TooManyChanges.into());
+        }
+        self.require_room(carrier.client, &proposal.id).await?;
+        checks::online(carrier, &proposal, self.force).await?;
+        let mut signed = SignedProposal::new(proposal);
+        for key in &self.keys {
+            key.vote(&mut signed, Verdict::Approve, &file.id())?;
+        }
+        Ok(signed)
+    }
+
+    /// Refuses a proposal that would take the place of an open one (GV-3).
+    async fn require_room(&self, client: &Client, new: &ProposalId) -> Result<(), GovernanceError> {
+        let old = ProposalId { serial: new.serial.saturating_sub(KEPT_PROPOSALS), ..new.clone() };
+        if self.force || old.serial == 0 {
+            return Ok(());
+        }
+        // The number may have been skipped, and the client's debt must not block a revocation (GV-6).
+        let shown = client.command(&Command::Show(old.clone())).await?;
+        if matches!(shown, Ok(Response::Proposal(_, status)) if status.is_open()) {
+            return Err(RefusedError::DropsOpenProposal(old).into());
+        }
+        Ok(())
+    }
+}

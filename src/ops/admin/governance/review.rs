@@ -1,0 +1,93 @@
+//! An administrator reads an existing proposal, and votes on it.
+
+use super::{AdminKey, Carrier, GovernanceError, ProposalReport, RefusedError, checks, queries};
+use quorate_config::ClusterFile;
+use quorate_core::crypto::ClusterId;
+use quorate_message::{ProposalId, ProposalStatus, SignedProposal, Verdict};
+
+/// A proposal from the cluster or from a file, with all warnings for its reader.
+pub struct Review {
+    pub signed: SignedProposal,
+    pub report: ProposalReport,
+    cluster: ClusterId,
+}
+
+impl Review {
+    fn new(signed: SignedProposal, status: Option<ProposalStatus>, cluster: ClusterId) -> Review {
+        let mut report = ProposalReport::new(&signed, status);
+        let risk = checks::offline(&signed.proposal, false).err();
+        report.warnings.extend(risk.map(|risk| risk.to_string()));
+        Review { signed, report, cluster }
+    }
+
+    pub async fn fetch(carrier: &Carrier<'_>, id: &ProposalId) -> Result<Review, GovernanceError> {
+        let (signed, status) = queries::fetch(carrier.client, id).await?;
+        Ok(Review::new(signed, Some(status), carrier.config.cluster.id()))
+    }
+
+    pub fn of_file(signed: SignedProposal, file: &ClusterFile) -> Review {
+        let mut review = Review::new(signed, None, file.id());
+        if review.signed.proposal.admins != file.admins {
+            review.report.warnings.push(
+                "the administrators differ from the founding ones, so their names cannot be verified offline; \
+                 the cluster executes the proposal only if they are its current ones"
+                    .into(),
+            );
+        }
+        review
+    }
+
+    /// Refuses a proposal that this key should not approve, and adds the warnings for its owner.
+    pub fn for_approval(mut self, key: &AdminKey, force: bool) -> Result<Review, GovernanceError> {
+        let proposal = &self.signed.proposal;
+        let (voter, id) = (key.name_in(&proposal.admins)?, &proposal.id);
+        if !self.report.is_open() {
+            self.report = self.report.require_success()?;
+        }
+        if self.signed.voters(Verdict::Withdraw).contains(voter) {
+            return Err(RefusedError::Withdrawn(voter.clone()).into());
+        }
+        // Nobody could open such a proposal to withdraw an approval.
+        if *voter != id.proposer && !self.report.approvers.contains(&id.proposer) {
+            return Err(RefusedError::Unsigned.into());
+        }
+        if *voter != id.proposer && self.report.status.is_none() {
+            self.report.warnings.push(format!(
+                "an approval can be withdrawn only once the proposal is open in the cluster: sign only a \
+                 file that you saved yourself with 'quorate proposal show {id} --save'"
+            ));
+        }
+        checks::offline(proposal, force)?;
+        Ok(self)
+    }
+
+    /// Adds a vote without sending it.
+    pub fn sign(
+        mut self,
+        key: &AdminKey,
+        verdict: Verdict,
+    ) -> Result<SignedProposal, GovernanceError> {
+        key.vote(&mut self.signed, verdict, &self.cluster)?;
+        Ok(self.signed)
+    }
+
+    /// Adds a vote, and sends it. Only an approval waits for a healthy cluster.
+    pub async fn vote(
+        self,
+        carrier: &Carrier<'_>,
+        key: &AdminKey,
+        verdict: Verdict,
+        force: bool,
+    ) -> Result<ProposalReport, GovernanceError> {
+        if verdict == Verdict::Approve {
+            let is_executed = self.report.applied().is_some();
+            checks::online(carrier, &self.signed.proposal, force || is_executed).await?;
+        }
+        let report = carrier.send_votes(self.sign(key, verdict)?).await?;
+        match (verdict, report.applied()) {
+            (Verdict::Approve, _) => Ok(report.require_success()?),
+            (Verdict::Withdraw, Some(_)) => Err(RefusedError::AlreadyExecuted.into()),
+            (Verdict::Withdraw, None) => Ok(report),
+        }
+    }
+}
