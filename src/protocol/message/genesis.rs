@@ -52,7 +52,7 @@ pub enum BadGenesis {
     Rights(Name),
     /// The list of administrators is invalid.
     #[error(
-        "the administrators need distinct names and valid keys, at most 16, and `admin_signatures` \
+        "the administrators need distinct names and valid keys, at most 16, and `approvals` \
          must be from 1 to their number"
     )]
     Admins,

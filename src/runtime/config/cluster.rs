@@ -85,7 +85,7 @@ struct RawCluster {
     name: String,
     #[serde(default)]
     admins: Vec<RawAdmin>,
-    admin_signatures: Option<u16>,
+    approvals: Option<u16>,
     #[serde(default)]
     parameters: ParameterTable,
     replica: Vec<RawReplica>,
@@ -261,7 +261,7 @@ impl RawCluster {
             admins: Admins {
                 keys: admins.collect::<Result<_, _>>()?,
                 names: admin_names.collect::<Result<_, _>>()?,
-                needed: self.admin_signatures.unwrap_or(u16::from(!self.admins.is_empty())),
+                needed: self.approvals.unwrap_or(u16::from(!self.admins.is_empty())),
             },
             replicas: replicas.collect::<Result<_, _>>()?,
             clients: clients.collect::<Result<_, _>>()?,

@@ -46,13 +46,13 @@ name = {name}
 # The administrators, who change members and parameters while the cluster runs, and
 # how many of them must sign a change. This is the list of the first day.
 admins = {admins}
-admin_signatures = {admin_signatures}
+approvals = {approvals}
 
 [parameters]
 {parameters}",
         name = quoted(&file.name),
         admins = list(&file.admins),
-        admin_signatures = file.admins.needed,
+        approvals = file.admins.needed,
     );
     if let Some(Origin { cluster, seq, base, .. }) = &file.origin {
         text += &format!(
