@@ -9,7 +9,7 @@ use quorate_core::hex::hex;
 use quorate_testkit::internal::http::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! Progress in spite of faults. Random faults are left to the simulator (`tests/simulation.rs`).
+//! Progress in spite of faults. Random faults are left to the simulator.
 
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, View};
 use quorate_core::wire::List;
