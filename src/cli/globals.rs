@@ -35,7 +35,7 @@ pub struct Globals {
 }
 
 /// Parses a timeout greater than 0.
-pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = Duration::from(text.parse::<Span>().map_err(|error| error.to_string())?);
     if time.is_zero() {
         Err("timeout must be greater than 0, e.g. 500ms or 5s".to_owned())
@@ -48,15 +48,6 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 pub type Saved = Result<(), Failure>;
 
 impl Globals {
-    pub fn of(config: &Path) -> Globals {
-        Globals { config: Some(config.to_owned()), timeout: None, output: Output::Table }
-    }
-
-    /// The same with another timeout and output format.
-    pub fn with(self, timeout: Option<Duration>, output: Output) -> Globals {
-        Globals { timeout, output, ..self }
-    }
-
     /// Connects to the cluster, calls `work` and closes the connections.
     pub fn with_client<T>(
         &self,

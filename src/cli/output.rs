@@ -2,11 +2,11 @@
 
 use crate::Failure;
 use clap::ValueEnum;
-use quorate_core::types::Timestamp;
+use quorate_core::types::{Span, Timestamp};
 use serde::Serialize;
 use std::fmt;
 use std::io::{ErrorKind, IsTerminal, Write};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// Prints a line to standard output. A reader that closed the pipe does not stop the command.
 macro_rules! say {
@@ -127,14 +127,6 @@ pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
 
 /// The time by the local clock.
 pub fn now() -> Timestamp {
-    Timestamp(now_us())
-}
-
-/// The local time in microseconds since 1970.
-pub fn now_us() -> u64 {
-    micros(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
-}
-
-pub fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp(Span::from(elapsed).0)
 }

@@ -1,6 +1,6 @@
 //! `quorate receipt`: verifies receipts and proofs offline.
 
-use super::ledger::offline::OfflineArgs;
+use super::offline::OfflineArgs;
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};

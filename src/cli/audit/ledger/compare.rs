@@ -1,6 +1,6 @@
 //! `quorate ledger compare`: finds a fork, and the replicas that signed both sides.
 
-use super::offline::{OfflineArgs, progress_bar};
+use crate::audit::offline::{OfflineArgs, progress_bar};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;

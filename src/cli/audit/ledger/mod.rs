@@ -3,7 +3,6 @@
 mod compare;
 mod filter;
 mod follow;
-pub mod offline;
 mod requirements;
 mod show;
 mod verify;

@@ -1,9 +1,9 @@
 //! `quorate ledger show`: the operations that a ledger proves were executed.
 
 use super::filter::FilterArgs;
-use super::offline::{OfflineArgs, decode_state, progress_bar};
 use super::requirements::RequirementArgs;
 use crate::Failure;
+use crate::audit::offline::{OfflineArgs, decode_state, progress_bar};
 use crate::globals::Globals;
 use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
 use clap::Args;

@@ -1,8 +1,8 @@
 //! `quorate ledger verify`: checks a ledger offline.
 
-use super::offline::{OfflineArgs, verify_all};
 use super::requirements::RequirementArgs;
 use crate::Failure;
+use crate::audit::offline::{OfflineArgs, verify_all};
 use crate::globals::Globals;
 use clap::Args;
 use quorate_ledger::Audit;

@@ -1,7 +1,7 @@
 //! Opens the inputs of a restore, with one progress bar for all of them.
 
 use crate::Failure;
-use crate::audit::ledger::offline::{empty_input, progress_bar};
+use crate::audit::offline::{empty_input, progress_bar};
 use quorate_admin::founding::Disk;
 use quorate_core::crypto::ClusterId;
 use quorate_ledger::restore::{Input, InputFile};

@@ -2,7 +2,7 @@
 
 mod inputs;
 
-use super::ledger::offline::{decode_state, empty_input};
+use super::offline::{decode_state, empty_input};
 use crate::Failure;
 use crate::cluster::init::{CreatedTrial, NewCluster, Trial, describe_trial};
 use crate::cluster::party::assemble::describe_published;

@@ -1,7 +1,7 @@
 //! `quorate snapshot verify`: checks a snapshot offline.
 
 use crate::Failure;
-use crate::audit::ledger::offline::{OfflineArgs, verify_all};
+use crate::audit::offline::{OfflineArgs, verify_all};
 use crate::globals::Globals;
 use clap::Args;
 use quorate_admin::audit::Requirements;

@@ -1,4 +1,4 @@
-//! What the commands share that check snapshots and ledgers offline.
+//! What the commands share that check receipts, snapshots and ledgers offline.
 
 use crate::globals::Globals;
 use crate::{Exit, Failure};
