@@ -92,7 +92,7 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         row.lag.map_or_else(none, |lag| lag.to_string()),
         status.stable.to_string(),
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
-        row.clock.map_or_else(none, |clock| format!("{:+.1} s", (clock.ms / 100) as f64 / 10.0)),
+        row.clock.map_or_else(none, |clock| format!("{:+.1}s", (clock.ms / 100) as f64 / 10.0)),
         status.sync_ms.map_or_else(none, |ms| rounded_span(ms).to_string()),
         seen,
         display_bytes(status.version.as_bytes()),
