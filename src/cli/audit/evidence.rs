@@ -1,5 +1,6 @@
 //! `quorate evidence`: evidence against faulty replicas, from the cluster or from a file.
 
+use super::offline::OfflineArgs;
 use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
 use crate::{Exit, Failure, files};
@@ -7,7 +8,6 @@ use clap::Subcommand;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::evidence::{self, CollectError, Collection, accused_label, describe};
 use quorate_admin::health::Observer;
-use quorate_config::ClusterFile;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
 use quorate_message::Verifier;
@@ -56,9 +56,8 @@ Exits with 4 if verification fails.")]
     Verify {
         /// File with the record
         file: PathBuf,
-        /// The cluster file, cluster.toml
-        #[arg(long, value_name = "FILE")]
-        cluster: PathBuf,
+        #[command(flatten)]
+        offline: OfflineArgs,
     },
     /// Make your own replica stop reporting evidence, or its past divergence
     ///
@@ -84,7 +83,7 @@ impl Command {
         match self {
             Command::List => list(globals),
             Command::Show { id, save } => show(globals, id, save.as_deref()),
-            Command::Verify { file, cluster } => verify(globals, file, cluster),
+            Command::Verify { file, offline } => verify(globals, file, offline),
             Command::Dismiss { against, .. } => dismiss(globals, against.map(ReplicaId)),
         }
     }
@@ -143,8 +142,9 @@ fn show(globals: &Globals, id: &str, save: Option<&Path>) -> Result<(), Failure>
     files::write_new(path, &record.saved.to_bytes()).map_err(Failure::beside_answer)
 }
 
-fn verify(globals: &Globals, file: &Path, cluster: &Path) -> Result<(), Failure> {
-    let conflict = verify_evidence(&verifier(cluster)?, &files::read(file)?)
+fn verify(globals: &Globals, file: &Path, offline: &OfflineArgs) -> Result<(), Failure> {
+    let verifier = Verifier::new(offline.genesis(globals)?, Ed25519);
+    let conflict = verify_evidence(&verifier, &files::read(file)?)
         .map_err(|error| Failure::not_verified(format!("{}: {error}", file.display())))?;
     let report = conflict.report();
     globals.output().show(&report)
@@ -162,13 +162,6 @@ fn dismiss(globals: &Globals, against: Option<ReplicaId>) -> Result<(), Failure>
     let files = Vec::from_iter(files.iter().map(|file| file.display().to_string()));
     let lines = files.iter().map(|file| format!("Dismissed. The record is now {file}.\n"));
     globals.output().print(&String::from_iter(lines), &Dismissed { files })
-}
-
-/// A signature verifier for the members listed in a cluster file.
-pub fn verifier(cluster: &Path) -> Result<Verifier<Ed25519>, Failure> {
-    let file = ClusterFile::load(cluster)?;
-    let genesis = file.verified().map_err(Failure::local)?;
-    Ok(Verifier::new(genesis, Ed25519))
 }
 
 impl From<CollectError> for Failure {
