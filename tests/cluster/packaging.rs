@@ -102,7 +102,7 @@ fn each_visible_command_has_a_man_page() {
     assert!(page("quorate.1").expect("the first page").contains("quorate\\-node(1)"));
     assert!(page("quorate-party-join.1").expect("a nested page").contains("\\-\\-admin\\-port"));
     assert!(page("quorate-node.1").expect("a page").contains(".SH EXAMPLES\n.nf\n  quorate node"));
-    assert!(page("quorate-node.1").expect("a page").contains("\\-\\-config <FILE>"));
+    assert!(page("quorate-init.1").expect("a page").contains("\\-\\-dir <DIR>"));
     assert!(page("quorate-manual.1").is_err() && page("quorate-help.1").is_err());
 }
 
