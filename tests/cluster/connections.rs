@@ -165,9 +165,9 @@ async fn newest_connection_of_a_process_replaces_only_its_own() {
         assert!(matches!(within("an answer", connection.reader.next()).await, Ok(Some(_))));
     };
     let mut first = process.dial(ReplicaId(1)).await.expect("an accepted connection");
-    ask(&mut first);
+    ask(&mut first).await;
     ask(&mut sibling.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
-    ask(&mut first);
+    ask(&mut first).await;
     ask(&mut process.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
     let end = within("the replica closes the connection", first.reader.next()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
