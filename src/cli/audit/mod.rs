@@ -3,7 +3,7 @@
 pub mod download;
 pub mod evidence;
 pub mod ledger;
-mod offline;
+pub mod offline;
 pub mod receipt;
 pub mod restore;
 pub mod snapshot;

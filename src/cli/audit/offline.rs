@@ -24,15 +24,18 @@ pub struct OfflineArgs {
 }
 
 impl OfflineArgs {
-    pub fn genesis(&self, globals: &Globals) -> Result<Arc<VerifiedGenesis>, Failure> {
-        let cluster = match (&self.cluster, globals.config_path()) {
-            (Some(cluster), _) => ClusterFile::load(cluster)?,
-            (None, Ok(_)) => globals.config()?.cluster,
+    pub fn cluster_file(&self, globals: &Globals) -> Result<ClusterFile, Failure> {
+        match (&self.cluster, globals.config_path()) {
+            (Some(cluster), _) => Ok(ClusterFile::load(cluster)?),
+            (None, Ok(_)) => Ok(globals.config()?.cluster),
             (None, Err(_)) => {
-                return Err(Failure::usage("no cluster file: add --cluster FILE or --config FILE"));
+                Err(Failure::usage("no cluster file: add --cluster FILE or --config FILE"))
             }
-        };
-        cluster.verified().map_err(Failure::local)
+        }
+    }
+
+    pub fn genesis(&self, globals: &Globals) -> Result<Arc<VerifiedGenesis>, Failure> {
+        self.cluster_file(globals)?.verified().map_err(Failure::local)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::proposing::{print_proposal, with_carrier};
 use super::requests::confirm;
+use crate::audit::offline::OfflineArgs;
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
@@ -78,9 +79,8 @@ pub struct Source {
     /// Id of a proposal, e.g. acme/7, or a file that --save wrote
     #[arg(value_name = "ID|FILE")]
     proposal: PathBuf,
-    /// The cluster file; for a FILE on a machine without a client
-    #[arg(long, value_name = "FILE")]
-    cluster: Option<PathBuf>,
+    #[command(flatten)]
+    offline: OfflineArgs,
 }
 
 #[derive(Args)]
@@ -132,10 +132,7 @@ impl Source {
     }
 
     fn load(&self, globals: &Globals) -> Result<(ClusterFile, Review), Failure> {
-        let file = match &self.cluster {
-            Some(path) => ClusterFile::load(path)?,
-            None => globals.config()?.cluster,
-        };
+        let file = self.offline.cluster_file(globals)?;
         let review = match self.id() {
             None => Review::of_file(SignedProposal::load(&self.proposal, &file.id())?, &file),
             Some(id) if globals.config()?.cluster.id() != file.id() => {

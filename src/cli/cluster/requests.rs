@@ -15,6 +15,7 @@ pub struct NewRequest {
     fingerprint: String,
     keys: String,
     /// The only cluster that accepts the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Digest>,
 }
 
