@@ -434,7 +434,7 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     let admins = format!("admins = [{{ name = 'x', key = '{key}' }},");
     refused(text.replace("admins = [", &admins), "exactly one replica");
 
-    let changed = text.replace("rw:dune/", "rw:").replace("signatures = 3", "signatures = 1");
+    let changed = text.replace("rw:dune/", "rw:").replace("approvals = 3", "approvals = 1");
     let shown = join(0, changed.replace("\nwindow = 512", "\nwindow = 256"));
     for expected in [
         "WARNING: the client of dune may write outside",
