@@ -95,6 +95,8 @@ impl fmt::Display for JoinedParty {
                 out,
                 "To change the data directory or the admin port, edit {replica_config}.\n"
             )?;
+        } else {
+            writeln!(out, "Wrote the configuration of {party}.\n")?;
         }
         writeln!(out, "Next steps:\n  Compare {compared}.\n  Only if all have the same:")?;
         writeln!(out, "    {binary} node --config {replica_config}")?;
