@@ -564,8 +564,9 @@ fn added_client_revokes_itself_and_no_other() {
         "client add worker.request --admin-key keys/admin-0.key --fingerprint {}",
         fingerprint.expect("a line")
     );
-    let added = processes.expect(0, &format!("{add} --allow rw:ops/*"));
-    assert!(added.contains("'*' is no wildcard"), "{added}");
+    let unconfirmed = processes.expect(2, "client add worker.request --allow rw:ops/*");
+    assert!(unconfirmed.contains("'*' is no wildcard"), "{unconfirmed}");
+    let added = processes.expect(0, &format!("{add} --allow rw:ops/"));
     assert!(added.contains("quorate client join worker --id 2 --dir"), "{added}");
     expect_exit(&cluster.layout, 0, "client join worker --id 2 --dir worker");
     let as_worker = "--config worker/config/worker.toml --timeout 300s";
