@@ -11,7 +11,7 @@ metadata:
 data:
   client.toml: |
     cluster = "cluster.toml"
-    cluster_id = "e8a73a72ae8e0b0dccdfb544f71ecc5cd45869570e3a2c83797dfee75cf0c85b"
+    cluster_id = "ef3617f105dd9024ac30facbd0fc0015aa88926f1065f62caf1848ac386d8d3f"
     id = 4
     key = "../keys/client.key"
     tls_key = "../keys/client-tls.key"
