@@ -1,6 +1,6 @@
 //! Tests of writing, loading and refusing configuration files.
 
-use crate::support::expect_exit;
+use crate::support::{expect_exit, quorate};
 use quorate_client::internal::ClientConfig;
 use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
@@ -475,7 +475,8 @@ fn detects_the_kind_of_each_file() {
     check(7, &layout.directory);
     let nothing = folder.path().join("nothing.toml");
     fs::write(&nothing, "").expect("a new file");
-    assert!(check(7, &nothing).contains("is invalid"));
+    let output = quorate().args(["config", "check"]).arg(&nothing).output().expect("it starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("is invalid"), "{output:?}");
 }
 
 #[test]
