@@ -137,8 +137,6 @@ macro_rules! local_errors {
 }
 
 local_errors!(ConfigError, ConnectError, KeyError);
-#[cfg(feature = "testing")]
-local_errors!(quorate_testkit::internal::ProcessError);
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

@@ -15,7 +15,7 @@ mod consistent_values;
 mod console;
 mod coordination;
 mod custom_service;
-#[cfg(all(feature = "console", feature = "gateway", feature = "testing"))]
+#[cfg(feature = "demo")]
 mod demo;
 mod disks;
 #[cfg(feature = "testing")]

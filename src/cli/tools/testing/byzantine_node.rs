@@ -55,7 +55,7 @@ impl ByzantineNode {
 }
 
 #[derive(Serialize)]
-pub struct Behaviours {
+struct Behaviours {
     behaviours: Vec<BehaviourJson>,
 }
 
@@ -66,7 +66,7 @@ struct BehaviourJson {
 }
 
 impl Behaviours {
-    pub fn all() -> Behaviours {
+    fn all() -> Behaviours {
         let all = behaviours()
             .into_iter()
             .map(|it| BehaviourJson { name: it.name, description: it.about });

@@ -2,17 +2,18 @@
 
 mod bench;
 mod byzantine_node;
-#[cfg(all(feature = "console", feature = "gateway"))]
+#[cfg(feature = "demo")]
 mod demo;
 
 use crate::Failure;
 use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_byzantine::find_behaviour;
+use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub enum Command {
-    #[cfg(all(feature = "console", feature = "gateway"))]
+    #[cfg(feature = "demo")]
     Demo(demo::Demo),
     #[command(hide = true)]
     ByzantineNode(byzantine_node::ByzantineNode),
@@ -22,7 +23,7 @@ pub enum Command {
 impl Command {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         match self {
-            #[cfg(all(feature = "console", feature = "gateway"))]
+            #[cfg(feature = "demo")]
             Command::Demo(command) => command.run(globals),
             Command::ByzantineNode(command) => command.run(globals),
             Command::Bench(command) => command.run(globals),
@@ -36,4 +37,13 @@ fn parse_behaviour(text: &str) -> Result<(u16, String), String> {
     let id = id.parse().map_err(|_| format!("{id:?} is not a replica ID"))?;
     find_behaviour(name).map_err(|error| error.to_string())?;
     Ok((id, name.to_owned()))
+}
+
+/// The path of this binary, which also runs the replicas.
+fn own_binary() -> Result<PathBuf, Failure> {
+    std::env::current_exe().map_err(|error| {
+        Failure::local(format!(
+            "cannot find the path of this binary ({error}): check that /proc is mounted"
+        ))
+    })
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time after which the outcome of a write counts as unknown.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two writes. The diagram shows each batch on its own.
 const WRITE_PAUSE: Duration = Duration::from_millis(300);
@@ -25,10 +25,10 @@ const KEYS: u64 = 8;
 const MAX_RECENT: usize = 64;
 
 #[derive(Clone, Copy, Default, Serialize)]
-pub(super) struct Counts {
+pub struct Counts {
     acknowledged: u64,
-    pub(super) checked: u64,
-    pub(super) lost: u64,
+    pub(crate) checked: u64,
+    pub(crate) lost: u64,
     unknown: u64,
     is_running: bool,
     /// Whether the latest read had a result. If not, a loss would go unnoticed.
@@ -95,13 +95,13 @@ impl Checker {
     }
 }
 
-pub(super) struct Load {
+pub(crate) struct Load {
     client: KeyValueClient,
     checker: Mutex<Checker>,
 }
 
 impl Load {
-    pub(super) fn start(client: KeyValueClient) -> Arc<Load> {
+    pub(crate) fn start(client: KeyValueClient) -> Arc<Load> {
         let load = Arc::new(Load { client, checker: Mutex::new(Checker::default()) });
         load.set_running(true);
         tokio::spawn(Arc::clone(&load).write());
@@ -109,12 +109,12 @@ impl Load {
         load
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.checker.lock().counts
     }
 
     /// Starts or stops the writes. The checks go on.
-    pub(super) fn set_running(&self, is_running: bool) {
+    pub(crate) fn set_running(&self, is_running: bool) {
         self.checker.lock().counts.is_running = is_running;
     }
 

@@ -9,36 +9,36 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     /// CPU time in user and kernel mode.
-    pub(super) cpu: Duration,
+    pub(crate) cpu: Duration,
     /// Peak memory, in bytes.
-    pub(super) peak_memory: u64,
+    pub(crate) peak_memory: u64,
     /// Bytes written to disk.
-    pub(super) written: u64,
+    pub(crate) written: u64,
     /// Bytes of frames sent; `None` unless it is a replica with metrics.
-    pub(super) sent: Option<u64>,
+    pub(crate) sent: Option<u64>,
 }
 
 /// Resource usage of the replicas that the benchmark started, and of the clients in this process.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Usages {
-    pub(super) replicas: BTreeMap<u16, Usage>,
-    pub(super) clients: Usage,
+pub(crate) struct Usages {
+    pub(crate) replicas: BTreeMap<u16, Usage>,
+    pub(crate) clients: Usage,
     /// Highest view of a replica, or number of view changes after [`Usages::since`].
-    pub(super) view: u64,
+    pub(crate) view: u64,
 }
 
 impl Usages {
     /// Reads the usage of these processes. Ended processes are omitted.
-    pub(super) fn read(pids: impl Iterator<Item = (u16, u32)>) -> Usages {
+    pub(crate) fn read(pids: impl Iterator<Item = (u16, u32)>) -> Usages {
         let replicas = pids.filter_map(|(id, pid)| Some((id, Usage::read(&pid.to_string())?)));
         let replicas = replicas.collect();
         Usages { replicas, clients: Usage::read("self").unwrap_or_default(), view: 0 }
     }
 
     /// The difference to an earlier reading.
-    pub(super) fn since(mut self, before: &Usages) -> Usages {
+    pub(crate) fn since(mut self, before: &Usages) -> Usages {
         for (id, usage) in &mut self.replicas {
             *usage = usage.since(before.replicas.get(id).copied().unwrap_or_default());
         }

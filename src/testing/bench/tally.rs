@@ -13,17 +13,17 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// Latencies, pauses and errors of one run.
 #[derive(Clone)]
-pub(super) struct Tally {
-    pub(super) times: Histogram<u64>,
+pub(crate) struct Tally {
+    pub(crate) times: Histogram<u64>,
     last_answer: Option<Instant>,
     /// Longest time between two answers to any clients.
-    pub(super) longest_pause: Duration,
+    pub(crate) longest_pause: Duration,
     /// Count and first message of each kind of error.
-    pub(super) errors: BTreeMap<&'static str, (u64, String)>,
+    pub(crate) errors: BTreeMap<&'static str, (u64, String)>,
 }
 
 impl Tally {
-    pub(super) fn new() -> Tally {
+    pub(crate) fn new() -> Tally {
         let times = Histogram::new_with_bounds(1, MAX_LATENCY_US, SIGNIFICANT_DIGITS);
         Tally {
             times: times.expect("the bounds are valid"),
@@ -34,23 +34,23 @@ impl Tally {
     }
 
     /// Records an answer to a request that was sent, or due, at `since`.
-    pub(super) fn record_answer(&mut self, since: Instant, now: Instant) {
+    pub(crate) fn record_answer(&mut self, since: Instant, now: Instant) {
         self.times.saturating_record(micros(now.saturating_duration_since(since)).max(1));
         let last = self.last_answer.replace(now).unwrap_or(now);
         self.longest_pause = self.longest_pause.max(now.saturating_duration_since(last));
     }
 
-    pub(super) fn record_error(&mut self, error: &Error) {
+    pub(crate) fn record_error(&mut self, error: &Error) {
         let kind = self.errors.entry(kind(error)).or_insert_with(|| (0, error.to_string()));
         kind.0 += 1;
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.times.is_empty()
     }
 
     /// The most frequent error, in one line.
-    pub(super) fn main_error(&self) -> String {
+    pub(crate) fn main_error(&self) -> String {
         match self.errors.values().max_by_key(|(count, _)| *count) {
             Some((count, message)) => format!("{count} errors, e.g. {message}"),
             None => "no answers and no errors".to_owned(),
@@ -59,7 +59,7 @@ impl Tally {
 }
 
 /// A duration in microseconds.
-pub(super) fn micros(time: Duration) -> u64 {
+pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 

@@ -1,6 +1,6 @@
 //! Writes all keys before the measurement.
 
-use super::work::{Work, send};
+use crate::work::{Work, send};
 use quorate_client::{Error, KeyValueClient};
 use tokio::task::JoinSet;
 
@@ -17,7 +17,7 @@ const MAX_BYTES: usize = 4 << 20;
 const MAX_ATTEMPTS: usize = 5;
 
 /// Writes the first `keys` keys.
-pub(super) async fn fill(
+pub(crate) async fn fill(
     clients: &[KeyValueClient],
     work: &Work,
     keys: u32,

@@ -1,17 +1,17 @@
 //! Sample data, so that every view of the console shows something.
 
-use super::directory::{DemoClient, DemoDirectory};
-use super::{client_builder, connect};
-use crate::Failure;
+use crate::DemoError;
+use crate::directory::{DemoClient, DemoDirectory};
+use crate::{client_builder, connect};
 use quorate_client::KeyValueClient;
 use std::path::Path;
 use tokio::process::Command;
 
 /// Writes a few keys with a history, as the user and as another client.
-pub(super) async fn write_keys(
+pub(crate) async fn write_keys(
     directory: &DemoDirectory,
     user: &KeyValueClient,
-) -> Result<(), Failure> {
+) -> Result<(), DemoError> {
     let deployer = connect(client_builder(directory, DemoClient::Deployer)?).await?;
     for (client, key, value) in [
         (&deployer, "releases/payments", r#"{"version": "1.4.0", "instances": 3}"#),
@@ -29,22 +29,23 @@ pub(super) async fn write_keys(
 }
 
 /// Opens a proposal that one of three administrators has approved, so that it needs another one.
-pub(super) async fn open_proposal(
-    program: &Path,
+pub(crate) async fn open_proposal(
+    binary: &Path,
     directory: &DemoDirectory,
-) -> Result<(), Failure> {
-    let mut command = Command::new(program);
+) -> Result<(), DemoError> {
+    let mut command = Command::new(binary);
     command.args(["client", "rights", "deployer", "--timeout", "120s"]);
     command.args(["--allow", "r:config/", "--allow", "rw:releases/", "--allow", "rw:services/"]);
     command.arg("--config").arg(directory.client(DemoClient::User));
     command.arg("--admin-key").args(directory.layout.admins.first());
-    let output =
-        command.kill_on_drop(true).output().await.map_err(|error| {
-            Failure::local(format!("cannot start {} ({error})", program.display()))
-        })?;
+    let output = command
+        .kill_on_drop(true)
+        .output()
+        .await
+        .map_err(|error| DemoError::Spawn(binary.to_owned(), error))?;
     if output.status.success() {
         return Ok(());
     }
     let error = String::from_utf8_lossy(&output.stderr);
-    Err(Failure::local(format!("cannot open the sample proposal: {}", error.trim())))
+    Err(DemoError::SampleProposal(error.trim().to_owned()))
 }

@@ -3,7 +3,7 @@
 //! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock file
 //! marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
 
-use crate::Failure;
+use crate::DemoError;
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
@@ -29,7 +29,7 @@ const REPLICA_NAMES: [&str; 10] =
 const CLIENT_NAMES: [&str; 5] = ["alice", "deployer", "load", "gateway", "console"];
 
 #[derive(Clone, Copy)]
-pub(super) enum DemoClient {
+pub(crate) enum DemoClient {
     User,
     Deployer,
     Load,
@@ -37,10 +37,10 @@ pub(super) enum DemoClient {
     Console,
 }
 
-pub(super) struct DemoDirectory {
+pub(crate) struct DemoDirectory {
     /// All paths are absolute.
-    pub(super) layout: Layout,
-    pub(super) file: ClusterFile,
+    pub(crate) layout: Layout,
+    pub(crate) file: ClusterFile,
     _lock: File,
 }
 
@@ -58,7 +58,7 @@ impl From<io::Error> for ClaimError {
 }
 
 impl DemoDirectory {
-    pub(super) fn create(wanted: Option<&Path>, replicas: u16) -> Result<DemoDirectory, Failure> {
+    pub(crate) fn create(wanted: Option<&Path>, replicas: u16) -> Result<DemoDirectory, DemoError> {
         let (directory, lock) = choose(wanted)?;
         let options = InitOptions {
             directory,
@@ -77,19 +77,23 @@ impl DemoDirectory {
                 *name = readable.parse().expect("a valid name");
             }
         };
-        let layout = quorate_config::init_with(&options, rename).map_err(Failure::local)?;
+        let layout = quorate_config::init_with(&options, rename)?;
         let file = ClusterFile::load(&layout.cluster)?;
         Ok(DemoDirectory { layout, file, _lock: lock })
     }
 
-    pub(super) fn client(&self, client: DemoClient) -> &Path {
+    pub(crate) fn client(&self, client: DemoClient) -> &Path {
         &self.layout.clients[client as usize]
     }
 
     /// Writes a configuration with which a replica finds the others at the addresses in `file`.
-    pub(super) fn write_relayed(&self, id: usize, file: &ClusterFile) -> Result<PathBuf, Failure> {
+    pub(crate) fn write_relayed(
+        &self,
+        id: usize,
+        file: &ClusterFile,
+    ) -> Result<PathBuf, DemoError> {
         let original = quorate_config::read(&self.layout.replicas[id])?;
-        let mut config: toml::Table = original.parse().map_err(Failure::local)?;
+        let mut config: toml::Table = original.parse()?;
         let cluster = format!("cluster-{id}.toml");
         let relayed = self.layout.directory.join(RELAYED);
         write(&relayed.join(&cluster), &file.to_text())?;
@@ -113,7 +117,7 @@ fn parameters() -> Parameters {
 }
 
 /// Claims the wanted directory, or the first default one that is free.
-fn choose(wanted: Option<&Path>) -> Result<(PathBuf, File), Failure> {
+fn choose(wanted: Option<&Path>) -> Result<(PathBuf, File), DemoError> {
     let mut directory = wanted.unwrap_or(Path::new(DEFAULT)).to_path_buf();
     let mut suffixes = (2..=MAX_SUFFIX).filter(|_| wanted.is_none());
     let error = loop {
@@ -125,18 +129,11 @@ fn choose(wanted: Option<&Path>) -> Result<(PathBuf, File), Failure> {
             (Err(error), _) => break error,
         }
     };
-    let directory = directory.display();
-    Err(Failure::local(match error {
-        ClaimError::InUse => {
-            format!("a demo is already running in {directory}: stop it, or choose another --dir")
-        }
-        ClaimError::OtherFiles => format!(
-            "{directory} has files that no demo created: choose a new or empty directory with --dir"
-        ),
-        ClaimError::System(error) => {
-            format!("cannot prepare {directory} ({error}): choose a --dir that you may write to")
-        }
-    }))
+    Err(match error {
+        ClaimError::InUse => DemoError::DirectoryInUse(directory),
+        ClaimError::OtherFiles => DemoError::OtherFiles(directory),
+        ClaimError::System(error) => DemoError::Prepare(directory, error),
+    })
 }
 
 /// Locks a directory, and deletes the cluster of an earlier demo. Returns the absolute path.
@@ -159,20 +156,15 @@ fn claim(directory: &Path) -> Result<(PathBuf, File), ClaimError> {
 }
 
 /// Deletes a directory, if it exists.
-pub(super) fn remove_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_directory(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    fs::write(path, text).map_err(|error| {
-        Failure::local(format!(
-            "cannot write {} ({error}): choose a --dir with free space",
-            path.display()
-        ))
-    })
+fn write(path: &Path, text: &str) -> Result<(), DemoError> {
+    fs::write(path, text).map_err(|error| DemoError::Write(path.to_owned(), error))
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@
 //! ones are answered. Requests that are *due* during the measurement count, with their latency
 //! since the due time.
 
-use super::fill;
-use super::tally::Tally;
-use super::target::Target;
-use super::work::{Settings, Work, send};
-use crate::Failure;
+use crate::BenchError;
+use crate::fill;
+use crate::tally::Tally;
+use crate::target::Target;
+use crate::work::{Requests, Work, send};
 use quorate_client::{Error, KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// When clients send requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Pace {
+pub enum Pace {
     /// After each answer, with this number of requests in flight per client.
     Closed { in_flight: u32 },
     /// At a fixed rate per second, over all clients.
@@ -37,9 +37,9 @@ pub(super) enum Pace {
 }
 
 /// Connected clients.
-pub(super) struct Load {
+pub(crate) struct Load {
     work: Work,
-    settings: Settings,
+    requests: Requests,
     clients: Vec<KeyValueClient>,
     is_filled: bool,
 }
@@ -81,26 +81,22 @@ impl RunState {
 }
 
 /// Fails unless a quorum answers a read.
-async fn require_quorum(client: &KeyValueClient) -> Result<(), Failure> {
+async fn require_quorum(client: &KeyValueClient) -> Result<(), BenchError> {
     let read = client.get_as(b"bench", ReadMode::Quorum);
     match tokio::time::timeout(FIRST_ANSWER_TIMEOUT, read).await {
-        Ok(answer) => answer.map(|_| ()).map_err(Failure::from),
-        Err(_) => Err(Failure::no_quorum(format!(
-            "no quorum answered within {} s: run 'quorate status' to see which replicas are \
-                 missing",
-            FIRST_ANSWER_TIMEOUT.as_secs()
-        ))),
+        Ok(answer) => answer.map(|_| ()).map_err(BenchError::from),
+        Err(_) => Err(BenchError::NoQuorum(FIRST_ANSWER_TIMEOUT.into())),
     }
 }
 
 impl Load {
-    pub(super) fn new(settings: Settings) -> Load {
-        let work = Work::new(settings);
-        Load { work, settings, clients: Vec::new(), is_filled: false }
+    pub(crate) fn new(requests: Requests) -> Load {
+        let work = Work::new(requests);
+        Load { work, requests, clients: Vec::new(), is_filled: false }
     }
 
     /// Connects clients and sends one request from each, so that the run measures no handshakes.
-    pub(super) async fn connect(&mut self, target: &Target, count: u32) -> Result<(), Failure> {
+    pub(crate) async fn connect(&mut self, target: &Target, count: u32) -> Result<(), BenchError> {
         let mut connecting = JoinSet::new();
         let permits = Arc::new(Semaphore::new(CONCURRENT_CONNECTS));
         let connected = u32::try_from(self.clients.len()).unwrap_or(u32::MAX);
@@ -115,7 +111,7 @@ impl Load {
                     require_quorum(&client).await?;
                 }
                 send(&client, &work.put(0)).await?;
-                Ok::<_, Failure>(client)
+                Ok::<_, BenchError>(client)
             });
         }
         while let Some(client) = connecting.join_next().await {
@@ -125,9 +121,9 @@ impl Load {
     }
 
     /// Writes all keys, unless that was already done.
-    pub(super) async fn fill(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn fill(&mut self) -> Result<(), BenchError> {
         if !self.is_filled {
-            let Settings { keys, value_bytes, .. } = self.settings;
+            let Requests { keys, value_bytes, .. } = self.requests;
             fill::fill(&self.clients, &self.work, keys, value_bytes).await?;
             self.is_filled = true;
         }
@@ -135,7 +131,7 @@ impl Load {
     }
 
     /// Starts the load with the first `clients` clients.
-    pub(super) fn start(&self, clients: u32, pace: Pace) -> Running {
+    pub(crate) fn start(&self, clients: u32, pace: Pace) -> Running {
         let state = Arc::new(RunState {
             stage: AtomicU8::new(Stage::WarmUp as u8),
             done: AtomicU64::new(0),
@@ -162,29 +158,29 @@ impl Load {
     }
 }
 
-pub(super) struct Running {
+pub(crate) struct Running {
     state: Arc<RunState>,
     tasks: JoinSet<()>,
 }
 
 impl Running {
     /// Number of finished requests.
-    pub(super) fn done(&self) -> u64 {
+    pub(crate) fn done(&self) -> u64 {
         self.state.done.load(Ordering::Relaxed)
     }
 
-    pub(super) fn measure(&self) -> Instant {
+    pub(crate) fn measure(&self) -> Instant {
         self.state.enter(Stage::Measured);
         Instant::now()
     }
 
     /// Stops sending new requests.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.state.enter(Stage::Ended);
     }
 
     /// Waits for the last requests and returns the results.
-    pub(super) async fn end(mut self) -> Tally {
+    pub(crate) async fn end(mut self) -> Tally {
         while let Some(result) = self.tasks.join_next().await {
             result.expect("the client task does not panic");
         }

@@ -1,10 +1,10 @@
 //! The replicas of a demo, each with at most one fault.
 
-use super::directory::{DemoDirectory, remove_directory};
-use super::guarantees::Guarantees;
-use super::relays::Relays;
-use super::{POLL_INTERVAL, TIMEOUT};
-use crate::Failure;
+use crate::DemoError;
+use crate::directory::{DemoDirectory, remove_directory};
+use crate::guarantees::Guarantees;
+use crate::relays::Relays;
+use crate::{POLL_INTERVAL, TIMEOUT};
 use quorate_byzantine::{ActsAs, find_behaviour};
 use quorate_config::Layout;
 use quorate_core::types::{Committee, ReplicaId};
@@ -20,7 +20,7 @@ use tokio::task::block_in_place;
 
 /// Replaces the current fault of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Kill,
     Pause,
     CutOff,
@@ -33,7 +33,7 @@ pub(super) enum Action {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     Killed,
     Paused,
     CutOff,
@@ -42,17 +42,17 @@ pub(super) enum Fault {
 }
 
 #[derive(Serialize)]
-pub(super) struct ReplicaReport {
-    pub(super) id: u16,
+pub(crate) struct ReplicaReport {
+    pub(crate) id: u16,
     name: String,
     fault: Option<Fault>,
-    pub(super) behaviour: Option<&'static str>,
+    pub(crate) behaviour: Option<&'static str>,
     is_busy: bool,
     note: Option<&'static str>,
 }
 
-pub(super) struct Cluster {
-    pub(super) committee: Committee,
+pub(crate) struct Cluster {
+    pub(crate) committee: Committee,
     members: Vec<Member>,
     relays: Relays,
     state: Mutex<State>,
@@ -131,10 +131,10 @@ impl Replica {
 
 impl Cluster {
     /// Opens the relays, and starts no replica yet.
-    pub(super) async fn prepare(
-        program: &Path,
+    pub(crate) async fn prepare(
+        binary: &Path,
         directory: &DemoDirectory,
-    ) -> Result<Arc<Cluster>, Failure> {
+    ) -> Result<Arc<Cluster>, DemoError> {
         let (relays, mut members, mut configs) = (Relays::default(), Vec::new(), Vec::new());
         for (from, entry) in (0..).zip(&directory.file.replicas) {
             let mut file = directory.file.clone();
@@ -147,10 +147,10 @@ impl Cluster {
             configs.push(path);
         }
         let committee = u16::try_from(members.len()).ok().and_then(Committee::new);
-        let committee = committee.ok_or_else(|| Failure::usage("use at least 4 replicas"))?;
+        let committee = committee.ok_or(DemoError::TooFewReplicas)?;
         let layout = Layout { replicas: configs, ..directory.layout.clone() };
         let state = Mutex::new(State {
-            processes: Processes::new(program.to_path_buf(), layout)?,
+            processes: Processes::new(binary.to_path_buf(), layout)?,
             replicas: vec![Replica::STOPPED; members.len()],
             actions: 0,
             was_unsafe: false,
@@ -163,21 +163,21 @@ impl Cluster {
         Ok(cluster)
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
         0..u16::try_from(self.members.len()).unwrap_or(u16::MAX)
     }
 
-    pub(super) fn name(&self, id: u16) -> &str {
+    pub(crate) fn name(&self, id: u16) -> &str {
         self.members.get(usize::from(id)).map_or("an unknown replica", |member| &member.name)
     }
 
     /// Applies an action, and does not wait until the replica has started.
-    pub(super) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), Failure> {
+    pub(crate) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), DemoError> {
         let member = self.members.get(usize::from(id));
-        let member = member.ok_or_else(|| no_such_replica(id, self.members.len()))?;
+        let member = member.ok_or(DemoError::NoSuchReplica { id, replicas: self.members.len() })?;
         let mut state = self.state.lock().await;
         if state.is_stopped {
-            return Err(Failure::refused("the demo has stopped: start it again"));
+            return Err(DemoError::Stopped);
         }
         state.actions += 1;
         self.relays.set_isolated(id, action == Action::CutOff);
@@ -189,7 +189,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn report(&self) -> (Vec<ReplicaReport>, Guarantees) {
+    pub(crate) async fn report(&self) -> (Vec<ReplicaReport>, Guarantees) {
         let mut state = self.state.lock().await;
         for id in self.ids() {
             // The report shows a process that has ended.
@@ -207,13 +207,13 @@ impl Cluster {
     }
 
     /// The status of a replica, if it answers.
-    pub(super) async fn status(&self, id: u16) -> Option<Status> {
+    pub(crate) async fn status(&self, id: u16) -> Option<Status> {
         let address = self.members.get(usize::from(id))?.admin;
         tokio::task::spawn_blocking(move || admin::status(address).ok()).await.ok()?
     }
 
     /// The status of a replica, if all vote in the same view and are connected to each other.
-    pub(super) async fn settled_status(&self) -> Result<Option<Status>, Failure> {
+    pub(crate) async fn settled_status(&self) -> Result<Option<Status>, DemoError> {
         let mut agreed: Option<Status> = None;
         for id in self.ids() {
             self.state.lock().await.require_alive(id)?;
@@ -229,13 +229,13 @@ impl Cluster {
     }
 
     /// Forgets which replicas were byzantine, for clients that have not seen it.
-    pub(super) async fn forget_past_faults(&self) {
+    pub(crate) async fn forget_past_faults(&self) {
         let mut state = self.state.lock().await;
         state.replicas.iter_mut().for_each(|replica| replica.was_byzantine = false);
     }
 
     /// Kills all replicas for good, also paused ones.
-    pub(super) async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         let mut state = self.state.lock().await;
         state.is_stopped = true;
         state.actions += 1;
@@ -299,7 +299,7 @@ impl Cluster {
 }
 
 impl State {
-    fn apply(&mut self, id: u16, action: Action, data: &Path) -> Result<(), Failure> {
+    fn apply(&mut self, id: u16, action: Action, data: &Path) -> Result<(), DemoError> {
         // An action also restarts a process that has ended.
         let _ = self.require_alive(id);
         let replica = &mut self.replicas[usize::from(id)];
@@ -312,9 +312,8 @@ impl State {
         match action {
             Action::Wipe => {
                 replica.has_lost_disk = true;
-                remove_directory(data).map_err(|error| {
-                    Failure::local(format!("cannot delete {} ({error})", data.display()))
-                })?;
+                remove_directory(data)
+                    .map_err(|error| DemoError::Delete(data.to_owned(), error))?;
             }
             Action::Corrupt(behaviour) => {
                 replica.was_byzantine = true;
@@ -337,7 +336,7 @@ impl State {
     }
 
     /// Starts a replica, unless it runs.
-    fn start(&mut self, id: u16) -> Result<(), Failure> {
+    fn start(&mut self, id: u16) -> Result<(), DemoError> {
         let replica = &mut self.replicas[usize::from(id)];
         if self.processes.process(id).is_none() {
             self.processes
@@ -348,7 +347,7 @@ impl State {
     }
 
     /// Fails once for a process that has ended by itself. From then on it counts as killed.
-    fn require_alive(&mut self, id: u16) -> Result<(), Failure> {
+    fn require_alive(&mut self, id: u16) -> Result<(), DemoError> {
         self.processes.require_alive(id).map_err(|error| {
             let replica = &mut self.replicas[usize::from(id)];
             (replica.latest, replica.is_starting) = (Action::Kill, false);
@@ -368,8 +367,4 @@ impl State {
 
 fn needs_primary(behaviour: &str) -> bool {
     find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.acts_as != ActsAs::AnyReplica)
-}
-
-pub(super) fn no_such_replica(id: u16, replicas: usize) -> Failure {
-    Failure::usage(format!("there is no replica {id}: the IDs are 0 to {}", replicas - 1))
 }

@@ -1,43 +1,21 @@
 //! `quorate bench`: measures the throughput and latency of a cluster.
-//!
-//! | module | task |
-//! | --- | --- |
-//! | `target` | the cluster under test: started here, or an existing one |
-//! | `work` | the requests: keys, values, reads and writes |
-//! | `fill` | writes all keys before the measurement |
-//! | `load` | the clients: in a closed loop or at a fixed rate |
-//! | `tally` | latencies, pauses and errors |
-//! | `usage` | CPU time, memory and disk writes of processes |
-//! | `traffic` | bytes sent by replicas |
-//! | `report` | the results as table and JSON |
 
-mod fill;
-mod load;
-mod report;
-mod tally;
-mod target;
-mod traffic;
-mod usage;
-mod work;
-
+use super::{own_binary, parse_behaviour};
 use crate::Failure;
 use crate::globals::Globals;
 use crate::serve::replica::raise_file_limit;
 use crate::signals::Stops;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use load::{Load, Pace};
+use quorate_bench::{BenchError, Benchmark, Cluster, Pace, Requests, TemporaryCluster, Workload};
 use quorate_core::size::Size;
-use quorate_core::types::Span;
-use report::{Report, Run};
+use quorate_core::types::{MIN_REPLICAS, Span};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::str::FromStr;
 use std::time::Duration;
-use target::{LocalArgs, Target};
-use tokio::task::block_in_place;
-use work::Workload;
 
 const MAX_CLIENTS: i64 = 10_000;
 
@@ -61,8 +39,13 @@ pub struct Bench {
     /// Directory of a running cluster that 'quorate init' created [default: a temporary cluster]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["replicas", "byzantine"])]
     dir: Option<PathBuf>,
-    #[command(flatten)]
-    local: LocalArgs,
+    /// Number of replicas
+    #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS,
+          value_parser = clap::value_parser!(u16).range(4..=31))]
+    replicas: u16,
+    /// Make this replica misbehave, e.g. 0=equivocating
+    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = parse_behaviour)]
+    byzantine: Vec<(u16, String)>,
     /// Number of clients; several values are measured in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "16",
           value_parser = clap::value_parser!(u32).range(1..=MAX_CLIENTS))]
@@ -118,84 +101,31 @@ impl Bench {
         let runtime = crate::globals::runtime(Some(self.threads()))?;
         // Catch signals before the replicas start, so that they always end with this process.
         let mut stops = runtime.block_on(async { Stops::new() })?;
-        let clients = self.clients.iter().copied().max().unwrap_or(1);
-        let mut target = match &self.dir {
-            Some(directory) => Target::find(directory, clients)?,
-            None => Target::start(clients, &self.local)?,
+        let benchmark = Benchmark {
+            cluster: self.cluster()?,
+            clients: self.clients.clone(),
+            requests: self.requests(),
+            pace: self.pace(),
+            warm_up: self.warm_up,
+            duration: self.duration,
+            fill: self.fill,
+            timeout: globals.timeout(),
         };
-        target.timeout = globals.timeout();
-        let runs = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                () = stops.next() => {
-                    Err(Failure::local("interrupted: the measurements so far are discarded"))
-                }
-                runs = self.measure(&mut target) => runs,
-            }
-        });
-        runtime.shutdown_background();
-        let report = Report::new(self, target.replicas(), runs?);
-        drop(target);
-        globals.output().show(&report)
-    }
-
-    async fn measure(&self, target: &mut Target) -> Result<Vec<Run>, Failure> {
         let progress = progress();
-        let mut load = Load::new(self.work());
-        let mut runs = Vec::new();
-        for count in &self.clients {
-            progress.set_message(format!("connecting {count} clients"));
-            load.connect(target, *count).await?;
-            if self.fill || self.workload != Workload::Put {
-                progress.set_message("writing all keys");
-                load.fill().await?;
-            }
-            runs.push(self.measure_run(target, &load, *count, &progress).await?);
-            progress.suspend(|| target.require_alive())?;
-        }
+        let report = benchmark.run(runtime, pin!(stops.next()), &|line| progress.set_message(line));
         progress.finish_and_clear();
-        Ok(runs)
+        globals.output().show(&report?)
     }
 
-    async fn measure_run(
-        &self,
-        target: &Target,
-        load: &Load,
-        clients: u32,
-        progress: &ProgressBar,
-    ) -> Result<Run, Failure> {
-        let running = load.start(clients, self.pace());
-        let wait = async |name: &str, total: Span| {
-            let show_progress = async {
-                for second in 0..u32::MAX {
-                    let done = running.done();
-                    progress.set_message(format!(
-                        "{clients} clients, {name} {second}s/{total}, {done} done"
-                    ));
-                    tokio::time::sleep(Duration::from_secs(1)).await;
-                }
-            };
-            let _ = tokio::time::timeout(total.into(), show_progress).await;
-        };
-        wait("warm-up", self.warm_up).await;
-        let before = block_in_place(|| target.usage());
-        let start = running.measure();
-        wait("measuring", self.duration).await;
-        running.stop();
-        let seconds = start.elapsed().as_secs_f64();
-        let usage = block_in_place(|| target.usage()).since(&before);
-        progress.set_message(format!("{clients} clients, waiting for the last answers"));
-        let tally = running.end().await;
-        if tally.is_empty() {
-            let message = format!(
-                "no request of {clients} clients was answered within {} ({}): run 'quorate \
-                 status' to check the replicas",
-                self.duration,
-                tally.main_error()
-            );
-            return Err(Failure::no_quorum(message));
-        }
-        Ok(Run::new(clients, tally, seconds, usage))
+    fn cluster(&self) -> Result<Cluster, Failure> {
+        Ok(match &self.dir {
+            Some(directory) => Cluster::Running(directory.clone()),
+            None => Cluster::Temporary(TemporaryCluster {
+                binary: own_binary()?,
+                replicas: self.replicas,
+                byzantine: self.byzantine.iter().cloned().collect(),
+            }),
+        })
     }
 
     /// Number of client threads. By default, half of the cores are left for local replicas.
@@ -204,8 +134,8 @@ impl Bench {
         self.threads.map_or_else(half, usize::from)
     }
 
-    fn work(&self) -> work::Settings {
-        work::Settings {
+    fn requests(&self) -> Requests {
+        Requests {
             workload: self.workload,
             value_bytes: usize::try_from(self.value_bytes.0).unwrap_or(usize::MAX),
             keys: self.keys,
@@ -226,4 +156,17 @@ fn progress() -> ProgressBar {
     progress.set_draw_target(ProgressDrawTarget::stderr());
     progress.enable_steady_tick(Duration::from_millis(200));
     progress
+}
+
+impl From<BenchError> for Failure {
+    fn from(error: BenchError) -> Failure {
+        match error {
+            BenchError::Client(error) => error.into(),
+            BenchError::NoSuchReplica { .. } | BenchError::TooManyFaulty { .. } => {
+                Failure::usage(error)
+            }
+            BenchError::NoQuorum(_) | BenchError::NoResponse { .. } => Failure::no_quorum(error),
+            _ => Failure::local(error),
+        }
+    }
 }

@@ -9,15 +9,15 @@ const SENT_BYTES: &str = "quorate_sent_bytes_total{";
 const VIEW: &str = "quorate_view ";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Metrics {
+pub(crate) struct Metrics {
     /// Bytes of frames sent since the start, before encryption.
-    pub(super) sent: u64,
+    pub(crate) sent: u64,
     /// The current or requested view.
-    pub(super) view: u64,
+    pub(crate) view: u64,
 }
 
 /// Reads the metrics; `None` if the replica does not answer.
-pub(super) fn read_metrics(address: SocketAddr) -> Option<Metrics> {
+pub(crate) fn read_metrics(address: SocketAddr) -> Option<Metrics> {
     let (code, text) = admin::get(address, "/metrics").ok()?;
     (code == 200).then(|| Metrics { sent: sent_bytes(&text), view: view(&text) })
 }

@@ -1,10 +1,8 @@
 //! The demonstration: a write, a lying replica and a killed primary. Each claim is observed first.
 
-use super::cluster::{Action, Cluster};
-use super::directory::{DemoClient, DemoDirectory};
-use super::{client_builder, connect, sample, wait_until};
-use crate::Failure;
-use crate::output::Output;
+use crate::cluster::{Action, Cluster};
+use crate::directory::{DemoClient, DemoDirectory};
+use crate::{DemoError, Narrator, client_builder, connect, sample, wait_until};
 use quorate_client::internal::{await_late_answers, wrong_answers};
 use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
@@ -18,25 +16,31 @@ use std::time::Instant;
 
 const KEY: &str = "accounts/alice";
 
+macro_rules! narrate {
+    ($narrator:expr, $($line:tt)*) => {
+        ($narrator)(&format!($($line)*))
+    };
+}
+
 struct Tour<'a> {
     cluster: &'a Arc<Cluster>,
-    output: Output,
+    narrator: &'a Narrator,
     client: KeyValueClient,
     /// The latest result that each replica sent to the client.
     results: Arc<Mutex<BTreeMap<ReplicaId, Vec<u8>>>>,
 }
 
 /// Starts the replicas, shows the steps, and leaves a healthy cluster with sample data.
-pub(super) async fn show(
-    program: &Path,
+pub(crate) async fn show(
+    binary: &Path,
     directory: &DemoDirectory,
     cluster: &Arc<Cluster>,
-    output: Output,
-) -> Result<(), Failure> {
-    let tour = Tour::start(directory, cluster, output).await?;
+    narrator: &Narrator,
+) -> Result<(), DemoError> {
+    let tour = Tour::start(directory, cluster, narrator).await?;
     tour.write().await?;
     sample::write_keys(directory, &tour.client).await?;
-    sample::open_proposal(program, directory).await?;
+    sample::open_proposal(binary, directory).await?;
     tour.outvote_liar().await?;
     tour.replace_primary().await?;
     tour.client.close().await;
@@ -48,11 +52,11 @@ impl<'a> Tour<'a> {
     async fn start(
         directory: &DemoDirectory,
         cluster: &'a Arc<Cluster>,
-        output: Output,
-    ) -> Result<Tour<'a>, Failure> {
+        narrator: &'a Narrator,
+    ) -> Result<Tour<'a>, DemoError> {
         let names: Vec<&str> = cluster.ids().map(|id| cluster.name(id)).collect();
-        narrate!(output, "Starting {} replicas: {}.", names.len(), names.join(", "));
-        narrate!(output, "Any {} of them may crash or lie.", cluster.committee.faults());
+        narrate!(narrator, "Starting {} replicas: {}.", names.len(), names.join(", "));
+        narrate!(narrator, "Any {} of them may crash or lie.", cluster.committee.faults());
         for id in cluster.ids() {
             cluster.apply(id, Action::Heal).await?;
         }
@@ -66,15 +70,15 @@ impl<'a> Tour<'a> {
             }
         };
         let builder = client_builder(directory, DemoClient::User)?.observer(observer);
-        Ok(Tour { cluster, output, client: connect(builder).await?, results })
+        Ok(Tour { cluster, narrator, client: connect(builder).await?, results })
     }
 
-    async fn write(&self) -> Result<(), Failure> {
-        narrate!(self.output, "\n1. A write");
+    async fn write(&self) -> Result<(), DemoError> {
+        narrate!(self.narrator, "\n1. A write");
         let duration = self.put("100").await?;
         let committee = self.cluster.committee;
         narrate!(
-            self.output,
+            self.narrator,
             "   put {KEY} 100: {} of {} replicas agreed on it, in {}.",
             committee.quorum(),
             committee.size(),
@@ -83,12 +87,12 @@ impl<'a> Tour<'a> {
         Ok(())
     }
 
-    async fn outvote_liar(&self) -> Result<(), Failure> {
+    async fn outvote_liar(&self) -> Result<(), DemoError> {
         let primary = settle(self.cluster).await?.primary;
         let liar = self.cluster.ids().filter(|id| *id != primary).last().unwrap_or_default();
         let name = self.cluster.name(liar);
-        narrate!(self.output, "\n2. A replica lies");
-        narrate!(self.output, "   {name} is taken over, and sends clients false results.");
+        narrate!(self.narrator, "\n2. A replica lies");
+        narrate!(self.narrator, "   {name} is taken over, and sends clients false results.");
         self.cluster.apply(liar, Action::Corrupt("client-liar")).await?;
         wait_until("the client noticed no wrong answer", async || {
             self.require_value("100").await?;
@@ -99,29 +103,27 @@ impl<'a> Tour<'a> {
         let lie = self.results.lock().remove(&ReplicaId(liar)).unwrap_or_default();
         let lie = String::from_utf8_lossy(&lie);
         narrate!(
-            self.output,
+            self.narrator,
             "   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100."
         );
         let named = wrong_answers(self.client.client()).into_keys();
-        let named: Vec<&str> = named.map(|id| self.cluster.name(id.0)).collect();
+        let named: Vec<String> = named.map(|id| self.cluster.name(id.0).to_owned()).collect();
         if named != [name] {
-            return Err(Failure::not_verified(format!(
-                "{name} lied, but the client named {named:?}"
-            )));
+            return Err(DemoError::WrongLiar { liar: name.to_owned(), named });
         }
         narrate!(
-            self.output,
+            self.narrator,
             "   The client names the liar: {name}. The demo restarts it as an honest replica."
         );
         self.cluster.apply(liar, Action::Heal).await
     }
 
-    async fn replace_primary(&self) -> Result<(), Failure> {
+    async fn replace_primary(&self) -> Result<(), DemoError> {
         let before = settle(self.cluster).await?;
         let name = self.cluster.name(before.primary);
-        narrate!(self.output, "\n3. The primary crashes");
+        narrate!(self.narrator, "\n3. The primary crashes");
         narrate!(
-            self.output,
+            self.narrator,
             "   {name}, the primary of view {}, is killed with SIGKILL.",
             before.view
         );
@@ -135,7 +137,7 @@ impl<'a> Tour<'a> {
         })
         .await?;
         narrate!(
-            self.output,
+            self.narrator,
             "   put {KEY} 80: {} takes over in view {}, and the write succeeds after {}.",
             self.cluster.name(after.primary),
             after.view,
@@ -145,30 +147,30 @@ impl<'a> Tour<'a> {
         settle(self.cluster).await?;
         self.require_value("80").await?;
         narrate!(
-            self.output,
+            self.narrator,
             "   {name} restarts and rejoins. All replicas are healthy, and nothing was lost."
         );
         Ok(())
     }
 
-    async fn put(&self, value: &str) -> Result<Span, Failure> {
+    async fn put(&self, value: &str) -> Result<Span, DemoError> {
         let start = Instant::now();
         self.client.put(KEY.as_bytes(), value.as_bytes()).await?;
         Ok(Span::from(start.elapsed()).rounded().max(Span::milliseconds(1)))
     }
 
-    async fn require_value(&self, expected: &str) -> Result<(), Failure> {
+    async fn require_value(&self, expected: &'static str) -> Result<(), DemoError> {
         let found = self.client.get_as(KEY.as_bytes(), ReadMode::Ordered).await?.found;
         let found = found.map(|item| String::from_utf8_lossy(&item.value).into_owned());
         if found.as_deref() == Some(expected) {
             return Ok(());
         }
-        Err(Failure::not_verified(format!("{KEY} must be {expected}, but it is {found:?}")))
+        Err(DemoError::WrongValue { key: KEY, expected, found })
     }
 }
 
 /// Waits until all replicas work together, and returns the status of one.
-async fn settle(cluster: &Cluster) -> Result<Status, Failure> {
+async fn settle(cluster: &Cluster) -> Result<Status, DemoError> {
     let mut status = None;
     wait_until("the replicas did not become healthy", async || {
         status = cluster.settled_status().await?;

@@ -2,8 +2,7 @@
 //!
 //! Clients connect to the replicas directly.
 
-use super::cannot_listen;
-use crate::Failure;
+use crate::DemoError;
 use std::collections::BTreeSet;
 use std::io;
 use tokio::net::{TcpListener, TcpStream};
@@ -14,21 +13,21 @@ use tokio::task::JoinSet;
 const MAX_CONNECTIONS: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Relays {
+pub(crate) struct Relays {
     isolated: watch::Sender<BTreeSet<u16>>,
 }
 
 impl Relays {
     /// Opens a relay between two replicas that leads to `target`, and returns its address.
-    pub(super) async fn open(&self, ends: [u16; 2], target: String) -> Result<String, Failure> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.map_err(cannot_listen)?;
-        let address = listener.local_addr().map_err(cannot_listen)?;
+    pub(crate) async fn open(&self, ends: [u16; 2], target: String) -> Result<String, DemoError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.map_err(DemoError::Listen)?;
+        let address = listener.local_addr().map_err(DemoError::Listen)?;
         tokio::spawn(serve(listener, ends, target, self.isolated.subscribe()));
         Ok(address.to_string())
     }
 
     /// Closes and refuses all connections between a replica and the others, or allows them again.
-    pub(super) fn set_isolated(&self, id: u16, is_isolated: bool) {
+    pub(crate) fn set_isolated(&self, id: u16, is_isolated: bool) {
         self.isolated.send_if_modified(|isolated| {
             if is_isolated { isolated.insert(id) } else { isolated.remove(&id) }
         });
@@ -44,7 +43,7 @@ async fn serve(
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(super::POLL_INTERVAL).await;
+            tokio::time::sleep(crate::POLL_INTERVAL).await;
             continue;
         };
         while connections.try_join_next().is_some() {}

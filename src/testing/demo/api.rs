@@ -1,23 +1,23 @@
 //! The routes that the demo adds to the console: faults and the load.
 
-use super::cluster::{Action, Cluster, ReplicaReport};
-use super::guarantees::Guarantees;
-use super::load::{Counts, Load};
-use crate::tools::testing::byzantine_node::Behaviours;
-use crate::{Exit, Failure};
+use crate::DemoError;
+use crate::cluster::{Action, Cluster, ReplicaReport};
+use crate::guarantees::Guarantees;
+use crate::load::{Counts, Load};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use quorate_byzantine::find_behaviour;
+use quorate_byzantine::{behaviours, find_behaviour};
 use quorate_console::{ApiError, MarkKind, Marker};
 use quorate_core::types::ReplicaId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
-pub(super) struct Controls {
+pub(crate) struct Controls {
     cluster: Arc<Cluster>,
     load: Arc<Load>,
     marker: OnceLock<Marker>,
@@ -50,19 +50,24 @@ struct LoadRequest {
 
 #[derive(Serialize)]
 struct DemoReport {
-    #[serde(flatten)]
-    behaviours: Behaviours,
+    behaviours: Vec<BehaviourReport>,
     replicas: Vec<ReplicaReport>,
     load: Counts,
     guarantees: Guarantees,
 }
 
+#[derive(Serialize)]
+struct BehaviourReport {
+    name: &'static str,
+    description: &'static str,
+}
+
 impl Controls {
-    pub(super) fn new(cluster: Arc<Cluster>, load: Arc<Load>) -> Arc<Controls> {
+    pub(crate) fn new(cluster: Arc<Cluster>, load: Arc<Load>) -> Arc<Controls> {
         Arc::new(Controls { cluster, load, marker: OnceLock::new() })
     }
 
-    pub(super) fn router(self: &Arc<Self>) -> Router {
+    pub(crate) fn router(self: &Arc<Self>) -> Router {
         Router::new()
             .route("/api/demo", get(show))
             .route("/api/demo/fault", post(set_fault))
@@ -71,11 +76,11 @@ impl Controls {
     }
 
     /// From now on, actions appear in the console's diagram.
-    pub(super) fn draw_with(&self, marker: Marker) {
+    pub(crate) fn draw_with(&self, marker: Marker) {
         self.marker.get_or_init(|| marker);
     }
 
-    pub(super) async fn apply(&self, id: u16, action: Action) -> Result<(), Failure> {
+    pub(crate) async fn apply(&self, id: u16, action: Action) -> Result<(), DemoError> {
         let (kind, text) = match action {
             Action::Kill => (MarkKind::Fault, "killed".to_owned()),
             Action::Pause => (MarkKind::Fault, "paused".to_owned()),
@@ -109,7 +114,7 @@ impl Controls {
 }
 
 impl FaultRequest {
-    fn action(&self) -> Result<Action, Failure> {
+    fn action(&self) -> Result<Action, ApiError> {
         Ok(match self.action {
             ActionName::Kill => Action::Kill,
             ActionName::Pause => Action::Pause,
@@ -118,9 +123,9 @@ impl FaultRequest {
             ActionName::Heal => Action::Heal,
             ActionName::Corrupt => {
                 let name = self.behaviour.as_deref().ok_or_else(|| {
-                    Failure::usage("\"corrupt\" needs a \"behaviour\": /api/demo lists them")
+                    bad_request("\"corrupt\" needs a \"behaviour\": /api/demo lists them")
                 })?;
-                Action::Corrupt(find_behaviour(name).map_err(Failure::usage)?.name)
+                Action::Corrupt(find_behaviour(name).map_err(bad_request)?.name)
             }
         })
     }
@@ -129,7 +134,10 @@ impl FaultRequest {
 async fn show(State(controls): State<Arc<Controls>>) -> Json<DemoReport> {
     let (replicas, guarantees) = controls.cluster.report().await;
     Json(DemoReport {
-        behaviours: Behaviours::all(),
+        behaviours: behaviours()
+            .into_iter()
+            .map(|it| BehaviourReport { name: it.name, description: it.about })
+            .collect(),
         replicas,
         load: controls.load.counts(),
         guarantees,
@@ -154,21 +162,21 @@ async fn set_load(
     Ok(show(controls).await)
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| Failure::usage(format!("the request's JSON is invalid: {error}")))
+        .map_err(|error| bad_request(format!("the request's JSON is invalid: {error}")))
 }
 
-impl From<Failure> for ApiError {
-    fn from(failure: Failure) -> ApiError {
-        let status = match failure.exit {
-            Exit::Refused => StatusCode::CONFLICT,
-            Exit::Usage => StatusCode::BAD_REQUEST,
-            Exit::NoQuorum | Exit::Temporary => StatusCode::SERVICE_UNAVAILABLE,
-            Exit::NotVerified => StatusCode::BAD_GATEWAY,
-            Exit::NotAuthorised => StatusCode::FORBIDDEN,
-            Exit::Local => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        ApiError::new(status, failure.name, failure.message)
+fn bad_request(message: impl Display) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, "usage", message)
+}
+
+impl From<DemoError> for ApiError {
+    fn from(error: DemoError) -> ApiError {
+        match error {
+            DemoError::NoSuchReplica { .. } => bad_request(error),
+            DemoError::Stopped => ApiError::new(StatusCode::CONFLICT, "refused", error),
+            _ => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", error),
+        }
     }
 }

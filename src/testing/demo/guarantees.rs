@@ -4,10 +4,10 @@ use quorate_core::types::Committee;
 use serde::Serialize;
 
 #[derive(Serialize)]
-pub(super) struct Guarantees {
+pub(crate) struct Guarantees {
     tolerated: usize,
-    pub(super) faulty: usize,
-    pub(super) has_safety: bool,
+    pub(crate) faulty: usize,
+    pub(crate) has_safety: bool,
     has_liveness: bool,
     text: String,
 }
@@ -15,7 +15,7 @@ pub(super) struct Guarantees {
 impl Guarantees {
     /// Of the `faulty` replicas, the `untrusted` ones are byzantine or have lost their disk. The
     /// others are only unavailable.
-    pub(super) fn of(committee: Committee, faulty: usize, untrusted: usize) -> Guarantees {
+    pub(crate) fn of(committee: Committee, faulty: usize, untrusted: usize) -> Guarantees {
         let (size, tolerated, quorum) = (committee.size(), committee.faults(), committee.quorum());
         let working = size.saturating_sub(faulty);
         let has_safety = untrusted <= tolerated;
@@ -42,7 +42,7 @@ impl Guarantees {
     }
 
     /// Adds what healing cannot undo.
-    pub(super) fn with_damage(mut self, wiped: usize, was_unsafe: bool) -> Guarantees {
+    pub(crate) fn with_damage(mut self, wiped: usize, was_unsafe: bool) -> Guarantees {
         if wiped > self.tolerated {
             self.text += " With so many lost disks, the cluster may never recover: restart the \
                           demo. A real cluster would be restored from a snapshot.";

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// Share of reads and writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Workload {
+pub enum Workload {
     /// Only writes
     Put,
     /// Only quorum reads
@@ -17,40 +17,40 @@ pub(super) enum Workload {
     Mixed,
 }
 
-/// Settings shared by all clients.
+/// What all clients send.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
-    pub(super) workload: Workload,
-    pub(super) value_bytes: usize,
-    pub(super) keys: u32,
+pub struct Requests {
+    pub workload: Workload,
+    pub value_bytes: usize,
+    pub keys: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Put(Vec<u8>, Vec<u8>),
     Get(Vec<u8>),
 }
 
 /// Random generator of requests, with a seed per client.
 #[derive(Clone)]
-pub(super) struct Work {
-    settings: Settings,
+pub(crate) struct Work {
+    requests: Requests,
     random: Random,
 }
 
 impl Work {
-    pub(super) fn new(settings: Settings) -> Work {
-        Work { settings, random: Random::new(0) }
+    pub(crate) fn new(requests: Requests) -> Work {
+        Work { requests, random: Random::new(0) }
     }
 
     /// A generator with the same settings and another seed.
-    pub(super) fn with_seed(&self, seed: u64) -> Work {
+    pub(crate) fn with_seed(&self, seed: u64) -> Work {
         Work { random: Random::new(seed + 1), ..self.clone() }
     }
 
-    pub(super) fn next_request(&mut self) -> Request {
-        let key = self.random.below(self.settings.keys.into());
-        let is_put = match self.settings.workload {
+    pub(crate) fn next_request(&mut self) -> Request {
+        let key = self.random.below(self.requests.keys.into());
+        let is_put = match self.requests.workload {
             Workload::Put => true,
             Workload::Get => false,
             Workload::Mixed => self.random.any().is_multiple_of(2),
@@ -59,12 +59,12 @@ impl Work {
     }
 
     /// A request that writes this key.
-    pub(super) fn put(&mut self, key: u32) -> Request {
+    pub(crate) fn put(&mut self, key: u32) -> Request {
         Request::Put(name(key.into()), self.value())
     }
 
     fn value(&mut self) -> Vec<u8> {
-        let mut value = vec![b'v'; self.settings.value_bytes];
+        let mut value = vec![b'v'; self.requests.value_bytes];
         let fresh = self.random.any().to_le_bytes();
         let length = value.len().min(fresh.len());
         value[..length].copy_from_slice(&fresh[..length]);
@@ -73,7 +73,7 @@ impl Work {
 }
 
 /// Sends a request and waits for its answer.
-pub(super) async fn send(client: &KeyValueClient, request: &Request) -> Result<(), Error> {
+pub(crate) async fn send(client: &KeyValueClient, request: &Request) -> Result<(), Error> {
     match request {
         Request::Put(key, value) => client.put(key, value).await.map(drop),
         Request::Get(key) => client.get(key).await.map(drop),
@@ -89,8 +89,8 @@ mod tests {
     use super::*;
 
     fn requests(workload: Workload) -> Vec<Request> {
-        let settings = Settings { workload, value_bytes: 12, keys: 100 };
-        let mut work = Work::new(settings).with_seed(7);
+        let requests = Requests { workload, value_bytes: 12, keys: 100 };
+        let mut work = Work::new(requests).with_seed(7);
         (0..10_000).map(|_| work.next_request()).collect()
     }
 

@@ -1,19 +1,17 @@
 //! The cluster under test: started here in a temporary directory, or an existing one.
 
-use super::traffic;
-use super::usage::Usages;
-use crate::Failure;
-use crate::tools::testing::parse_behaviour;
-use clap::Args;
+use crate::BenchError;
+use crate::traffic;
+use crate::usage::Usages;
 use quorate_client::ClientBuilder;
 use quorate_config as config;
 use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
-use quorate_core::types::{ClientId, Committee, MIN_REPLICAS};
+use quorate_core::types::{ClientId, Committee};
 use quorate_net::Directory;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::temporary_folder;
 use quorate_testkit::internal::{Processes, existing_layout};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,65 +24,54 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Spare client connections: closed ones count for a while.
 const SPARE_CONNECTIONS: usize = 256;
 
-/// Options for a cluster that the benchmark starts.
-#[derive(Args)]
-pub(super) struct LocalArgs {
-    /// Number of replicas [default: 4]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(4..=31))]
-    replicas: Option<u16>,
-    /// Make this replica misbehave, e.g. 0=equivocating
-    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = parse_behaviour)]
-    byzantine: Vec<(u16, String)>,
+/// The cluster to measure.
+pub enum Cluster {
+    /// The directory that `quorate init` created.
+    Running(PathBuf),
+    Temporary(TemporaryCluster),
 }
 
-impl LocalArgs {
-    fn check(&self, replicas: u16) -> Result<(), Failure> {
-        let faults = Committee::new(replicas).map_or(0, Committee::faults);
-        let faulty: BTreeSet<u16> = self.byzantine.iter().map(|(id, _)| *id).collect();
-        let usage = |message: String| Err(Failure::usage(message));
-        match faulty.last() {
-            Some(last) if *last >= replicas => {
-                usage(format!("there is no replica {last}: the IDs are 0 to {}", replicas - 1))
+/// A cluster that the benchmark starts and deletes.
+pub struct TemporaryCluster {
+    /// The `quorate` binary that runs the replicas.
+    pub binary: PathBuf,
+    pub replicas: u16,
+    /// The behaviours of byzantine replicas, by ID.
+    pub byzantine: BTreeMap<u16, String>,
+}
+
+impl TemporaryCluster {
+    fn check(&self) -> Result<(), BenchError> {
+        let (replicas, named) = (self.replicas, self.byzantine.len());
+        let tolerated = Committee::new(replicas).map_or(0, Committee::faults);
+        match self.byzantine.last_key_value() {
+            Some((&id, _)) if id >= replicas => {
+                Err(BenchError::NoSuchReplica { id, replicas: replicas.into() })
             }
-            _ if faulty.len() > faults => usage(format!(
-                "{replicas} replicas tolerate {faults} faulty, but {} are named: raise --replicas",
-                faulty.len()
-            )),
+            _ if named > tolerated => Err(BenchError::TooManyFaulty { replicas, tolerated, named }),
             _ => Ok(()),
         }
     }
-
-    /// The byzantine replicas with their behaviours, for the report.
-    pub(super) fn byzantine_replicas(&self) -> impl Iterator<Item = String> + '_ {
-        self.byzantine.iter().map(|(id, behaviour)| format!("{id}={behaviour}"))
-    }
 }
 
-pub(super) struct Target {
+pub(crate) struct Target {
     layout: Layout,
     directory: Arc<Directory>,
     /// Processes of the replicas, if they were started here.
     processes: Option<Processes>,
     admins: Vec<SocketAddr>,
     /// Replaces the timeout of all clients.
-    pub(super) timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// Temporary directory, removed at the end.
     _folder: Option<TempDir>,
 }
 
 impl Target {
-    pub(super) fn start(clients: u32, local: &LocalArgs) -> Result<Target, Failure> {
-        let replicas = local.replicas.unwrap_or(MIN_REPLICAS);
-        local.check(replicas)?;
-        let program = std::env::current_exe().map_err(|error| {
-            Failure::local(format!(
-                "cannot find the path of this binary ({error}): check that /proc is mounted"
-            ))
-        })?;
+    pub(crate) fn start(clients: u32, cluster: &TemporaryCluster) -> Result<Target, BenchError> {
+        cluster.check()?;
+        let replicas = cluster.replicas;
         // If temporary files are in memory, the benchmark does not measure the disk.
-        let folder = temporary_folder().map_err(|error| {
-            Failure::local(format!("cannot create a temporary directory ({error}): check TMPDIR"))
-        })?;
+        let folder = temporary_folder().map_err(BenchError::TemporaryDirectory)?;
         let options = InitOptions {
             directory: folder.path().join("cluster"),
             name: "bench".to_owned(),
@@ -93,12 +80,12 @@ impl Target {
             ports: Ports::Given(quorate_config::ports::free(usize::from(replicas))),
             ..InitOptions::default()
         };
-        let layout = config::init(&options).map_err(Failure::local)?;
+        let layout = config::init(&options)?;
         allow_clients(&layout, clients)?;
         let directory = directory(&layout)?;
         let admins = admins(&layout)?;
-        let mut processes = Processes::new(program, layout.clone())?;
-        for (id, behaviour) in &local.byzantine {
+        let mut processes = Processes::new(cluster.binary.clone(), layout.clone())?;
+        for (id, behaviour) in &cluster.byzantine {
             processes.make_byzantine(*id, behaviour);
         }
         for id in processes.ids() {
@@ -122,19 +109,12 @@ impl Target {
         })
     }
 
-    pub(super) fn find(folder: &Path, clients: u32) -> Result<Target, Failure> {
-        let layout = existing_layout(folder)?.ok_or_else(|| {
-            Failure::local(format!(
-                "{} contains no cluster: name a directory created by 'quorate init', or omit --dir",
-                folder.display()
-            ))
-        })?;
+    pub(crate) fn find(folder: &Path, clients: u32) -> Result<Target, BenchError> {
+        let layout =
+            existing_layout(folder)?.ok_or_else(|| BenchError::NoCluster(folder.to_owned()))?;
         let listed = layout.clients.len();
         if usize::try_from(clients).unwrap_or(usize::MAX) > listed {
-            return Err(Failure::local(format!(
-                "the cluster has only {listed} clients, not {clients}: lower --clients, or create \
-                 a cluster with 'quorate init --clients {clients}'"
-            )));
+            return Err(BenchError::TooFewClients { listed, clients });
         }
         let directory = directory(&layout)?;
         let admins = admins(&layout)?;
@@ -142,7 +122,7 @@ impl Target {
     }
 
     /// Configuration and keys of a client.
-    pub(super) fn client_builder(&self, id: u32) -> Result<ClientBuilder, Failure> {
+    pub(crate) fn client_builder(&self, id: u32) -> Result<ClientBuilder, BenchError> {
         let client = ClientId(id);
         let builder = if self.processes.is_some() {
             let keys = KeyFiles::of_client(&self.layout.directory, id).load(client)?;
@@ -156,12 +136,12 @@ impl Target {
         })
     }
 
-    pub(super) fn replicas(&self) -> usize {
+    pub(crate) fn replicas(&self) -> usize {
         self.layout.replicas.len()
     }
 
     /// Resources used so far by the clients and by the replicas that were started here.
-    pub(super) fn usage(&self) -> Usages {
+    pub(crate) fn usage(&self) -> Usages {
         let pids = self.processes.iter().flat_map(|processes| {
             processes.ids().filter_map(move |id| Some((id, processes.process(id)?)))
         });
@@ -177,14 +157,14 @@ impl Target {
     }
 
     /// Fails if a replica that was started here has ended.
-    pub(super) fn require_alive(&mut self) -> Result<(), Failure> {
+    pub(crate) fn require_alive(&mut self) -> Result<(), BenchError> {
         let Some(processes) = &mut self.processes else { return Ok(()) };
-        processes.ids().try_for_each(|id| processes.require_alive(id).map_err(Failure::local))
+        processes.ids().try_for_each(|id| processes.require_alive(id).map_err(BenchError::from))
     }
 }
 
 /// Raises the connection limit of the replicas if the default is too low.
-fn allow_clients(layout: &Layout, clients: u32) -> Result<(), Failure> {
+fn allow_clients(layout: &Layout, clients: u32) -> Result<(), BenchError> {
     let default = quorate_net::Limits::default().max_client_connections;
     let needed = usize::try_from(clients).unwrap_or(usize::MAX).saturating_add(SPARE_CONNECTIONS);
     if needed <= default {
@@ -196,19 +176,17 @@ fn allow_clients(layout: &Layout, clients: u32) -> Result<(), Failure> {
         let text = std::fs::read_to_string(path)?;
         std::fs::write(path, text.replace(&old, &new))
     };
-    layout.replicas.iter().try_for_each(edit).map_err(|error| {
-        Failure::local(format!("cannot write the configuration of the replicas ({error})"))
-    })
+    layout.replicas.iter().try_for_each(edit).map_err(BenchError::WriteConfig)
 }
 
-fn admins(layout: &Layout) -> Result<Vec<SocketAddr>, Failure> {
+fn admins(layout: &Layout) -> Result<Vec<SocketAddr>, BenchError> {
     let admin = |path: &PathBuf| ReplicaConfig::load(path).map(|config| config.admin);
-    layout.replicas.iter().map(admin).collect::<Result<_, _>>().map_err(Failure::local)
+    layout.replicas.iter().map(admin).collect::<Result<_, _>>().map_err(BenchError::from)
 }
 
-fn directory(layout: &Layout) -> Result<Arc<Directory>, Failure> {
+fn directory(layout: &Layout) -> Result<Arc<Directory>, BenchError> {
     let file = ClusterFile::load(&layout.cluster)?;
-    file.directory_of(&layout.cluster).map(Arc::new).map_err(Failure::local)
+    file.directory_of(&layout.cluster).map(Arc::new).map_err(BenchError::from)
 }
 
 impl Drop for Target {

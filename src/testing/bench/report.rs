@@ -1,8 +1,8 @@
 //! The results of all runs, as a table and as a JSON object with stable names.
 
-use super::Bench;
-use super::tally::{Tally, micros};
-use super::usage::{Usage, Usages};
+use crate::tally::{Tally, micros};
+use crate::usage::{Usage, Usages};
+use crate::{Benchmark, Cluster, Pace, Requests, Workload};
 use comfy_table::{CellAlignment, Table, presets};
 use quorate_core::size::Size;
 use serde::Serialize;
@@ -11,9 +11,9 @@ use std::fmt;
 
 /// Results and settings of all runs.
 #[derive(Serialize)]
-pub(super) struct Report {
+pub struct Report {
     version: &'static str,
-    workload: super::Workload,
+    workload: Workload,
     keys: u32,
     value_bytes: Size,
     in_flight: u32,
@@ -27,7 +27,7 @@ pub(super) struct Report {
 }
 
 #[derive(Serialize)]
-pub(super) struct Run {
+pub(crate) struct Run {
     clients: u32,
     duration_ms: f64,
     operations: u64,
@@ -87,7 +87,7 @@ impl Process {
 
 impl Run {
     /// The results of a run with at least one answer.
-    pub(super) fn new(clients: u32, tally: Tally, seconds: f64, usages: Usages) -> Run {
+    pub(crate) fn new(clients: u32, tally: Tally, seconds: f64, usages: Usages) -> Run {
         let times = &tally.times;
         let operations = times.len();
         let ms = |micros: u64| micros as f64 / 1e3;
@@ -126,17 +126,26 @@ impl Run {
 }
 
 impl Report {
-    pub(super) fn new(bench: &Bench, replicas: usize, runs: Vec<Run>) -> Report {
+    pub(crate) fn new(benchmark: &Benchmark, replicas: usize, runs: Vec<Run>) -> Report {
+        let Requests { workload, keys, value_bytes } = benchmark.requests;
+        let (in_flight, rate) = match benchmark.pace {
+            Pace::Closed { in_flight } => (in_flight, None),
+            Pace::Open { rate } => (1, Some(rate)),
+        };
+        let byzantine = match &benchmark.cluster {
+            Cluster::Running(_) => &BTreeMap::new(),
+            Cluster::Temporary(cluster) => &cluster.byzantine,
+        };
         Report {
             version: env!("CARGO_PKG_VERSION"),
-            workload: bench.workload,
-            keys: bench.keys,
-            value_bytes: bench.value_bytes,
-            in_flight: bench.in_flight,
-            rate: bench.rate,
+            workload,
+            keys,
+            value_bytes: Size(value_bytes as u64),
+            in_flight,
+            rate,
             replicas,
-            byzantine: bench.local.byzantine_replicas().collect(),
-            filled: bench.fill || bench.workload != super::Workload::Put,
+            byzantine: byzantine.iter().map(|(id, name)| format!("{id}={name}")).collect(),
+            filled: benchmark.fills(),
             runs,
         }
     }
@@ -144,9 +153,9 @@ impl Report {
     /// The workload in one line.
     fn title(&self) -> String {
         let what = match self.workload {
-            super::Workload::Put => "put",
-            super::Workload::Get => "get",
-            super::Workload::Mixed => "put and get",
+            Workload::Put => "put",
+            Workload::Get => "get",
+            Workload::Mixed => "put and get",
         };
         let pace = match self.rate {
             Some(rate) => format!("{rate} requests/s"),

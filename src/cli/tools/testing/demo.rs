@@ -1,0 +1,132 @@
+//! `quorate demo`: a local cluster with gateway and console, whose replicas can be made to fail.
+
+use crate::Failure;
+use crate::globals::{Globals, on_runtime};
+use crate::output::Output;
+use crate::serve::listening::Listening;
+use crate::signals::Stops;
+use clap::Args;
+use quorate_core::types::MIN_REPLICAS;
+use quorate_demo::{DemoError, Servers};
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Start a cluster on this machine, and watch it survive a liar and a crash
+///
+/// Starts the replicas, an etcd gateway and the console, on free ports. Shows a write, a lying
+/// replica that is outvoted, and a killed primary that is replaced. Then the cluster runs until
+/// Ctrl-C, and the console has buttons for more faults.
+///
+/// Each start creates a new cluster, and deletes the previous demo's cluster in the directory.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate demo
+  quorate demo --once
+  quorate demo --replicas 7 --byzantine 1=double-voter
+
+For the list of behaviours: quorate byzantine-node --list")]
+pub struct Demo {
+    /// Directory for keys, data and logs [default: quorate-demo, or quorate-demo-2 if that is in use]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Stop after the demonstration; the exit code tells whether all of it worked
+    #[arg(long)]
+    once: bool,
+    /// Leave this replica byzantine after the demonstration, e.g. 1=double-voter
+    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = super::parse_behaviour, conflicts_with = "once")]
+    byzantine: Vec<(u16, String)>,
+    /// Number of replicas
+    #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
+    replicas: u16,
+}
+
+#[derive(Serialize)]
+struct Running<'a> {
+    #[serde(flatten)]
+    listening: Listening<'a>,
+    /// The configuration file for client commands.
+    config: String,
+}
+
+impl Demo {
+    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let output = globals.output();
+        if let Some(&(id, _)) = self.byzantine.iter().find(|(id, _)| *id >= self.replicas) {
+            return Err(DemoError::NoSuchReplica { id, replicas: self.replicas.into() }.into());
+        }
+        let (binary, directory) = (super::own_binary()?, self.dir.as_deref());
+        let narrator = Arc::new(move |line: &str| narrate!(output, "{line}"));
+        crate::serve::replica::raise_file_limit();
+        on_runtime(async {
+            let mut stops = Stops::all_fatal()?;
+            let demo =
+                quorate_demo::Demo::prepare(&binary, directory, self.replicas, narrator).await?;
+            let result = tokio::select! {
+                result = self.demonstrate(&demo, &binary, output) => result,
+                () = stops.next() => if self.once {
+                    Err(Failure::refused("a signal stopped the demo before its end"))
+                } else {
+                    Ok(())
+                },
+            };
+            demo.stop().await;
+            narrate!(output, "\nAll replicas have stopped.");
+            result
+        })
+    }
+
+    /// Returns only with `--once`, or after a failure.
+    async fn demonstrate(
+        &self,
+        demo: &quorate_demo::Demo,
+        binary: &Path,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let servers = demo.start().await?;
+        if self.once {
+            return output.print("", &servers.check_writes().await?);
+        }
+        for (id, behaviour) in &self.byzantine {
+            demo.corrupt(&servers, *id, behaviour).await?;
+        }
+        let Servers { console, gateway, .. } = &servers;
+        narrate!(output, "\nThe cluster runs until Ctrl-C. Watch it, and break it yourself:\n");
+        narrate!(output, "Console: {}", console.url());
+        narrate!(output, "etcd gateway: {gateway}");
+        narrate!(output, "\nOr try in another terminal:\n");
+        let (binary, config) = (quote(binary), quote(demo.client_config()));
+        for command in ["put greeting hello", "get greeting --writer", "status"] {
+            narrate!(output, "  {binary} {command} --config {config}");
+        }
+        let listening = Listening { console: Some(console.url()), gateway: Some(*gateway) };
+        output.print(
+            "",
+            &Running { listening, config: demo.client_config().display().to_string() },
+        )?;
+        std::future::pending().await
+    }
+}
+
+/// A path as one word of a shell command.
+fn quote(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    shlex::try_quote(&path).unwrap_or_default().into_owned()
+}
+
+impl From<DemoError> for Failure {
+    fn from(error: DemoError) -> Failure {
+        match error {
+            DemoError::Client(error) => error.into(),
+            DemoError::NoSuchReplica { .. }
+            | DemoError::TooFewReplicas
+            | DemoError::Behaviour(_) => Failure::usage(error),
+            DemoError::Stopped => Failure::refused(error),
+            DemoError::Timeout(_) => Failure::no_quorum(error),
+            DemoError::LostWrites(_)
+            | DemoError::WrongLiar { .. }
+            | DemoError::WrongValue { .. } => Failure::not_verified(error),
+            _ => Failure::local(error),
+        }
+    }
+}

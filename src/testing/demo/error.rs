@@ -1,0 +1,55 @@
+//! Why a demo fails.
+
+use crate::TIMEOUT;
+use std::io;
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DemoError {
+    #[error("there is no replica {id}: the IDs are 0 to {}", replicas - 1)]
+    NoSuchReplica { id: u16, replicas: usize },
+    #[error("use at least 4 replicas")]
+    TooFewReplicas,
+    #[error("the demo has stopped: start it again")]
+    Stopped,
+    #[error("{0} within {TIMEOUT:?}: see the replicas' logs in the demo's directory")]
+    Timeout(&'static str),
+    #[error("{0} acknowledged writes were lost")]
+    LostWrites(u64),
+    #[error("{liar} lied, but the client named {named:?}")]
+    WrongLiar { liar: String, named: Vec<String> },
+    #[error("{key} must be {expected}, but it is {found:?}")]
+    WrongValue { key: &'static str, expected: &'static str, found: Option<String> },
+    #[error("a demo is already running in {0}: stop it, or choose another --dir")]
+    DirectoryInUse(PathBuf),
+    #[error("{0} has files that no demo created: choose a new or empty directory with --dir")]
+    OtherFiles(PathBuf),
+    #[error("cannot prepare {0} ({1}): choose a --dir that you may write to")]
+    Prepare(PathBuf, io::Error),
+    #[error("cannot write {0} ({1}): choose a --dir with free space")]
+    Write(PathBuf, io::Error),
+    #[error("cannot delete {0} ({1})")]
+    Delete(PathBuf, io::Error),
+    #[error("cannot start {0} ({1})")]
+    Spawn(PathBuf, io::Error),
+    #[error("cannot listen at 127.0.0.1 ({0}): check 'ulimit -n'")]
+    Listen(io::Error),
+    #[error("cannot open the sample proposal: {0}")]
+    SampleProposal(String),
+    #[error(transparent)]
+    Client(#[from] quorate_client::Error),
+    #[error(transparent)]
+    Config(#[from] quorate_config::ConfigError),
+    #[error(transparent)]
+    Connect(#[from] quorate_client::ConnectError),
+    #[error(transparent)]
+    Init(#[from] quorate_config::InitError),
+    #[error(transparent)]
+    Process(#[from] quorate_testkit::internal::ProcessError),
+    #[error(transparent)]
+    Behaviour(#[from] quorate_byzantine::UnknownBehaviour),
+    #[error(transparent)]
+    Console(#[from] quorate_console::StartError),
+    #[error(transparent)]
+    Toml(#[from] toml::de::Error),
+}
