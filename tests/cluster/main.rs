@@ -29,6 +29,8 @@ mod gateway;
 mod governance;
 mod health;
 mod incidents;
+#[cfg(feature = "demo")]
+mod json_reference;
 mod members;
 #[cfg(feature = "gateway")]
 mod mirror;
