@@ -171,7 +171,7 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
     auditor.store("ledger", &recorder.records);
 
     let entries = auditor.json(0, "ledger show ledger --key k");
-    assert_eq!(column(&entries, "/sequence_number"), json!([1, 4, 5, 7, 8, 10, 12]));
+    assert_eq!(column(&entries, "/seq"), json!([1, 4, 5, 7, 8, 10, 12]));
     assert_eq!(column(&entries, "/client"), json!([1, 2, 2, 3, 3, 3, null]));
     assert_eq!(column(&entries, "/confirmed_by_checkpoint"), json!([8, 8, 8, 8, 8, null, null]));
     assert_eq!(column(&entries, "/changed_keys/0/revision"), json!([2, 4, 5, 6, 7, 8, 9]));
@@ -182,9 +182,8 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
     assert_eq!([&entries[6]["kind"], &entries[6]["owner_name"]], ["lease expiry", "client-3"]);
     assert_eq!(entries[7]["proven"]["batches_only_committed"], json!([stretch(9, 12)]));
 
-    let selected = |options: &str| {
-        column(&auditor.json(0, &format!("ledger show ledger {options}")), "/sequence_number")
-    };
+    let selected =
+        |options: &str| column(&auditor.json(0, &format!("ledger show ledger {options}")), "/seq");
     assert_eq!(selected("--client client-2"), json!([3, 4, 5]));
     assert_eq!(selected("--prefix k --client client-1"), json!([1, 1]));
     assert_eq!(selected("--since 2023-11-14 --until 2023-11-15 --from-seq 10"), json!([10, 12]));
@@ -223,7 +222,7 @@ fn gaps_and_the_end_are_reported() {
     auditor.store("gap", &recorder.records);
 
     let report = &auditor.json(0, "ledger verify gap")[0]["proven"];
-    assert_eq!(report["reaches_sequence_number"], 25);
+    assert_eq!(report["seq"], 25);
     assert_eq!(report["missing_batches"], json!([stretch(11, 16)]));
     assert_eq!(report["batches_certified_by_checkpoints"], json!([stretch(1, 8), stretch(17, 24)]));
     assert_eq!(report["batches_only_committed"], json!([stretch(9, 10), stretch(25, 25)]));
@@ -331,7 +330,7 @@ fn show_follows_a_growing_ledger() {
     auditor.store("ledger", &recorder.records[1..]);
     seen.extend(entries.take(9));
     child.kill().and_then(|()| child.wait()).expect("a child of this test");
-    let numbers = column(&seen, "/sequence_number");
+    let numbers = column(&seen, "/seq");
     let numbers: Vec<u64> =
         numbers.as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
@@ -624,10 +623,10 @@ fn client_filter_shows_what_others_did_to_the_client() {
     let auditor = Auditor::of(&recorder.solo);
     auditor.store("ledger", &recorder.records);
     let changes = |name| auditor.json(0, &format!("ledger show ledger --changes --client {name}"));
-    assert_eq!(column(&changes("client-3"), "/sequence_number"), json!([1]));
+    assert_eq!(column(&changes("client-3"), "/seq"), json!([1]));
     let revoked = column(&changes("worker"), "/clients_revoked_in_batch");
     assert_eq!(revoked, json!([null, ["worker"]]));
-    assert_eq!(column(&changes("client-2"), "/sequence_number"), json!([]));
+    assert_eq!(column(&changes("client-2"), "/seq"), json!([]));
 }
 
 /// In JSON, both the absent value and the one that is not UTF-8 are null.

@@ -56,7 +56,7 @@ fn printed_times_and_keys_are_accepted_as_bounds() {
     run("put b 2 --receipt receipt");
     run("ledger follow ledger --once --max-bandwidth 1GiB");
     let receipt = run("receipt verify receipt");
-    let time = receipt["proven"]["agreed_time"].as_str().expect("a time");
+    let time = receipt["proven"]["time"].as_str().expect("a time");
     assert_eq!(run(&format!("ledger show ledger --since {time}"))["operation"]["key"], "b");
     assert_eq!(run("list b --from a")["items"][0]["key"], "b", "--from keeps the prefix");
 }

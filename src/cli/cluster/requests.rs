@@ -13,7 +13,7 @@ use std::path::Path;
 pub struct NewRequest {
     file: String,
     fingerprint: String,
-    keys: String,
+    key_directory: String,
     /// The only cluster that accepts the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Digest>,
@@ -21,8 +21,13 @@ pub struct NewRequest {
 
 impl NewRequest {
     pub fn new(file: &str, fingerprint: impl ToString, directory: &Path) -> NewRequest {
-        let keys = directory.join(quorate_config::paths::KEYS).display().to_string();
-        NewRequest { file: file.into(), fingerprint: fingerprint.to_string(), keys, cluster: None }
+        let key_directory = directory.join(quorate_config::paths::KEYS).display().to_string();
+        NewRequest {
+            file: file.into(),
+            fingerprint: fingerprint.to_string(),
+            key_directory,
+            cluster: None,
+        }
     }
 }
 
@@ -30,7 +35,7 @@ impl fmt::Display for NewRequest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "Wrote {}: public keys, signed by their owner.", self.file)?;
         writeln!(out, "Fingerprint: {}", self.fingerprint)?;
-        writeln!(out, "The private keys are in {}, and must stay on this host.", self.keys)
+        writeln!(out, "The private keys are in {}, and must stay on this host.", self.key_directory)
     }
 }
 

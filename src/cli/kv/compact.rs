@@ -19,14 +19,14 @@ pub struct Compact {
 
 #[derive(Serialize)]
 struct CompactJson {
-    first: u64,
+    first_revision: u64,
     revision: u64,
 }
 
 impl Compact {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let done = globals.run(async |client| client.compact(self.revision).await)?;
-        let json = CompactJson { first: self.revision, revision: done.revision };
+        let json = CompactJson { first_revision: self.revision, revision: done.revision };
         globals.output().print(&format!("compacted revision {}\n", self.revision), &json)
     }
 }

@@ -65,15 +65,15 @@ pub(crate) fn micros(time: Duration) -> u64 {
 
 fn kind(error: &Error) -> &'static str {
     match error {
-        Error::Service(_) => "refused by the service",
-        Error::Unknown { .. } => "unknown outcome",
-        Error::NotSent { .. } => "not sent",
-        Error::NoQuorum { .. } => "no quorum",
-        Error::NotAuthorised(_) => "not authorised",
-        Error::ReadFailure(_) => "read failed",
-        Error::InvalidRequest(_) => "invalid request",
-        Error::Unreadable => "invalid answer",
-        Error::Closed => "client closed",
+        Error::Service(_) => "refused",
+        Error::Unknown { .. } => "unknown_outcome",
+        Error::NotSent { .. } => "not_sent",
+        Error::NoQuorum { .. } => "no_quorum",
+        Error::NotAuthorised(_) => "not_authorised",
+        Error::ReadFailure(_) => "read_failed",
+        Error::InvalidRequest(_) => "invalid_request",
+        Error::Unreadable => "not_verified",
+        Error::Closed => "client_closed",
     }
 }
 

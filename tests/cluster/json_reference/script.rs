@@ -58,8 +58,9 @@ pub fn run(script: &str, commands: &[String]) -> Section {
             }
         }
         if !names.is_empty() {
+            names.sort();
             let title = names.join("`, `");
-            section.text += &format!("\n### `{title}`\n\n```text\n{}\n```\n", shape.render());
+            section.text += &format!("\n**`{title}`**\n\n```text\n{}\n```\n", shape.render());
         }
         if !remarks.is_empty() {
             section.text += &format!("\n{remarks}");

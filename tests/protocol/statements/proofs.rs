@@ -93,8 +93,8 @@ fn judge(cluster: &Cluster, report: &Report) {
             let json = json!({
                 "key": key, "key_hex": hex(key.as_bytes()),
                 "value": value, "value_hex": hex(value.as_bytes()),
-                "create_revision": created, "mod_revision": modified, "version": version, "lease": null,
-                "written_by_client": CLIENT.0,
+                "created": created, "modified": modified, "version": version, "lease": null,
+                "writer_id": CLIENT.0,
             });
             let text = format!(
                 "- key: {key:?} value: {value:?} create revision: {created} mod revision: {modified} \
@@ -106,7 +106,7 @@ fn judge(cluster: &Cluster, report: &Report) {
         .unzip();
     let (id, epoch) = (cluster.id(), cluster.epoch_proofs.len());
     let mut expected = json!({
-        "cluster": id, "checkpoint": 256, "agreed_time": TIME, "range": proven["range"],
+        "cluster": id, "checkpoint": 256, "time": TIME, "range": proven["range"],
         "all_items_in_range": items, "signed_by_replicas": [0, 1, 3], "signed_in_epoch": epoch,
         "signed_by": ["replica-0", "replica-1", "replica-3"],
     });

@@ -60,7 +60,7 @@ pub struct NewKeys {
 
 #[derive(Serialize)]
 struct JoinedClient {
-    client: Name,
+    name: Name,
     id: u32,
     config: String,
     cluster: Digest,
@@ -102,7 +102,7 @@ impl Join {
             "Wrote the configuration of {name}.\nCluster id: {cluster}\n{COMPARE}\n\
              To test it:\n  {binary} status --config {config}\n"
         );
-        globals.output().print(&text, &JoinedClient { client: name, id, config, cluster })
+        globals.output().print(&text, &JoinedClient { name, id, config, cluster })
     }
 }
 

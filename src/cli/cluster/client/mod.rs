@@ -111,7 +111,7 @@ struct Allowed {
 
 #[derive(Serialize)]
 struct Revoked {
-    client: Name,
+    name: Name,
 }
 
 impl Command {
@@ -155,5 +155,5 @@ fn revoke(globals: &Globals, name: Name, proposing: Proposing) -> Result<(), Fai
         return proposing.run(globals, |planner| planner.change_client(change));
     }
     with_carrier(globals, async |carrier| Ok(carrier.revoke_self(name.clone()).await?))?;
-    globals.output().print(&format!("Revoked {name}.\n"), &Revoked { client: name })
+    globals.output().print(&format!("Revoked {name}.\n"), &Revoked { name })
 }

@@ -34,7 +34,7 @@ pub struct RecordSummary {
     name: String,
     epoch: u64,
     description: String,
-    held_by: BTreeSet<ReplicaId>,
+    held_by_replicas: BTreeSet<ReplicaId>,
 }
 
 #[derive(Serialize)]
@@ -73,7 +73,7 @@ impl Record {
             name: self.conflict.name.to_string(),
             epoch: self.conflict.epoch.0,
             description: describe(&self.conflict),
-            held_by: self.holders.clone(),
+            held_by_replicas: self.holders.clone(),
         }
     }
 

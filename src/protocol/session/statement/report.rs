@@ -31,7 +31,7 @@ pub struct Report {
     not_proven: Fields,
 }
 
-/// Named values, in the order in which they are shown. The names are those of the JSON output.
+/// Named values, in the order in which they are shown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fields(pub Vec<(&'static str, Value)>);
 
@@ -194,11 +194,25 @@ impl fmt::Display for Fields {
     }
 }
 
+/// The text spells some names out, for third parties. JSON has the names that all commands use.
+fn json_name(name: &str) -> &str {
+    match name {
+        "agreed_time" => "time",
+        "changed_by_client" | "written_by_client" => "writer_id",
+        "create_revision" => "created",
+        "executed_as_client" => "client",
+        "mod_revision" => "modified",
+        "reaches_sequence_number" | "sequence_number" => "seq",
+        _ => name,
+    }
+}
+
 /// Bytes appear as `NAME`, which is null unless they are UTF-8, and as `NAME_hex`. Durations appear as `NAME_ms`.
 impl Serialize for Fields {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut object = serializer.serialize_map(None)?;
         for (name, value) in &self.0 {
+            let name = json_name(name);
             let unit = if matches!(value, Value::Span(_)) { "_ms" } else { "" };
             object.serialize_entry(&format!("{name}{unit}"), value)?;
             if let Value::Bytes(bytes) = value {
