@@ -237,7 +237,7 @@ async fn primary_keeps_its_view_under_a_flood_at_the_backups() {
 }
 
 fn require_release_build() {
-    if cfg!(debug_assertions) {
+    if crate::support::is_debug_build() {
         panic!("this test needs a release build: add --release");
     }
 }

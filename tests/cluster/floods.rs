@@ -158,7 +158,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     let relayed = PeerMessage::Relay(Signed::sign(body, &config.directory.cluster(), &key));
     let largest = peer_frame(&relayed);
     // Without optimization, decoding is slow, and the sender then waits minutes for its budget.
-    for _ in 0..if cfg!(debug_assertions) { 1 } else { 3 } {
+    for _ in 0..if crate::support::is_debug_build() { 1 } else { 3 } {
         let mut faulty = as_replica(&cluster, 3, VICTIM).await;
         faulty.writer.write(&[largest.clone(), largest.clone()]).await.expect("an open connection");
         // The replica closes the connection at a larger frame.

@@ -292,6 +292,11 @@ impl ReplicaProcesses {
     }
 }
 
+/// Whether the replicas are built without optimization.
+pub fn is_debug_build() -> bool {
+    Path::new(env!("CARGO_BIN_EXE_quorate")).ends_with("debug/quorate")
+}
+
 /// A command that runs the binary.
 pub fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
