@@ -118,7 +118,7 @@ pub fn binary_name() -> &'static str {
     SERVICE_BINARY.get().map_or("quorate", String::as_str)
 }
 
-fn store_definition() -> Command {
+pub fn store_definition() -> Command {
     let command = StoreCommand::augment_subcommands(Command::new("quorate"));
     help::complete(Globals::augment_args(command))
         .about("A replicated key-value store that tolerates Byzantine faults")

@@ -1,5 +1,8 @@
 //! The top-level help, which lists the commands by task.
 
+#[cfg(all(test, feature = "console", feature = "gateway", feature = "testing"))]
+mod tests;
+
 use crate::failure::{ERROR_NAMES, EXIT_CODES};
 use clap::Command;
 
@@ -15,7 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// The groups of which this binary has a command.
-pub fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
+fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
     let find =
         |names: &[&str]| Vec::from_iter(names.iter().flat_map(|it| root.find_subcommand(it)));
     let all = GROUPS.iter().map(move |(title, names)| (*title, find(names)));
