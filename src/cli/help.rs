@@ -1,6 +1,6 @@
 //! The top-level help, which lists the commands by task.
 
-#[cfg(all(test, feature = "console", feature = "gateway", feature = "testing"))]
+#[cfg(all(test, feature = "demo"))]
 mod tests;
 
 use crate::failure::{ERROR_NAMES, EXIT_CODES};
