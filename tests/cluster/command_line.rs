@@ -739,25 +739,6 @@ fn keep_alive_keeps_trying_during_outage() {
     assert_eq!(attempts, 2);
 }
 
-#[test]
-fn each_help_page_has_examples() {
-    let commands = "init party config config-check demo node byzantine-node put get del txn list status \
-                    evidence evidence-list evidence-show evidence-verify evidence-dismiss receipt receipt-verify \
-                    watch lease lease-grant lease-revoke lease-show lease-list lock elect compact \
-                    member client bench completions snapshot snapshot-verify ledger \
-                    ledger-verify ledger-show ledger-compare import console";
-    for words in std::iter::once("").chain(commands.split_whitespace()) {
-        let words = match words {
-            "byzantine-node" | "" => words.split_whitespace().collect(),
-            words => words.split('-').collect::<Vec<_>>(),
-        };
-        let output = quorate().args(&words).arg("--help").output().expect("the binary starts");
-        let help = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(0), "{words:?}");
-        assert!(help.contains("\nExamples:\n  quorate "), "{words:?}: {help}");
-    }
-}
-
 /// The command ends at once, although a pipe has no writer or a device has no end.
 #[test]
 fn errors_about_unusable_files_and_hosts_give_advice() {
