@@ -10,8 +10,8 @@
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
 use quorate_kv::{
-    Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseOperation,
-    Put, Range, Relation, Sort, Summary, Target, Watch,
+    Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseId,
+    LeaseOperation, Put, Range, Relation, Sort, Summary, Target, Watch,
 };
 use quorate_state::work::{CAP, Work};
 use quorate_state::{ClientRecord, KeyRange, Limits, Moment, Right, Rights, Snapshot, State};
@@ -36,7 +36,7 @@ const MAX_NEIGHBOURS: usize = 100_000;
 const MAX_WALKED_BRANCHES: usize = 8_000_000;
 
 const CLIENT: ClientId = ClientId(0);
-const LEASE: u64 = 1;
+const LEASE: LeaseId = LeaseId(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
@@ -164,7 +164,7 @@ impl Candidate {
         };
         store.run(&KvOperation::Lease(LeaseOperation::Grant(LEASE, Span::seconds(9))));
         self.neighbour_keys().for_each(|key| _ = store.run(&KvOperation::put(&key, b"")));
-        let lease = Some(if self.kind == Kind::RevokeLease { LEASE } else { 0 });
+        let lease = Some(if self.kind == Kind::RevokeLease { LEASE } else { LeaseId::NONE });
         for number in 0..self.keys {
             let (key, value) = (self.key(number).into(), Some(vec![7; self.value_bytes].into()));
             store.run(&KvOperation::Do(Action::Put(Put {

@@ -4,7 +4,7 @@ use crate::support::{Cluster, quorate};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
-use quorate_kv::{Action, Delete, KvOperation, LeaseOperation, Put};
+use quorate_kv::{Action, Delete, KvOperation, LeaseId, LeaseOperation, Put};
 use quorate_ledger::directory::{Appender, Resume};
 use quorate_ledger::format::{Condition, DiskLabel, Header, Kind, Writer};
 use quorate_ledger::{LedgerRecord, state_records};
@@ -158,11 +158,12 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
     let delete = Delete { keys: KeyRange::prefix(b"k"), returns_previous: false };
     send(&mut recorder, 2, &KvOperation::Do(Action::Delete(delete)).to_bytes());
     send(&mut recorder, 2, &KvOperation::compare_and_set(b"k", None, b"set").to_bytes());
-    send(&mut recorder, 3, &lease(LeaseOperation::Grant(7, Span::seconds(5))));
-    send(&mut recorder, 3, &leased(Some(7)));
-    send(&mut recorder, 3, &lease(LeaseOperation::Revoke(7)));
-    let started = send(&mut recorder, 3, &lease(LeaseOperation::Grant(9, Span::seconds(5))));
-    send(&mut recorder, 3, &leased(Some(9)));
+    send(&mut recorder, 3, &lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(5))));
+    send(&mut recorder, 3, &leased(Some(LeaseId(7))));
+    send(&mut recorder, 3, &lease(LeaseOperation::Revoke(LeaseId(7))));
+    let started =
+        send(&mut recorder, 3, &lease(LeaseOperation::Grant(LeaseId(9), Span::seconds(5))));
+    send(&mut recorder, 3, &leased(Some(LeaseId(9))));
     for replica in [0, 2] {
         recorder
             .decide(vec![Item::TimerReport(cluster.timer_report(replica, &[(9, Seq(started))]))]);

@@ -7,7 +7,7 @@ use crate::support::{
 use quorate_client::{ClientBuilder, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
 use quorate_core::types::{ClientId, Span};
-use quorate_kv::{KvRefusal, LeaseOperation};
+use quorate_kv::{KvRefusal, LeaseId, LeaseOperation};
 use quorate_message::LedgerRecord;
 use quorate_storage::Archive;
 use quorate_testkit::internal::Processes;
@@ -17,8 +17,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const RESTORE: &str = "a.snap b.snap --cluster config/cluster.toml";
-const LONG_LEASE: u64 = 7;
-const SHORT_LEASE: u64 = 8;
+const LONG_LEASE: LeaseId = LeaseId(7);
+const SHORT_LEASE: LeaseId = LeaseId(8);
 
 async fn client(config: &Path) -> KeyValueClient {
     let builder = ClientBuilder::from_file(config).expect("a valid configuration");

@@ -3,7 +3,7 @@
 use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, quorate, start_processes, until, within};
 use quorate_client::{Error, Refusal};
 use quorate_core::types::Span;
-use quorate_kv::LeaseOperation;
+use quorate_kv::{LeaseId, LeaseOperation};
 use quorate_message::Parameters;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -137,12 +137,14 @@ async fn lease_renewal_overtakes_data_that_is_held_back() {
     let limit = "client rights client-0 --allow rw: --max-rate 1 --admin-key keys/admin-0.key";
     expect_exit(&cluster.layout, 0, &format!("{limit} --config config/client-0.toml"));
     let client = cluster.client(0).await;
-    client.lease(LeaseOperation::Grant(7, Span::seconds(3_600))).await.expect("a lease");
+    client.lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(3_600))).await.expect("a lease");
     let mut puts = JoinSet::new();
     for client in vec![client.clone(); 160] {
         puts.spawn(async move { client.put(b"key", &vec![0; 512 << 10]).await });
     }
     puts.join_next().await;
-    within("the renewal", client.lease(LeaseOperation::KeepAlive(7))).await.expect("the lease");
+    within("the renewal", client.lease(LeaseOperation::KeepAlive(LeaseId(7))))
+        .await
+        .expect("the lease");
     assert!(std::iter::from_fn(|| puts.try_join_next()).count() < 20);
 }

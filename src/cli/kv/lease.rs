@@ -87,14 +87,14 @@ impl Command {
         let (lease, operation) = match *self {
             Command::Grant { ttl } => {
                 let lease = LeaseId(getrandom::u64().map_err(Failure::local)?.max(1));
-                (lease, LeaseOperation::Grant(lease.0, ttl))
+                (lease, LeaseOperation::Grant(lease, ttl))
             }
             Command::KeepAlive { once: false, lease } => {
                 return globals.run(async |client| self.keep_alive(client, output, lease).await);
             }
-            Command::KeepAlive { once: true, lease } => (lease, LeaseOperation::KeepAlive(lease.0)),
-            Command::Revoke { lease } => (lease, LeaseOperation::Revoke(lease.0)),
-            Command::Show { lease } => (lease, LeaseOperation::Info(lease.0)),
+            Command::KeepAlive { once: true, lease } => (lease, LeaseOperation::KeepAlive(lease)),
+            Command::Revoke { lease } => (lease, LeaseOperation::Revoke(lease)),
+            Command::Show { lease } => (lease, LeaseOperation::Info(lease)),
             Command::List => {
                 let leases = globals.run(async |client| client.leases().await)?;
                 let text: String = leases.iter().map(|lease| format!("{lease}\n")).collect();
@@ -113,7 +113,7 @@ impl Command {
     ) -> Result<(), Failure> {
         loop {
             let sent = tokio::time::Instant::now();
-            let interval = match client.lease(LeaseOperation::KeepAlive(lease.0)).await {
+            let interval = match client.lease(LeaseOperation::KeepAlive(lease)).await {
                 Ok(response @ (ttl, ..)) => {
                     self.print(output, lease, response)?;
                     Span(ttl.0 / 3)

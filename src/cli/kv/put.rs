@@ -43,7 +43,7 @@ impl Put {
         let (key, argument) = self.target.parts()?;
         let value = read_value(argument)?;
         let (key, value) = (key.into(), Some(value.into()));
-        let lease = Some(self.lease.unwrap_or_default().0);
+        let lease = Some(self.lease.unwrap_or(LeaseId::NONE));
         let put = Action::Put(quorate_kv::Put { key, value, lease, returns_previous: false });
         let ((written, _), saved) =
             globals.execute(KvOperation::Do(put), self.receipt.as_deref())?;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOperation,
-    KvOutcome, Put, Range, Relation, Sort, Target,
+    KvOutcome, LeaseId, Put, Range, Relation, Sort, Target,
 };
 use quorate_state::KeyRange;
 use tonic::Status;
@@ -49,7 +49,7 @@ pub(super) fn key_value(item: Item) -> KeyValue {
         create_revision: signed(item.created),
         mod_revision: signed(item.modified),
         version: signed(item.version),
-        lease: signed(item.lease),
+        lease: signed(item.lease.0),
     }
 }
 
@@ -100,7 +100,7 @@ pub(super) fn put(request: &pb::PutRequest) -> Result<Put, Status> {
     Ok(Put {
         key: request.key[..].into(),
         value: (!request.ignore_value).then(|| request.value[..].into()),
-        lease: (!request.ignore_lease).then_some(request.lease.cast_unsigned()),
+        lease: (!request.ignore_lease).then_some(LeaseId(request.lease.cast_unsigned())),
         returns_previous: request.prev_kv,
     })
 }
@@ -136,13 +136,13 @@ fn compare(request: &pb::Compare) -> Result<Compare, Status> {
         }
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => Target::Value(value[..].into()),
         (CompareTarget::Lease, Some(TargetUnion::Lease(lease))) => {
-            Target::Lease(lease.cast_unsigned())
+            Target::Lease(LeaseId(lease.cast_unsigned()))
         }
         (CompareTarget::Version, _) => Target::Version(0),
         (CompareTarget::Create, _) => Target::Created(0),
         (CompareTarget::Mod, _) => Target::Modified(0),
         (CompareTarget::Value, _) => Target::Value(Blob::default()),
-        (CompareTarget::Lease, _) => Target::Lease(0),
+        (CompareTarget::Lease, _) => Target::Lease(LeaseId::NONE),
     };
     let relation = match request.result() {
         CompareResult::Equal if is_negative => Relation::Less,

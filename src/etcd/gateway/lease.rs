@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use quorate_client::Error;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_kv::{KvOperation, KvOutcome, KvRefusal, LeaseOperation};
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum time to live that etcd accepts, in seconds.
@@ -59,7 +59,7 @@ impl Gateway {
     /// Renews a lease. An expired lease has no time to live: an error would end the stream for all leases.
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let (revision, ttl) =
-            match self.live_lease(LeaseOperation::KeepAlive(id.cast_unsigned())).await? {
+            match self.live_lease(LeaseOperation::KeepAlive(LeaseId(id.cast_unsigned()))).await? {
                 Some((revision, ttl, ..)) => (revision, seconds(ttl)),
                 None => (self.highest_revision(), 0),
             };
@@ -81,7 +81,7 @@ impl Lease for Gateway {
         }
         let id = if id == 0 { new_lease()? } else { id };
         let ttl = Span::seconds(u64::try_from(ttl).unwrap_or(0));
-        let grant = LeaseOperation::Grant(id.cast_unsigned(), ttl);
+        let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
         let (revision, ttl, ..) = self.lease(grant).await.map_err(|error| errors::of(&error))?;
         let (header, ttl, error) = (self.header(revision), seconds(ttl), String::new());
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error }))
@@ -92,8 +92,10 @@ impl Lease for Gateway {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let id = request.get_ref().id.cast_unsigned();
-        let (revision, ..) =
-            self.lease(LeaseOperation::Revoke(id)).await.map_err(|error| errors::of(&error))?;
+        let (revision, ..) = self
+            .lease(LeaseOperation::Revoke(LeaseId(id)))
+            .await
+            .map_err(|error| errors::of(&error))?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(revision) }))
     }
 
@@ -119,16 +121,17 @@ impl Lease for Gateway {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let pb::LeaseTimeToLiveRequest { id, keys: has_keys } = request.into_inner();
         let mut response = pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
-        let revision = match self.live_lease(LeaseOperation::Info(id.cast_unsigned())).await? {
-            Some((revision, ttl, remaining, keys)) => {
-                (response.ttl, response.granted_ttl) = (seconds(remaining), seconds(ttl));
-                if has_keys {
-                    response.keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
+        let revision =
+            match self.live_lease(LeaseOperation::Info(LeaseId(id.cast_unsigned()))).await? {
+                Some((revision, ttl, remaining, keys)) => {
+                    (response.ttl, response.granted_ttl) = (seconds(remaining), seconds(ttl));
+                    if has_keys {
+                        response.keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
+                    }
+                    revision
                 }
-                revision
-            }
-            None => self.highest_revision(),
-        };
+                None => self.highest_revision(),
+            };
         Ok(Response::new(pb::LeaseTimeToLiveResponse { header: self.header(revision), ..response }))
     }
 
@@ -138,7 +141,7 @@ impl Lease for Gateway {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let all = self.execute(KvOperation::Lease(LeaseOperation::List)).await?;
         let (revision, KvOutcome::Leases(all)) = all else { return Err(unexpected()) };
-        let leases = all.into_iter().map(|id| pb::LeaseStatus { id: id.cast_signed() }).collect();
+        let leases = all.into_iter().map(|id| pb::LeaseStatus { id: id.0.cast_signed() }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(revision), leases }))
     }
 }

@@ -15,7 +15,8 @@ use quorate_client::internal::Entry;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
 use quorate_kv::{
-    Action, Compare, Item, KvOperation, KvOutcome, LeaseOperation, Put, Range, Relation, Target,
+    Action, Compare, Item, KvOperation, KvOutcome, LeaseId, LeaseOperation, Put, Range, Relation,
+    Target,
 };
 use quorate_session::lease::{Place, is_in_queue, queue};
 use quorate_state::KeyRange;
@@ -84,7 +85,7 @@ impl Gateway {
             return Ok(lease);
         }
         let (id, ttl) = (new_lease()?, Span::seconds(60));
-        let grant = LeaseOperation::Grant(id.cast_unsigned(), ttl);
+        let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
         self.execute(KvOperation::Lease(grant)).await.map(|_| id)
     }
 
@@ -101,9 +102,10 @@ impl Gateway {
                 turn = queue.lock() => turn,
                 () = sender.closed() => return,
             };
-            let entered =
-                errors::patiently(|| client.enter_queue(&name, lease.cast_unsigned(), &value))
-                    .await;
+            let entered = errors::patiently(|| {
+                client.enter_queue(&name, LeaseId(lease.cast_unsigned()), &value)
+            })
+            .await;
             let entry = match entered {
                 Ok(entry) => entry,
                 Err(error) => {

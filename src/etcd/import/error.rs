@@ -2,6 +2,7 @@
 
 use crate::Problem;
 use quorate_client::Blob;
+use quorate_kv::LeaseId;
 use std::path::PathBuf;
 
 const REPLACED: &str = "so etcd was replaced or has lost data, and the import stopped. The store may now \
@@ -96,11 +97,11 @@ pub enum ImportError {
     OtherWriter(Option<Blob>),
     /// Another client attached a key between the check of a lease's keys and its revocation.
     #[error(
-        "another client attached \"{}\" to the imported lease {lease:x} while the import revoked it, so that \
+        "another client attached \"{}\" to the imported lease {lease} while the import revoked it, so that \
          key was deleted: write the key again with another lease, and repeat the import with --overwrite",
         key.escape_ascii()
     )]
-    AttachedLate { lease: u64, key: Blob },
+    AttachedLate { lease: LeaseId, key: Blob },
     /// The store has had other writes, and their history is gone.
     #[error(
         "the store's history was compacted, so the import cannot tell whether another client changed the \

@@ -14,6 +14,7 @@ use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use quorate_gateway::api::mvccpb::KeyValue;
 use quorate_gateway::etcd_cluster_id;
+use quorate_kv::LeaseId;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
@@ -149,23 +150,25 @@ impl Etcd {
     }
 
     /// The IDs of all leases. None if the user may not list them.
-    pub(crate) async fn leases(&self) -> Result<Option<BTreeSet<u64>>, ImportError> {
+    pub(crate) async fn leases(&self) -> Result<Option<BTreeSet<LeaseId>>, ImportError> {
         let list = |channel| async move {
             let mut client =
                 LeaseClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
             client.lease_leases(pb::LeaseLeasesRequest {}).await
         };
         match self.call(list).await {
-            Ok(list) => Ok(Some(list.leases.iter().map(|it| it.id.cast_unsigned()).collect())),
+            Ok(list) => {
+                Ok(Some(list.leases.iter().map(|it| LeaseId(it.id.cast_unsigned())).collect()))
+            }
             Err(status) if status.code() == Code::PermissionDenied => Ok(None),
             Err(status) => Err(self.error_of(&status)),
         }
     }
 
     /// The TTL with which a lease was granted. None if it has expired or was revoked.
-    pub(crate) async fn granted_ttl(&self, lease: u64) -> Result<Option<Span>, ImportError> {
+    pub(crate) async fn granted_ttl(&self, lease: LeaseId) -> Result<Option<Span>, ImportError> {
         let ask = |channel| async move {
-            let request = pb::LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false };
+            let request = pb::LeaseTimeToLiveRequest { id: lease.0.cast_signed(), keys: false };
             LeaseClient::new(channel).lease_time_to_live(request).await
         };
         let found = self.call(ask).await.map_err(|status| self.error_of(&status))?;
@@ -174,9 +177,9 @@ impl Etcd {
     }
 
     /// All keys of a lease. No keys if the user may not read them.
-    pub(crate) async fn keys_of(&self, lease: u64) -> Result<Vec<Bytes>, ImportError> {
+    pub(crate) async fn keys_of(&self, lease: LeaseId) -> Result<Vec<Bytes>, ImportError> {
         let ask = |channel| async move {
-            let request = pb::LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: true };
+            let request = pb::LeaseTimeToLiveRequest { id: lease.0.cast_signed(), keys: true };
             let mut client =
                 LeaseClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
             client.lease_time_to_live(request).await

@@ -10,7 +10,7 @@ use quorate_client::{Blob, Error, KeyRange, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
 use quorate_kv::capacity::MIN_TTL;
-use quorate_kv::{KvOperation, KvOutcome, LeaseOperation};
+use quorate_kv::{KvOperation, KvOutcome, LeaseId, LeaseOperation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const TICK: Duration = Duration::from_millis(100);
 const MAX_IN_PROGRESS: usize = 256;
 
 /// The TTL of each lease, and when to renew it.
-type Held = Mutex<BTreeMap<u64, (Span, Instant)>>;
+type Held = Mutex<BTreeMap<LeaseId, (Span, Instant)>>;
 
 pub(crate) struct Leases {
     etcd: Etcd,
@@ -57,9 +57,9 @@ struct Stored {
 
 /// Makes a request for each lease, several at a time.
 pub(crate) async fn for_each_lease<T, E, F: Future<Output = Result<T, E>>>(
-    leases: &[u64],
-    request: impl Fn(u64) -> F,
-) -> Result<BTreeMap<u64, T>, E> {
+    leases: &[LeaseId],
+    request: impl Fn(LeaseId) -> F,
+) -> Result<BTreeMap<LeaseId, T>, E> {
     let mut results = BTreeMap::new();
     for chunk in leases.chunks(MAX_IN_PROGRESS) {
         let responses = try_join_all(chunk.iter().copied().map(&request)).await?;
@@ -82,7 +82,7 @@ impl Leases {
     /// The TTL that a lease of etcd gets in the store, and whether a lease in the store is in its way.
     pub(crate) async fn inspect(
         &self,
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<(Span, Option<Conflict>), ImportError> {
         let ttl = self.ttl_in_etcd(lease).await?;
         let Some(stored) = self.stored(LeaseOperation::Info(lease)).await?.map(|(_, it)| it) else {
@@ -100,15 +100,15 @@ impl Leases {
     }
 
     /// Grants these leases unless they exist, and renews them from now on.
-    pub(crate) async fn hold(&self, leases: &BTreeMap<u64, Span>) -> Result<(), ImportError> {
+    pub(crate) async fn hold(&self, leases: &BTreeMap<LeaseId, Span>) -> Result<(), ImportError> {
         let due = leases.iter().map(|(lease, ttl)| (*lease, (*ttl, next_renewal(*ttl))));
         self.held.lock().extend(due);
-        let leases: Vec<u64> = leases.keys().copied().collect();
+        let leases: Vec<LeaseId> = leases.keys().copied().collect();
         Ok(renew_all(&self.client, &self.held, &leases).await?)
     }
 
     /// Holds a lease of etcd, unless it is held already.
-    pub(crate) async fn require(&self, lease: u64) -> Result<(), ImportError> {
+    pub(crate) async fn require(&self, lease: LeaseId) -> Result<(), ImportError> {
         if self.held.lock().contains_key(&lease) {
             return Ok(());
         }
@@ -122,12 +122,12 @@ impl Leases {
         Ok(())
     }
 
-    pub(crate) fn held(&self) -> Vec<u64> {
+    pub(crate) fn held(&self) -> Vec<LeaseId> {
         self.held.lock().keys().copied().collect()
     }
 
     /// The held leases that have ended in etcd, each with its new TTL if the ID was granted again.
-    pub(crate) async fn find_ended(&self) -> Result<BTreeMap<u64, Option<Span>>, ImportError> {
+    pub(crate) async fn find_ended(&self) -> Result<BTreeMap<LeaseId, Option<Span>>, ImportError> {
         let mut ttls = for_each_lease(&self.held(), |lease| self.ttl_in_etcd(lease)).await?;
         let held = self.held.lock();
         ttls.retain(|lease, ttl| held.get(lease).map(|(ttl, _)| *ttl) != *ttl);
@@ -140,7 +140,7 @@ impl Leases {
     /// Returns the revisions in which it deleted keys.
     pub(crate) async fn remove(
         &self,
-        lease: u64,
+        lease: LeaseId,
         mut writer: Writer,
     ) -> Result<Vec<u64>, ImportError> {
         self.held.lock().remove(&lease);
@@ -172,7 +172,7 @@ impl Leases {
     }
 
     /// The TTL as the store would grant it. None if the lease has ended.
-    async fn ttl_in_etcd(&self, lease: u64) -> Result<Option<Span>, ImportError> {
+    async fn ttl_in_etcd(&self, lease: LeaseId) -> Result<Option<Span>, ImportError> {
         Ok(self.etcd.granted_ttl(lease).await?.map(|ttl| ttl.max(MIN_TTL)))
     }
 
@@ -204,12 +204,12 @@ async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
     }
 }
 
-async fn renew_all(client: &KeyValueClient, held: &Held, leases: &[u64]) -> Result<(), Error> {
+async fn renew_all(client: &KeyValueClient, held: &Held, leases: &[LeaseId]) -> Result<(), Error> {
     for_each_lease(leases, |lease| renew(client, held, lease)).await.map(drop)
 }
 
 /// Renews a lease, or grants it if it does not exist and is still held.
-async fn renew(client: &KeyValueClient, held: &Held, lease: u64) -> Result<(), Error> {
+async fn renew(client: &KeyValueClient, held: &Held, lease: LeaseId) -> Result<(), Error> {
     match execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await {
         Err(Error::Service(KvRefusal::NoLease { .. })) => {}
         renewed => return renewed.map(drop),
@@ -219,7 +219,7 @@ async fn renew(client: &KeyValueClient, held: &Held, lease: u64) -> Result<(), E
 }
 
 /// Grants a lease, or renews it if it exists.
-async fn grant(client: &KeyValueClient, lease: u64, ttl: Span) -> Result<(), Error> {
+async fn grant(client: &KeyValueClient, lease: LeaseId, ttl: Span) -> Result<(), Error> {
     match execute(client, KvOperation::Lease(LeaseOperation::Grant(lease, ttl))).await {
         Err(Error::Service(KvRefusal::LeaseExists { .. })) => {
             execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await.map(drop)

@@ -41,7 +41,7 @@ use pairs::{Pair, Pairs};
 use quorate_client::{Error, KeyRange, KeyValueClient};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::ClientId;
-use quorate_kv::{KvOperation, KvOutcome};
+use quorate_kv::{KvOperation, KvOutcome, LeaseId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
@@ -187,7 +187,7 @@ impl<'a> Import<'a> {
     async fn compare_without(
         &mut self,
         revision: u64,
-        ended: &BTreeSet<u64>,
+        ended: &BTreeSet<LeaseId>,
     ) -> Result<Comparison, ImportError> {
         self.guard.check().await?;
         let mut comparison = Comparison::at(revision);
@@ -237,21 +237,21 @@ impl<'a> Import<'a> {
     }
 
     /// Like `follow_leases`, but also compares each TTL. Returns the removed leases that etcd has not granted again.
-    async fn settle_leases(&mut self) -> Result<BTreeSet<u64>, ImportError> {
+    async fn settle_leases(&mut self) -> Result<BTreeSet<LeaseId>, ImportError> {
         let ended = self.leases.find_ended().await?;
         self.remove_leases(&Vec::from_iter(ended.keys().copied())).await?;
         self.adopt_leases(self.etcd.leases().await?.unwrap_or_default()).await?;
         Ok(ended.into_iter().filter(|(_, ttl)| ttl.is_none()).map(|(lease, _)| lease).collect())
     }
 
-    async fn adopt_leases(&self, listed: BTreeSet<u64>) -> Result<(), ImportError> {
+    async fn adopt_leases(&self, listed: BTreeSet<LeaseId>) -> Result<(), ImportError> {
         if self.has_all_keys() {
             for_each_lease(&Vec::from_iter(listed), |lease| self.leases.require(lease)).await?;
         }
         Ok(())
     }
 
-    async fn remove_leases(&mut self, leases: &[u64]) -> Result<(), ImportError> {
+    async fn remove_leases(&mut self, leases: &[LeaseId]) -> Result<(), ImportError> {
         if leases.is_empty() {
             return Ok(());
         }
@@ -333,7 +333,7 @@ impl<'a> Import<'a> {
         if let Some(problem) = Problem::of_entry(key, &entry) {
             return Err(ImportError::Limit(problem));
         }
-        if entry.lease != 0 {
+        if entry.lease != LeaseId::NONE {
             self.leases.require(entry.lease).await?;
         }
         self.written += 1;

@@ -5,6 +5,7 @@ use crate::etcd::Etcd;
 use crate::writer::patiently;
 use quorate_client::{Blob, Item, KeyRange, KeyValueClient, Range, ReadMode};
 use quorate_gateway::api::mvccpb::KeyValue;
+use quorate_kv::LeaseId;
 use std::collections::VecDeque;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -17,12 +18,12 @@ const MAX_EXAMPLES: usize = 10;
 pub(crate) struct Entry {
     pub(crate) value: Blob,
     /// 0 if there is none.
-    pub(crate) lease: u64,
+    pub(crate) lease: LeaseId,
 }
 
 impl Entry {
     pub(crate) fn of(kv: &KeyValue) -> Entry {
-        Entry { value: kv.value[..].into(), lease: kv.lease.cast_unsigned() }
+        Entry { value: kv.value[..].into(), lease: LeaseId(kv.lease.cast_unsigned()) }
     }
 }
 

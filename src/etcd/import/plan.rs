@@ -8,7 +8,7 @@ use quorate_client::internal::current_epoch;
 use quorate_client::{Blob, Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, MAX_LEASES_EACH, MAX_TTL, stored_bytes};
-use quorate_kv::{KvOperation, KvOutcome, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum keys and leases whose problems a plan lists.
@@ -22,9 +22,9 @@ pub struct Plan {
     /// What etcd's keys count against `data_bytes`.
     pub bytes: u64,
     /// The leases with their TTLs.
-    pub leases: BTreeMap<u64, Span>,
+    pub leases: BTreeMap<LeaseId, Span>,
     /// Those of the leases that the store has with another TTL.
-    pub changed_leases: Vec<u64>,
+    pub changed_leases: Vec<LeaseId>,
     /// Why etcd's data does not fit.
     pub problems: Vec<Problem>,
     /// The number of further problems.
@@ -39,17 +39,17 @@ pub enum Problem {
     #[error("the value of \"{}\" has {bytes} bytes, but the limit is {MAX_VALUE_BYTES}", key.escape_ascii())]
     ValueTooLarge { key: Blob, bytes: usize },
     #[error(
-        "the lease {lease:x} has a TTL of {ttl}, but the limit is one day, so its keys would expire early"
+        "the lease {lease} has a TTL of {ttl}, but the limit is one day, so its keys would expire early"
     )]
-    TtlTooLong { lease: u64, ttl: Span },
+    TtlTooLong { lease: LeaseId, ttl: Span },
     #[error(
-        "the {keys} keys of the lease {lease:x} are too many or too large to expire in one revision"
+        "the {keys} keys of the lease {lease} are too many or too large to expire in one revision"
     )]
-    LeaseTooHeavy { lease: u64, keys: u64 },
+    LeaseTooHeavy { lease: LeaseId, keys: u64 },
     #[error(
-        "the store has another lease with the ID {lease:x}, so one of both must be revoked or expire"
+        "the store has another lease with the ID {lease}, so one of both must be revoked or expire"
     )]
-    LeaseInUse { lease: u64 },
+    LeaseInUse { lease: LeaseId },
     #[error("there are {leases} leases, but the limit for one client is {MAX_LEASES_EACH}")]
     TooManyLeases { leases: u64 },
     #[error(
@@ -71,7 +71,7 @@ impl Problem {
         (bytes > MAX_VALUE_BYTES).then(|| Problem::ValueTooLarge { key: key.into(), bytes })
     }
 
-    pub(crate) fn of_ttl(lease: u64, ttl: Span) -> Option<Problem> {
+    pub(crate) fn of_ttl(lease: LeaseId, ttl: Span) -> Option<Problem> {
         (ttl > MAX_TTL).then_some(Problem::TtlTooLong { lease, ttl })
     }
 
@@ -114,7 +114,7 @@ pub(crate) struct Survey {
     /// The bytes of the keys in the store that the import replaces or deletes, or that are equal.
     replaced_bytes: u64,
     /// The number and the weight of each lease's keys.
-    leased: BTreeMap<u64, (u64, LeaseWeight)>,
+    leased: BTreeMap<LeaseId, (u64, LeaseWeight)>,
 }
 
 impl Survey {
@@ -130,7 +130,7 @@ impl Survey {
         let Some(entry) = &pair.etcd else { return };
         self.plan.bytes += bytes(entry);
         self.plan.report(Problem::of_entry(&pair.key, entry));
-        if entry.lease != 0 {
+        if entry.lease != LeaseId::NONE {
             let (keys, weight) = self.leased.entry(entry.lease).or_default();
             *keys += 1;
             weight.add(&pair.key, entry.value.len());
@@ -140,7 +140,7 @@ impl Survey {
     /// Checks the leases of the keys and these others, and the totals.
     pub(crate) async fn finish(
         self,
-        mut ids: BTreeSet<u64>,
+        mut ids: BTreeSet<LeaseId>,
         imported: &Leases,
     ) -> Result<Plan, ImportError> {
         let Survey { mut plan, limits, replaced_bytes, leased } = self;

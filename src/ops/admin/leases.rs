@@ -63,6 +63,8 @@ mod tests {
         let too_fast = refused(Denial::RateLimited { retry_after: Span::seconds(61) });
         assert!(should_retry_renewal(&too_fast));
         assert!(!should_retry_renewal(&refused(Denial::Unlisted)));
-        assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease { lease: 7 })));
+        assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease {
+            lease: quorate_kv::LeaseId(7)
+        })));
     }
 }

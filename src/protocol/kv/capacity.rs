@@ -4,10 +4,11 @@ use super::history::data_bytes;
 use super::lease::{self, EMPTY_WEIGHT, MAX_WEIGHT};
 pub use super::lease::{MAX_LEASES_EACH, MAX_TTL, MIN_TTL};
 pub use super::records::LEASE_BYTES;
+use crate::LeaseId;
 
 /// The bytes that a current key counts against `data_bytes` and its writer's quota. A lease has another entry for it.
-pub fn stored_bytes(key: &[u8], value_bytes: usize, lease: u64) -> u64 {
-    data_bytes(key, value_bytes) + if lease == 0 { 0 } else { data_bytes(key, 0) }
+pub fn stored_bytes(key: &[u8], value_bytes: usize, lease: LeaseId) -> u64 {
+    data_bytes(key, value_bytes) + if lease == LeaseId::NONE { 0 } else { data_bytes(key, 0) }
 }
 
 /// The weight of the keys of one lease.

@@ -6,6 +6,7 @@ use super::operation::{
 };
 use super::records::{self, Record, Summary};
 use super::{history, lease};
+use crate::LeaseId;
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
 use quorate_state::data::{Snapshot, Value};
@@ -50,7 +51,7 @@ pub(super) struct Evaluation<'a> {
     /// The index in `changes` of each changed key.
     changed: BTreeMap<Blob, usize>,
     /// The weight that each lease gains or loses.
-    weights: BTreeMap<u64, i64>,
+    weights: BTreeMap<LeaseId, i64>,
     returned_bytes: usize,
 }
 
@@ -238,7 +239,7 @@ impl<'a> Evaluation<'a> {
     fn put(&mut self, put: &Put) -> Result<KvOutcome, KvRefusal> {
         let Put { key, value, lease, returns_previous } = put;
         let before = history::latest(self.view, key);
-        if let Some(lease) = lease.filter(|lease| *lease > 0) {
+        if let Some(lease) = lease.filter(|lease| *lease > LeaseId::NONE) {
             let context = self.context.ok_or(KvRefusal::WriteAsQuery)?;
             lease::require(self.view, lease, context)?;
         }
@@ -299,7 +300,7 @@ impl<'a> Evaluation<'a> {
             let Some(record) = record else { continue };
             *self.changes.bytes.entry(record.owner).or_default() +=
                 sign * history::present_bytes(key, record);
-            if record.lease > 0 {
+            if record.lease > LeaseId::NONE {
                 *self.weights.entry(record.lease).or_default() += sign * lease::weight(key, record);
             }
         }

@@ -9,6 +9,7 @@
 
 use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
 use super::records::{self, Record, Summary};
+use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
@@ -78,13 +79,13 @@ pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
     weight_of(key, record.value.len()).0.cast_signed()
 }
 
-fn find(view: &Snapshot<'_>, lease: u64) -> Option<Lease> {
-    let value = view.get(&key_in(LEASES, &[&lease.to_be_bytes()]))?;
+fn find(view: &Snapshot<'_>, lease: LeaseId) -> Option<Lease> {
+    let value = view.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
     wire::decode(value.read(), wire::MAX_BYTES).ok()
 }
 
-fn store(data: &mut Data<'_>, lease: u64, record: &Lease) {
-    data.put(&key_in(LEASES, &[&lease.to_be_bytes()]), wire::encode(record));
+fn store(data: &mut Data<'_>, lease: LeaseId, record: &Lease) {
+    data.put(&key_in(LEASES, &[&lease.0.to_be_bytes()]), wire::encode(record));
 }
 
 /// Whether the client may see and revoke a lease: its own, or any if it has all rights.
@@ -92,7 +93,11 @@ fn is_visible(lease: &Lease, context: &Context) -> bool {
     lease.client == context.client || context.may_do_everything
 }
 
-fn require_visible(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+fn require_visible(
+    view: &Snapshot<'_>,
+    lease: LeaseId,
+    context: &Context,
+) -> Result<Lease, KvRefusal> {
     let found = find(view, lease).ok_or(KvRefusal::NoLease { lease })?;
     if is_visible(&found, context) {
         return Ok(found);
@@ -104,7 +109,11 @@ fn require_visible(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result
 ///
 /// A client with few rights can take the number of a lease that has ended. Clients with all rights must
 /// not take that lease for their own: it could end at any time, with their keys.
-fn require_usable(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<Lease, KvRefusal> {
+fn require_usable(
+    view: &Snapshot<'_>,
+    lease: LeaseId,
+    context: &Context,
+) -> Result<Lease, KvRefusal> {
     let found = require_visible(view, lease, context)?;
     if found.client == context.client || found.is_shared {
         return Ok(found);
@@ -113,12 +122,20 @@ fn require_usable(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<
 }
 
 /// Requires a lease to which the client may add keys.
-pub(super) fn require(view: &Snapshot<'_>, lease: u64, context: &Context) -> Result<(), KvRefusal> {
+pub(super) fn require(
+    view: &Snapshot<'_>,
+    lease: LeaseId,
+    context: &Context,
+) -> Result<(), KvRefusal> {
     require_usable(view, lease, context).map(drop)
 }
 
 /// Requires that a lease with this much more weight can still expire in one revision.
-pub(super) fn require_room(view: &Snapshot<'_>, lease: u64, added: i64) -> Result<(), KvRefusal> {
+pub(super) fn require_room(
+    view: &Snapshot<'_>,
+    lease: LeaseId,
+    added: i64,
+) -> Result<(), KvRefusal> {
     let weight = find(view, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
     if Work(weight) <= MAX_WEIGHT { Ok(()) } else { Err(KvRefusal::TooMuch) }
 }
@@ -137,10 +154,10 @@ pub(super) fn follow_key(
     }
     let has_moved = before.0 != next.0;
     for ((lease, weight), sign) in [(before, -1), (next, 1)] {
-        if lease == 0 {
+        if lease == LeaseId::NONE {
             continue;
         }
-        let entry = key_in(KEYS, &[&lease.to_be_bytes(), key]);
+        let entry = key_in(KEYS, &[&lease.0.to_be_bytes(), key]);
         if has_moved && sign > 0 {
             data.put(&entry, Blob::default());
         } else if has_moved {
@@ -155,19 +172,19 @@ pub(super) fn follow_key(
 }
 
 /// The keys of a lease, in order. Its weight limits them to a third of a result.
-pub(super) fn keys_of(view: &Snapshot<'_>, lease: u64) -> Vec<Blob> {
-    let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.to_be_bytes()]));
+pub(super) fn keys_of(view: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
+    let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
     view.range(&keys).map(|(key, _)| view.counted(&key[9..]).read().into()).collect()
 }
 
 /// Deletes a lease. The caller deletes its keys.
-pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: u64) {
+pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: LeaseId) {
     summary.leases = summary.leases.saturating_sub(1);
     if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
         records::add_usage(data, client, 0, -1);
     }
-    data.remove(&key_in(LEASES, &[&lease.to_be_bytes()]));
-    data.stop_timer(lease);
+    data.remove(&key_in(LEASES, &[&lease.0.to_be_bytes()]));
+    data.stop_timer(lease.0);
 }
 
 /// Executes an operation on leases. The caller deletes a revoked lease, with its keys.
@@ -182,7 +199,7 @@ pub(super) fn execute(
             if !context.may_write {
                 return Err(KvRefusal::ReadOnly);
             }
-            if id == 0 || find(&data.snapshot(), id).is_some() {
+            if id == LeaseId::NONE || find(&data.snapshot(), id).is_some() {
                 return Err(KvRefusal::LeaseExists { lease: id });
             }
             let usage = records::usage(&data.snapshot(), context.client);
@@ -220,10 +237,10 @@ pub(super) fn execute(
             });
             let ids =
                 visible.filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes));
-            return Ok(KvOutcome::Leases(ids.collect()));
+            return Ok(KvOutcome::Leases(ids.map(LeaseId).collect()));
         }
     };
     store(data, id, &lease);
-    data.start_timer(id, lease.ttl);
+    data.start_timer(id.0, lease.ttl);
     Ok(KvOutcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
 }

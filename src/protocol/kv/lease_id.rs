@@ -8,6 +8,11 @@ use std::str::FromStr;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Encode, Decode)]
 pub struct LeaseId(pub u64);
 
+impl LeaseId {
+    /// The lease of a key that has none, as in etcd. It cannot be granted.
+    pub const NONE: LeaseId = LeaseId(0);
+}
+
 /// The text is not a lease ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a hexadecimal lease ID, e.g. 5f0c22a1")]

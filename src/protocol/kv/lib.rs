@@ -128,7 +128,7 @@ impl RawService for KeyValue {
     fn timer_ended(&self, context: &Context, timer: u64, data: &mut Data<'_>) {
         let before = Summary::of(&data.snapshot());
         let mut summary = before;
-        let written = end_lease(timer, &mut summary, context, data);
+        let written = end_lease(LeaseId(timer), &mut summary, context, data);
         data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, written));
         history::save(data, &before, &summary);
     }
@@ -267,7 +267,7 @@ fn apply(
 }
 
 /// Deletes a lease and its keys, in one revision. Returns the bytes that this adds to the history.
-fn end_lease(id: u64, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
+fn end_lease(id: LeaseId, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
     // The weight of the lease limits this work. The cap must not keep a lease alive.
     data.lift_cap();
     let keys = lease::keys_of(&data.snapshot(), id);

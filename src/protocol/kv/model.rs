@@ -7,8 +7,8 @@ mod retention;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_SKIPPED, Put, Range, Relation, Target,
-    Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, MAX_SKIPPED, Put, Range, Relation,
+    Target, Watch,
 };
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{Blob, List};
@@ -28,7 +28,7 @@ pub struct Store {
     retained: BTreeMap<u64, (u64, u64)>,
     /// Sequence numbers that added revisions, with the latest one afterwards and the changed keys.
     changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
-    leases: BTreeMap<u64, Lease>,
+    leases: BTreeMap<LeaseId, Lease>,
     /// The client of the next operation.
     pub caller: Caller,
 }
@@ -182,7 +182,7 @@ impl Store {
 
     /// Requires a lease of the caller. A caller with all rights may also see and revoke all others,
     /// but renew and use only those that it shares with clients like itself.
-    fn require_lease(&self, lease: u64, is_used: bool) -> Result<&Lease, KvRefusal> {
+    fn require_lease(&self, lease: LeaseId, is_used: bool) -> Result<&Lease, KvRefusal> {
         let found = self.leases.get(&lease).ok_or(KvRefusal::NoLease { lease })?;
         let (caller, owner) = (self.caller, found.owner);
         let is_allowed =
@@ -205,7 +205,7 @@ impl Store {
             remaining: Span(remaining),
             keys,
         };
-        let keys_of = |lease: u64| -> List<Blob> {
+        let keys_of = |lease: LeaseId| -> List<Blob> {
             before
                 .values()
                 .filter(|item| item.lease == lease)
@@ -215,7 +215,7 @@ impl Store {
         match operation {
             LeaseOperation::Grant(..) if !self.caller.may_write => Err(KvRefusal::ReadOnly),
             LeaseOperation::Grant(lease, ttl) => {
-                if lease == 0 || self.leases.contains_key(&lease) {
+                if lease == LeaseId::NONE || self.leases.contains_key(&lease) {
                     return Err(KvRefusal::LeaseExists { lease });
                 }
                 let (ttl, epoch, reports) = (ttl.0.max(2_000_000), Epoch::FIRST, BTreeSet::new());
@@ -240,7 +240,7 @@ impl Store {
                 Ok(outcome(ttl, ttl.saturating_sub(time.saturating_sub(renewed)), keys_of(lease)))
             }
             LeaseOperation::List => {
-                let is_visible = |lease: &u64| self.require_lease(*lease, false).is_ok();
+                let is_visible = |lease: &LeaseId| self.require_lease(*lease, false).is_ok();
                 Ok(KvOutcome::Leases(self.leases.keys().copied().filter(is_visible).collect()))
             }
         }
@@ -256,7 +256,8 @@ impl Store {
         seq: u64,
     ) {
         for (id, started) in ended {
-            let lease = self.leases.get_mut(id).filter(|lease| lease.started == started.0);
+            let lease =
+                self.leases.get_mut(&LeaseId(*id)).filter(|lease| lease.started == started.0);
             let Some(lease) = lease else { continue };
             if lease.epoch != epoch {
                 lease.epoch = epoch;
@@ -264,10 +265,10 @@ impl Store {
             }
             lease.reports.insert(replica);
             if lease.reports.len() >= needed {
-                self.leases.remove(id);
+                self.leases.remove(&LeaseId(*id));
                 let before = Rc::clone(self.keys_at(self.latest()));
                 let mut after = self.draft(&before, seq);
-                after.delete(|item| item.lease == *id);
+                after.delete(|item| item.lease == LeaseId(*id));
                 self.commit(after, None, seq, 0);
             }
         }
@@ -275,7 +276,7 @@ impl Store {
 
     /// Returns how long a timer runs that still has this start.
     pub fn timer_span(&self, timer: u64, started: u64) -> Option<u64> {
-        let lease = self.leases.get(&timer)?;
+        let lease = self.leases.get(&LeaseId(timer))?;
         (lease.started == started).then_some(lease.ttl)
     }
 
@@ -285,7 +286,7 @@ impl Store {
     }
 
     /// Whether this lease exists.
-    pub fn has_lease(&self, lease: u64) -> bool {
+    pub fn has_lease(&self, lease: LeaseId) -> bool {
         self.leases.contains_key(&lease)
     }
 
@@ -420,7 +421,7 @@ impl Store {
             Action::Range(range) if range.revision > now.latest => Err(KvRefusal::Future),
             Action::Range(range) => Ok(read(range, self.keys_at(range.revision))),
             Action::Put(Put { key, value, lease, returns_previous }) => {
-                if let Some(lease) = lease.filter(|lease| *lease > 0) {
+                if let Some(lease) = lease.filter(|lease| *lease > LeaseId::NONE) {
                     self.require_lease(lease, true)?;
                 }
                 let previous = now.keys.get(key).cloned();
@@ -475,7 +476,7 @@ fn is_true(compare: &Compare, keys: &Keys) -> bool {
         Target::Version(number) => (*number, |item| item.version),
         Target::Created(number) => (*number, |item| item.created),
         Target::Modified(number) => (*number, |item| item.modified),
-        Target::Lease(number) => (*number, |item| item.lease),
+        Target::Lease(lease) => (lease.0, |item| item.lease.0),
     };
     if found.is_empty() {
         return relate(0.cmp(&number));

@@ -1,5 +1,6 @@
 //! Operations and results of the key-value store, and the rules for well-formed operations.
 
+use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
@@ -94,15 +95,15 @@ pub struct Event {
 /// An operation on leases. A key that is attached to a lease is deleted when the lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LeaseOperation {
-    /// Creates a lease with this number, which must not be 0. It ends if it is not renewed for this time.
-    Grant(u64, Span),
+    /// Creates a lease with this ID, which must not be 0. It ends if it is not renewed for this time.
+    Grant(LeaseId, Span),
     /// Renews a lease.
-    KeepAlive(u64),
+    KeepAlive(LeaseId),
     /// Ends a lease, and deletes its keys.
-    Revoke(u64),
+    Revoke(LeaseId),
     /// Asks for the remaining time and the keys of a lease.
-    Info(u64),
-    /// Asks for the numbers of the leases that the client may see.
+    Info(LeaseId),
+    /// Asks for the IDs of the leases that the client may see.
     List,
 }
 
@@ -191,7 +192,7 @@ pub struct Put {
     /// The new value; none to keep the current one.
     pub value: Option<Blob>,
     /// The lease with which the key ends: 0 for no lease, none to keep the current one.
-    pub lease: Option<u64>,
+    pub lease: Option<LeaseId>,
     /// Whether to return the previous item.
     pub returns_previous: bool,
 }
@@ -239,7 +240,7 @@ pub enum Target {
     /// The revision of the last change.
     Modified(u64),
     /// The lease of the key.
-    Lease(u64),
+    Lease(LeaseId),
 }
 
 /// How two fields relate.
@@ -269,7 +270,7 @@ pub struct Item {
     /// The number of changes since the key was created, from 1.
     pub version: u64,
     /// The lease with which the key ends; 0 if there is none.
-    pub lease: u64,
+    pub lease: LeaseId,
     /// The client that wrote the key last.
     pub writer: ClientId,
 }
@@ -328,8 +329,8 @@ pub enum KvOutcome {
         /// Its keys, if they were asked for.
         keys: List<Blob>,
     },
-    /// The numbers of the leases that the client may see.
-    Leases(List<u64>),
+    /// The IDs of the leases that the client may see.
+    Leases(List<LeaseId>),
     /// Changes of keys.
     Events {
         /// The changes in order.
@@ -406,25 +407,25 @@ pub enum KvRefusal {
         key: Blob,
     },
     /// The lease does not exist.
-    #[error("the lease {lease:x} does not exist, or has ended")]
+    #[error("the lease {lease} does not exist, or has ended")]
     NoLease {
         /// The lease.
-        lease: u64,
+        lease: LeaseId,
     },
     /// The number of a new lease is 0 or in use.
-    #[error("the lease {lease:x} exists, or its number is 0")]
+    #[error("the lease {lease} exists, or its number is 0")]
     LeaseExists {
         /// The lease.
-        lease: u64,
+        lease: LeaseId,
     },
     /// The lease belongs to another client.
     #[error(
-        "the lease {lease:x} belongs to another client: only clients that may write everything can \
+        "the lease {lease} belongs to another client: only clients that may write everything can \
          use it"
     )]
     OtherLease {
         /// The lease.
-        lease: u64,
+        lease: LeaseId,
     },
     /// A client without write access asked for a lease.
     #[error("a read-only client cannot have leases: ask for write access to the keys of the lease")]
@@ -488,7 +489,7 @@ impl Action {
 
     /// Writes a key.
     pub fn put(key: &[u8], value: &[u8]) -> Action {
-        let (key, value, lease) = (key.into(), Some(value.into()), Some(0));
+        let (key, value, lease) = (key.into(), Some(value.into()), Some(LeaseId::NONE));
         Action::Put(Put { key, value, lease, returns_previous: false })
     }
 

@@ -1,8 +1,8 @@
 //! Draws random operations of the key-value store, for simulated clients and for tests of the store.
 
 use crate::{
-    Action, Block, Compare, Content, Delete, Field, Filter, KvOperation, LeaseOperation, Put,
-    Range, Relation, Sort, Target, Watch,
+    Action, Block, Compare, Content, Delete, Field, Filter, KvOperation, LeaseId, LeaseOperation,
+    Put, Range, Relation, Sort, Target, Watch,
 };
 use quorate_core::random::Random;
 use quorate_core::types::Span;
@@ -14,7 +14,12 @@ const CHURNED_KEYS: usize = 20;
 
 /// Draws an operation on a few keys with a prefix. `latest` is about the latest revision.
 pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
-    let mut draw = Draw { random, prefix, latest, leases: &[0, 0, 5, 6, 7] };
+    let mut draw = Draw {
+        random,
+        prefix,
+        latest,
+        leases: &[LeaseId::NONE, LeaseId::NONE, LeaseId(5), LeaseId(6), LeaseId(7)],
+    };
     match draw.random.below(26) {
         24.. => KvOperation::Watch(draw.watch()),
         20.. => KvOperation::Lease(draw.lease()),
@@ -27,7 +32,12 @@ pub fn draw(random: &mut Random, prefix: &str, latest: u64) -> KvOperation {
 
 /// Draws an operation of any kind, for a client that tests its rights.
 pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
-    let mut draw = Draw { random, prefix, latest: 8, leases: &[0, 0, 0, 5, 6] };
+    let mut draw = Draw {
+        random,
+        prefix,
+        latest: 8,
+        leases: &[LeaseId::NONE, LeaseId::NONE, LeaseId::NONE, LeaseId(5), LeaseId(6)],
+    };
     match draw.random.below(16) {
         0 => KvOperation::Watch(draw.watch()),
         1 => draw.compaction(),
@@ -50,7 +60,14 @@ pub fn move_between_leases(prefix: &str) -> Vec<KvOperation> {
             returns_previous: false,
         }))
     };
-    vec![grant(5), grant(6), put(5), put(6), revoke(5), revoke(6)]
+    vec![
+        grant(LeaseId(5)),
+        grant(LeaseId(6)),
+        put(LeaseId(5)),
+        put(LeaseId(6)),
+        revoke(LeaseId(5)),
+        revoke(LeaseId(6)),
+    ]
 }
 
 /// Writes and deletes many keys at once, twice. A small history must then remove more than one group of changes.
@@ -69,7 +86,7 @@ struct Draw<'a> {
     prefix: &'a str,
     latest: u64,
     /// The leases that writes name; 0 is none.
-    leases: &'a [u64],
+    leases: &'a [LeaseId],
 }
 
 impl Draw<'_> {
@@ -122,10 +139,10 @@ impl Draw<'_> {
     fn lease(&mut self) -> LeaseOperation {
         let lease = 5 + self.random.below(4);
         match self.random.below(8) {
-            0..=2 => LeaseOperation::Grant(lease, Span::seconds(self.random.below(4))),
-            3 | 4 => LeaseOperation::KeepAlive(lease),
-            5 => LeaseOperation::Revoke(lease),
-            6 => LeaseOperation::Info(lease),
+            0..=2 => LeaseOperation::Grant(LeaseId(lease), Span::seconds(self.random.below(4))),
+            3 | 4 => LeaseOperation::KeepAlive(LeaseId(lease)),
+            5 => LeaseOperation::Revoke(LeaseId(lease)),
+            6 => LeaseOperation::Info(LeaseId(lease)),
             _ => LeaseOperation::List,
         }
     }
@@ -171,7 +188,7 @@ impl Draw<'_> {
             Target::Version(number),
             Target::Created(if number == 0 { 0 } else { self.revision() }),
             Target::Modified(if number == 0 { 0 } else { self.revision() }),
-            Target::Lease(number),
+            Target::Lease(LeaseId(number)),
         ];
         let relations = [Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less];
         let target = targets[self.index(5)].clone();

@@ -1,6 +1,7 @@
 //! Entries of the state that both the history and the leases use. `history` lists their keys.
 
 use super::operation::{Item, KvOutcome, KvRefusal};
+use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
@@ -78,7 +79,7 @@ pub struct Record<'a> {
     /// The number of changes since the key was created; 0 if the key was deleted.
     pub version: u64,
     /// The lease with which the key ends.
-    pub lease: u64,
+    pub lease: LeaseId,
     /// The client that wrote the key last.
     pub owner: ClientId,
     pub value: Value<'a>,
@@ -94,7 +95,7 @@ impl<'a> Record<'a> {
         modified: 0,
         index: 0,
         version: 0,
-        lease: 0,
+        lease: LeaseId::NONE,
         owner: ClientId(0),
         value: Value::uncounted(&[]),
     };
@@ -116,7 +117,7 @@ impl<'a> Record<'a> {
             created: number(0),
             modified: number(8),
             version: number(16),
-            lease: number(24),
+            lease: LeaseId(number(24)),
             index: short(32),
             owner: ClientId(short(36)),
             value,
@@ -125,7 +126,7 @@ impl<'a> Record<'a> {
 
     pub(super) fn to_bytes(self) -> Blob {
         let mut bytes = Vec::with_capacity(RECORD_BYTES + self.value.len());
-        for number in [self.created, self.modified, self.version, self.lease] {
+        for number in [self.created, self.modified, self.version, self.lease.0] {
             bytes.extend(number.to_le_bytes());
         }
         bytes.extend(self.index.to_le_bytes());

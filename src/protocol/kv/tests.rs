@@ -115,7 +115,7 @@ fn raised_revision_keeps_keys_and_leases_but_no_history() {
     assert_eq!(store.query(&get_at("a", 1_000)).items()[0].modified, 2);
     assert_eq!(store.query(&get_at("a", 999)), refused(KvRefusal::Compacted));
     assert_eq!(store.query(&watch_after(2)), refused(KvRefusal::Compacted));
-    store.run(&KvOperation::Lease(LeaseOperation::Revoke(5)));
+    store.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(5))));
     assert!(store.query(&get_at("a", 1_001)).items().is_empty());
     assert_eq!(store.run(&KvOperation::RaiseRevision(1_001)), done(1_001));
     assert_eq!(store.summary().first, 1_000, "a revision that was reached compacts nothing");
@@ -617,17 +617,17 @@ fn quiet_watch_learns_in_time_that_it_must_catch_up() {
 fn values_of_a_lease_are_limited() {
     let mut store = Solo::new();
     store.context.space = Space { data: 1 << 30, history: 1 << 20, client: None };
-    store.run(&KvOperation::Lease(LeaseOperation::Grant(7, Span::seconds(9))));
+    store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
     let mut write = |key: usize, bytes: usize, lease| {
         let (key, value) = (key.to_string().as_str().into(), Some(vec![7; bytes].into()));
         let put = Put { key, value, lease, returns_previous: false };
         store.run(&KvOperation::Do(Action::Put(put)))
     };
     let is_done = |result: KvResult| matches!(result, KvResult::Done { .. });
-    assert!((0..49).all(|key| is_done(write(key, 1, Some(7)))));
+    assert!((0..49).all(|key| is_done(write(key, 1, Some(LeaseId(7))))));
     assert!((0..47).all(|key| is_done(write(key, MAX_VALUE_BYTES, None))));
     assert_eq!(write(47, MAX_VALUE_BYTES, None), refused(KvRefusal::TooMuch));
-    assert_eq!(write(48, MAX_VALUE_BYTES, Some(7)), refused(KvRefusal::TooMuch));
+    assert_eq!(write(48, MAX_VALUE_BYTES, Some(LeaseId(7))), refused(KvRefusal::TooMuch));
     assert!(is_done(write(0, 1, None)));
     assert!(is_done(write(47, MAX_VALUE_BYTES, None)));
 }
@@ -636,10 +636,14 @@ fn values_of_a_lease_are_limited() {
 #[test]
 fn lease_of_limited_client_is_not_shared() {
     let mut solo = Solo::new();
-    let grant = KvOperation::Lease(LeaseOperation::Grant(7, Span::seconds(9)));
-    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7));
-    let put =
-        Put { key: "k".into(), value: Some("v".into()), lease: Some(7), returns_previous: false };
+    let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9)));
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7)));
+    let put = Put {
+        key: "k".into(),
+        value: Some("v".into()),
+        lease: Some(LeaseId(7)),
+        returns_previous: false,
+    };
     let put = KvOperation::Do(Action::Put(put));
     for is_shared in [false, true] {
         solo.context.client = ClientId(8);
@@ -650,12 +654,12 @@ fn lease_of_limited_client_is_not_shared() {
         for operation in [&renewal, &put] {
             let result = solo.run(operation);
             assert_eq!(
-                result == refused(KvRefusal::OtherLease { lease: 7 }),
+                result == refused(KvRefusal::OtherLease { lease: LeaseId(7) }),
                 !is_shared,
                 "{result:?}"
             );
         }
-        let revoked = solo.run(&KvOperation::Lease(LeaseOperation::Revoke(7)));
+        let revoked = solo.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(7))));
         assert!(matches!(revoked, KvResult::Done { .. }));
     }
 }
@@ -665,11 +669,11 @@ fn lease_needs_write_access_and_counts_against_the_byte_limit() {
     let mut store = Solo::new();
     let grant = |id| KvOperation::Lease(LeaseOperation::Grant(id, MIN_TTL));
     store.context.may_write = false;
-    assert_eq!(store.run(&grant(1)), refused(KvRefusal::ReadOnly));
+    assert_eq!(store.run(&grant(LeaseId(1))), refused(KvRefusal::ReadOnly));
     store.context.may_write = true;
     store.context.space.client = Some(399);
-    assert!(matches!(store.run(&grant(1)), KvResult::Done { .. }));
-    assert_eq!(store.run(&grant(2)), refused(KvRefusal::Quota { limit: 399 }));
+    assert!(matches!(store.run(&grant(LeaseId(1))), KvResult::Done { .. }));
+    assert_eq!(store.run(&grant(LeaseId(2))), refused(KvRefusal::Quota { limit: 399 }));
     assert_eq!(store.put("a", ""), refused(KvRefusal::Quota { limit: 399 }));
 }
 
@@ -681,11 +685,11 @@ fn each_client_has_its_own_limit_of_leases() {
         matches!(store.run(&KvOperation::Lease(operation)), KvResult::Done { .. })
     };
     let grant = |id| LeaseOperation::Grant(id, MIN_TTL);
-    assert!((1..=10_000).all(|id| is_done(1, grant(id))));
-    assert!(!is_done(1, grant(10_001)));
-    assert!(is_done(2, grant(10_002)), "another client");
-    assert!(is_done(1, LeaseOperation::Revoke(1)));
-    assert!(is_done(1, grant(10_001)));
+    assert!((1..=10_000).all(|id| is_done(1, grant(LeaseId(id)))));
+    assert!(!is_done(1, grant(LeaseId(10_001))));
+    assert!(is_done(2, grant(LeaseId(10_002))), "another client");
+    assert!(is_done(1, LeaseOperation::Revoke(LeaseId(1))));
+    assert!(is_done(1, grant(LeaseId(10_001))));
 }
 
 #[test]
@@ -693,14 +697,17 @@ fn limited_client_lists_only_its_own_leases() {
     let mut store = Solo::new();
     for id in [1, 2] {
         store.context.client = ClientId(id);
-        store.run(&KvOperation::Lease(LeaseOperation::Grant(id.into(), MIN_TTL)));
+        store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(id.into()), MIN_TTL)));
     }
     for (may_do_everything, expected) in [(false, vec![2]), (true, vec![1, 2])] {
         store.context.may_do_everything = may_do_everything;
         let listed = store.run(&KvOperation::Lease(LeaseOperation::List));
         assert_eq!(
             listed,
-            KvResult::Done { revision: 1, outcome: KvOutcome::Leases(expected.into()) }
+            KvResult::Done {
+                revision: 1,
+                outcome: KvOutcome::Leases(expected.into_iter().map(LeaseId).collect())
+            }
         );
     }
 }

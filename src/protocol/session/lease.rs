@@ -2,7 +2,9 @@
 
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{Action, Block, Compare, Field, Filter, Item, KvOperation, Put, Range, Sort};
+use quorate_kv::{
+    Action, Block, Compare, Field, Filter, Item, KvOperation, LeaseId, Put, Range, Sort,
+};
 use quorate_state::KeyRange;
 
 /// Renewals in each time to live.
@@ -77,12 +79,12 @@ impl LeaseTime {
 }
 
 /// The key that represents a lease in the queue of a lock.
-pub fn key_in_queue(name: &[u8], lease: u64) -> Vec<u8> {
-    [name, format!("/{lease:x}").as_bytes()].concat()
+pub fn key_in_queue(name: &[u8], lease: LeaseId) -> Vec<u8> {
+    [name, format!("/{:x}", lease.0).as_bytes()].concat()
 }
 
 /// Creates or rewrites the key of a lease in a queue. So each call has its own revision.
-pub fn enter_queue(name: &[u8], lease: u64, value: &[u8]) -> KvOperation {
+pub fn enter_queue(name: &[u8], lease: LeaseId, value: &[u8]) -> KvOperation {
     let key = key_in_queue(name, lease);
     let put = Put {
         key: key[..].into(),
@@ -114,7 +116,7 @@ pub fn newest_in_queue(name: &[u8], created: u64) -> Range {
 
 /// Whether an item is an entry in the queue of a lock. Other keys may have the same beginning.
 pub fn is_in_queue(name: &[u8], item: &Item) -> bool {
-    item.lease != 0 && *item.key == *key_in_queue(name, item.lease)
+    item.lease != LeaseId::NONE && *item.key == *key_in_queue(name, item.lease)
 }
 
 /// The place of a key in a queue.
@@ -211,17 +213,23 @@ mod tests {
         let item = |lease| {
             let (key, value) = (key_in_queue(b"q", lease).into(), Blob::default());
             let writer = quorate_core::types::ClientId(0);
-            Item { key, value, created: lease, modified: lease, version: 1, lease, writer }
+            Item { key, value, created: lease.0, modified: lease.0, version: 1, lease, writer }
         };
         let place = |lease, has_older| {
-            Place::among_newest(b"q", &item(lease).key, vec![item(3), item(2)], has_older, 9)
+            Place::among_newest(
+                b"q",
+                &item(lease).key,
+                vec![item(LeaseId(3)), item(LeaseId(2))],
+                has_older,
+                9,
+            )
         };
         assert_eq!(
-            place(3, true),
-            Some(Place::Behind { key: item(2).key, created: 2, revision: 9 })
+            place(LeaseId(3), true),
+            Some(Place::Behind { key: item(LeaseId(2)).key, created: 2, revision: 9 })
         );
-        assert_eq!(place(2, false), Some(Place::First { created: 2 }));
-        assert_eq!((place(2, true), place(4, false)), (None, None));
+        assert_eq!(place(LeaseId(2), false), Some(Place::First { created: 2 }));
+        assert_eq!((place(LeaseId(2), true), place(LeaseId(4), false)), (None, None));
     }
 
     fn granted_at_100() -> LeaseTime {

@@ -197,7 +197,7 @@ impl KeyValueClient {
 
     /// Writes a value, whether or not the key has one.
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Written, Error> {
-        self.put_with_lease(key, value, 0).await
+        self.put_with_lease(key, value, LeaseId::NONE).await
     }
 
     /// Writes a value, and attaches the key to a lease; 0 for none.
@@ -206,7 +206,7 @@ impl KeyValueClient {
         &self,
         key: &[u8],
         value: &[u8],
-        lease: u64,
+        lease: LeaseId,
     ) -> Result<Written, Error> {
         let (key, value, lease) = (key.into(), Some(value.into()), Some(lease));
         let put = Put { key, value, lease, returns_previous: false };
@@ -329,7 +329,7 @@ impl KeyValueClient {
     #[doc(hidden)]
     pub async fn leases(&self) -> Result<Vec<LeaseId>, Error> {
         match self.execute(KvOperation::Lease(LeaseOperation::List)).await? {
-            (_, KvOutcome::Leases(all)) => Ok(all.into_iter().map(LeaseId).collect()),
+            (_, KvOutcome::Leases(all)) => Ok(all.into_iter().collect()),
             _ => Err(Error::Unreadable),
         }
     }

@@ -3,7 +3,9 @@
 use super::error::Error;
 use super::{KeyValueClient, ReadMode, Written};
 use quorate_core::types::{Instant, Span};
-use quorate_kv::{Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseOperation, Put, Range};
+use quorate_kv::{
+    Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
+};
 use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
 };
@@ -34,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// ```
 pub struct Lease {
     client: KeyValueClient,
-    id: u64,
+    id: LeaseId,
     time: watch::Receiver<LeaseTime>,
     task: JoinHandle<()>,
     is_revoked: bool,
@@ -57,7 +59,7 @@ fn pause_before(time: Instant) -> Duration {
 
 impl Lease {
     pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
-        let id = getrandom::u64().map_err(|_| Error::Closed)?.max(1);
+        let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
         let mut time = LeaseTime::new(uptime());
         let span = Span::from(ttl);
         let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
@@ -67,8 +69,8 @@ impl Lease {
         Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
     }
 
-    /// The ID of the lease. [`LeaseId`](crate::LeaseId) prints and parses it as the commands do.
-    pub fn id(&self) -> u64 {
+    /// The ID of the lease.
+    pub fn id(&self) -> LeaseId {
         self.id
     }
 
@@ -125,7 +127,7 @@ impl Drop for Lease {
 }
 
 /// Renews a lease until it may have ended, and publishes each answer.
-async fn renew(client: KeyValueClient, id: u64, published: watch::Sender<LeaseTime>) {
+async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<LeaseTime>) {
     let mut time = *published.borrow();
     loop {
         while uptime() < time.next_renewal() {
@@ -178,7 +180,12 @@ impl KeyValueClient {
 
     /// Puts the key of a lease into the queue under a name.
     #[doc(hidden)]
-    pub async fn enter_queue(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<Entry, Error> {
+    pub async fn enter_queue(
+        &self,
+        name: &[u8],
+        lease: LeaseId,
+        value: &[u8],
+    ) -> Result<Entry, Error> {
         let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
         let KvOutcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
         let is_new = blocks.iter().any(|block| block.has_matched);
@@ -246,7 +253,12 @@ impl KeyValueClient {
 
     /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
     /// which it was created.
-    async fn lead(&self, name: &[u8], lease: u64, value: &[u8]) -> Result<(Vec<u8>, u64), Error> {
+    async fn lead(
+        &self,
+        name: &[u8],
+        lease: LeaseId,
+        value: &[u8],
+    ) -> Result<(Vec<u8>, u64), Error> {
         let entry = self.enter_queue(name, lease, value).await?;
         loop {
             match self.place_in_queue(name, &entry).await? {

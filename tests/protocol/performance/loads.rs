@@ -4,10 +4,12 @@ use crate::cluster::Cluster;
 use crate::counters::{COUNTERS, Counter, count_allocations};
 use quorate_core::types::Span;
 use quorate_core::wire::{self, Blob};
-use quorate_kv::{Action, Block, Compare, KvOperation, KvOutcome, KvResult, LeaseOperation};
+use quorate_kv::{
+    Action, Block, Compare, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation,
+};
 use quorate_session::{Query, TicketOutcome};
 
-const LEASE: u64 = 1;
+const LEASE: LeaseId = LeaseId(1);
 const SMALL_KEY: &[u8] = b"small";
 const OBJECT_KEY: &[u8] = b"/registry/pods/default/web";
 

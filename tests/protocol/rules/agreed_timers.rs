@@ -1,13 +1,13 @@
 //! Tests of agreed timers and leases (TM).
 
 use quorate_core::types::{ClientId, ReplicaId, Seq, Span};
-use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseOperation, Put};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation, Put};
 use quorate_message::{Batch, Item, PeerMessage};
 use quorate_replica::{Notice, ViewChangeReason};
 use world::World;
 use world::solo::{Solo, get};
 
-const LEASE: u64 = 7;
+const LEASE: LeaseId = LeaseId(7);
 
 fn lease(operation: LeaseOperation) -> Vec<u8> {
     KvOperation::Lease(operation).to_bytes()
@@ -122,7 +122,7 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
         Seq(seq)
     };
     let report = |solo: &mut Solo, replica: u16, started: Seq| {
-        let report = Item::TimerReport(solo.timer_report(replica, &[(LEASE, started)]));
+        let report = Item::TimerReport(solo.timer_report(replica, &[(LEASE.0, started)]));
         let batch = Batch::new(solo.wall(), vec![report]);
         solo.decide(0, solo.executed() + 1, &batch);
     };
@@ -135,7 +135,7 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
     assert_eq!(leases(&solo), 1, "the first report is void");
     report(&mut solo, 0, second);
     assert_eq!(leases(&solo), 0);
-    let late = solo.timer_report(2, &[(LEASE, second)]);
+    let late = solo.timer_report(2, &[(LEASE.0, second)]);
     assert!(solo.peer(2, PeerMessage::TimerReport(late)).reject().is_some());
 }
 
@@ -165,7 +165,7 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
 #[test]
 fn second_report_of_one_replica_does_not_starve() {
     let mut solo = Solo::new(1);
-    let grants = [1, 2].map(|id| lease(LeaseOperation::Grant(id, Span::seconds(60))));
+    let grants = [1, 2].map(|id| lease(LeaseOperation::Grant(LeaseId(id), Span::seconds(60))));
     let batch = solo.batch_of(&[&solo.request(0, 1, 0, &[&grants[0], &grants[1]])]);
     solo.decide(0, 1, &batch);
     let [waiting, ordered] = [1, 2].map(|id| solo.timer_report(2, &[(id, Seq(1))]));
@@ -188,7 +188,7 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
         Seq(seq)
     };
     let reasons = (1..=7).map(|number| {
-        let operation = lease(LeaseOperation::Grant(number, Span::seconds(2)));
+        let operation = lease(LeaseOperation::Grant(LeaseId(number), Span::seconds(2)));
         let request = solo.request(0, number, number - 1, &[&operation]);
         let started = decide(&mut solo, Item::Request(request));
         let report = solo.timer_report(2, &[(number, started)]);

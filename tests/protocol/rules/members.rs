@@ -8,7 +8,7 @@ use quorate_core::types::{
     View,
 };
 use quorate_core::wire::Blob;
-use quorate_kv::{KeyValue, KvOperation, LeaseOperation};
+use quorate_kv::{KeyValue, KvOperation, LeaseId, LeaseOperation};
 use quorate_message::bodies::Confirmation;
 use quorate_message::{
     ActiveEpoch, Change, ClientMessage, Command, Configuration, EpochProof, Parameters, Reject,
@@ -382,7 +382,7 @@ fn new_replica_takes_the_place_of_another() {
 #[test]
 fn lease_keeps_no_timer_running_on_replica_that_left() {
     let mut world = World::new(4);
-    let grant = KvOperation::Lease(LeaseOperation::Grant(7, Span::seconds(1_000)));
+    let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(1_000)));
     let request = world.request(0, 1, 0, &[&grant.to_bytes()]);
     world.submit_to_all(&request);
     replace(&mut world, 1, 3, 4);

@@ -3,7 +3,7 @@
 use crate::commands::{administer, approved, name, order, set_rights};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
-use quorate_kv::{KvOperation, LeaseOperation};
+use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{
     Batch, Change, ClientChange, Command, Item, Parameters, PeerMessage, Request, Signed,
 };
@@ -120,7 +120,7 @@ fn client_that_is_held_back_renews_leases_and_revokes_itself() {
     let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
     flood(&mut world, Seq(1));
     world.pass(Span::milliseconds(50));
-    let leases = [LeaseOperation::KeepAlive(7), LeaseOperation::Revoke(7)];
+    let leases = [LeaseOperation::KeepAlive(LeaseId(7)), LeaseOperation::Revoke(LeaseId(7))];
     let leases = leases.map(|operation| KvOperation::Lease(operation).to_bytes());
     let revocation = Command::RevokeSelf(name("client-2")).to_operation().to_vec();
     for (number, operation) in (2..).zip(leases.iter().chain([&revocation])) {
@@ -149,7 +149,7 @@ fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
     let mut solo = Solo::new(1);
     let change = set_rights(&solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
     administer(&mut solo, change).expect("allowed");
-    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(7)).to_bytes();
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
     let [old, next] = [1, 2].map(|number| solo.request(GUEST, number, 0, &[&renewal]));
     order(&mut solo, &old);
     solo.submit(&next);

@@ -8,8 +8,8 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{
-    Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseOperation,
-    Put, Range, Sort, Watch,
+    Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseId,
+    LeaseOperation, Put, Range, Sort, Watch,
 };
 use quorate_message as message;
 use quorate_message::{
@@ -307,12 +307,16 @@ fn changed_receipt_of_transaction_is_invalid_or_true() {
 fn changed_receipt_of_lease_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
     store.check(
-        KvOperation::Lease(LeaseOperation::Grant(42, Span::milliseconds(9_500))),
+        KvOperation::Lease(LeaseOperation::Grant(LeaseId(42), Span::milliseconds(9_500))),
         "type: lease grant lease: 2a ttl: 9.5s",
         "type: lease granted ttl: 9.5s remaining: 9.5s store revision: 4",
     );
-    let put =
-        Put { key: "b".into(), value: Some("".into()), lease: Some(42), returns_previous: false };
+    let put = Put {
+        key: "b".into(),
+        value: Some("".into()),
+        lease: Some(LeaseId(42)),
+        returns_previous: false,
+    };
     store.check(
         KvOperation::Do(Action::Put(put)),
         r#"type: put key: "b" value: "" lease: 2a returns previous: no"#,
@@ -320,18 +324,18 @@ fn changed_receipt_of_lease_is_invalid_or_true() {
     );
     let cases = [
         (
-            LeaseOperation::Info(42),
+            LeaseOperation::Info(LeaseId(42)),
             "info lease: 2a",
             r#"lease ttl: 9.5s remaining: 7.5s first keys: - key: "b" store revision: 5"#,
         ),
         (LeaseOperation::List, "list", "leases visible to client: - 2a store revision: 5"),
         (
-            LeaseOperation::KeepAlive(42),
+            LeaseOperation::KeepAlive(LeaseId(42)),
             "keep-alive lease: 2a",
             "lease renewed ttl: 9.5s remaining: 9.5s store revision: 5",
         ),
         (
-            LeaseOperation::Revoke(42),
+            LeaseOperation::Revoke(LeaseId(42)),
             "revoke lease: 2a",
             r#"lease revoked ttl: 9.5s remaining: 8.5s first keys: - key: "b" store revision: 6"#,
         ),

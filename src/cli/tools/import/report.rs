@@ -86,7 +86,7 @@ pub(super) fn describe_plan(plan: &Plan) -> String {
         plan.bytes,
     );
     text += &describe_examples(&plan.comparison, &[Difference::Changed, Difference::Extra]);
-    text.extend(plan.changed_leases.iter().map(|id| format!("  different TTL: lease {id:x}\n")));
+    text.extend(plan.changed_leases.iter().map(|id| format!("  different TTL: lease {id}\n")));
     text.extend(plan.problems.iter().map(|problem| format!("Problem: {problem}\n")));
     if plan.unlisted_problems > 0 {
         text += &format!("Not listed: {}.\n", counted(plan.unlisted_problems, "more problem"));

@@ -86,7 +86,7 @@ impl ItemJson {
             created: Some(item.created),
             modified: Some(item.modified),
             version: Some(item.version),
-            lease: (item.lease != 0).then_some(LeaseId(item.lease)),
+            lease: (item.lease != LeaseId::NONE).then_some(item.lease),
             writer: writers.map(|writers| WriterJson::new(Some(item.writer), writers)),
         }
     }

@@ -1,6 +1,6 @@
 //! Model of the size of the store's history, and of the removal of its oldest revisions.
 
-use crate::Item;
+use crate::{Item, LeaseId};
 use quorate_core::wire::Blob;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +31,8 @@ fn record_bytes(key: &Blob, item: Option<&Item>) -> u64 {
 
 /// Returns the bytes of a key that exists. Its lease has another entry for it.
 pub(super) fn present_bytes(item: &Item) -> u64 {
-    let of_lease = if item.lease == 0 { 0 } else { ENTRY_BYTES + item.key.len() as u64 };
+    let of_lease =
+        if item.lease == LeaseId::NONE { 0 } else { ENTRY_BYTES + item.key.len() as u64 };
     ENTRY_BYTES + (item.key.len() + item.value.len()) as u64 + of_lease
 }
 

@@ -84,11 +84,11 @@ fn txn(actions: &[Action]) -> KvOperation {
     KvOperation::Txn(vec![always(actions)].into())
 }
 
-fn grant(lease: u64) -> KvOperation {
+fn grant(lease: LeaseId) -> KvOperation {
     KvOperation::Lease(LeaseOperation::Grant(lease, MIN_TTL))
 }
 
-fn attach(key: &[u8], value_bytes: usize, lease: u64) -> KvOperation {
+fn attach(key: &[u8], value_bytes: usize, lease: LeaseId) -> KvOperation {
     let (key, value) = (key.into(), Some(vec![7; value_bytes].into()));
     KvOperation::Do(Action::Put(Put { key, value, lease: Some(lease), returns_previous: false }))
 }
@@ -97,7 +97,7 @@ fn attach(key: &[u8], value_bytes: usize, lease: u64) -> KvOperation {
 fn write_large_values(store: &mut Shared, count: u8) -> Vec<Action> {
     let keys = (0..count).map(|number| [b't', b'/', number]);
     keys.map(|key| {
-        assert!(store.prepare(&attach(&key, MAX_VALUE_BYTES, 0)));
+        assert!(store.prepare(&attach(&key, MAX_VALUE_BYTES, LeaseId::NONE)));
         Action::Put(Put { key: key[..].into(), value: None, lease: None, returns_previous: false })
     })
     .collect()
@@ -163,7 +163,7 @@ fn plain_puts_cause_no_debt() {
     {
         // Each key is written twice, and 16 puts share a batch.
         let key = format!("t/registry/{:08x}", (number % 1_000).wrapping_mul(0x9e37_79b9));
-        store.run(TENANT, &attach(key.as_bytes(), bytes, 0));
+        store.run(TENANT, &attach(key.as_bytes(), bytes, LeaseId::NONE));
         if number % 16 == 0 {
             store.pass(Span::ZERO);
         }
@@ -178,7 +178,7 @@ fn plain_puts_cause_no_debt() {
 #[test]
 fn refused_operations_cause_debt_for_their_client_only() {
     let mut store = Shared::without_quota();
-    assert!(store.prepare(&grant(1)));
+    assert!(store.prepare(&grant(LeaseId(1))));
     let mut actions = write_large_values(&mut store, 5);
     actions.push(Action::Range(Range { revision: 99, ..Range::of(KeyRange::single(b"t/")) }));
     let results: Vec<KvResult> = (0..30).map(|_| store.run(TENANT, &txn(&actions)).0).collect();
@@ -193,7 +193,7 @@ fn refused_operations_cause_debt_for_their_client_only() {
         State::from_tree(Arc::new(KeyValue), store.state.tree().clone()).expect("a state");
     let mut is_limited = |client, operation| is_rate_limited(&store.run(client, &operation).0);
     assert!(is_limited(TENANT, KvOperation::Revision), "the debt is part of the state");
-    assert!(!is_limited(TENANT, KvOperation::Lease(LeaseOperation::KeepAlive(1))));
+    assert!(!is_limited(TENANT, KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(1)))));
     assert!(!is_limited(CLIENT, KvOperation::Revision));
     store.pass(Span::milliseconds(50));
     assert!(store.prepare(&KvOperation::Revision), "refusals for debt have added nothing");
@@ -232,9 +232,9 @@ fn deep_keys_count_for_their_users_and_not_for_their_neighbours() {
 fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_deepened() {
     let mut store = Shared::without_quota();
     let prefix = [&b"t/"[..], &[0x11; 996]].concat();
-    assert!(store.prepare(&grant(1)));
+    assert!(store.prepare(&grant(LeaseId(1))));
     let attached = (0..u16::MAX).take_while(|number| {
-        store.prepare(&attach(&[&prefix[..], &number.to_be_bytes()].concat(), 0, 1))
+        store.prepare(&attach(&[&prefix[..], &number.to_be_bytes()].concat(), 0, LeaseId(1)))
     });
     let attached = attached.count();
     assert_eq!(attached, 115);
@@ -242,7 +242,8 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
     let before = store.summary().revision;
 
     let mut revoked = Shared { state: store.state.clone(), at: store.at };
-    let (result, work) = revoked.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(1)));
+    let (result, work) =
+        revoked.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1))));
     assert!(matches!(result, KvResult::Done { .. }) && work <= CAP, "{work:?}");
 
     store.report_timers();
@@ -258,21 +259,21 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
 fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
     let mut store = Shared::without_quota();
     let keys = [1, 2, 3, 4].map(|first| [&[b't', b'/', first][..], &[0x11; 97]].concat());
-    assert!(store.prepare(&grant(1)));
-    keys.iter().for_each(|key| assert!(store.prepare(&attach(key, 0, 1))));
+    assert!(store.prepare(&grant(LeaseId(1))));
+    keys.iter().for_each(|key| assert!(store.prepare(&attach(key, 0, LeaseId(1)))));
     keys.iter().for_each(|key| store.deepen(key));
     let weights = keys.iter().map(|key| lease::weight(key, &records::Record::NOTHING));
     let weight = lease::EMPTY_WEIGHT.plus(Work(weights.sum::<i64>().unsigned_abs()));
-    let (_, work) = store.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(1)));
+    let (_, work) = store.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1))));
     assert!(work <= weight && weight < work.times(2), "{work:?} {weight:?}");
 }
 
 #[test]
 fn lease_holds_a_thousand_kubernetes_events() {
     let mut store = Shared::without_quota();
-    assert!(store.prepare(&grant(1)));
+    assert!(store.prepare(&grant(LeaseId(1))));
     for number in 0..1_000 {
-        assert!(store.prepare(&attach(format!("t/{number:.<98}").as_bytes(), 2_000, 1)));
+        assert!(store.prepare(&attach(format!("t/{number:.<98}").as_bytes(), 2_000, LeaseId(1))));
     }
 }
 
@@ -280,8 +281,8 @@ fn lease_holds_a_thousand_kubernetes_events() {
 #[test]
 fn cap_does_not_stop_the_expiry_of_a_lease() {
     let mut store = Solo::new();
-    store.run(&grant(1));
-    store.run(&attach(b"a", 100_000, 1));
+    store.run(&grant(LeaseId(1)));
+    store.run(&attach(b"a", 100_000, LeaseId(1)));
     let (changes, meter) = (&mut Vec::new(), Meter::new(ALLOWANCE));
     let mut data = Data::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
     data.attempt(|data| KeyValue.timer_ended(&store.context, 1, data));
@@ -291,13 +292,13 @@ fn cap_does_not_stop_the_expiry_of_a_lease() {
 #[test]
 fn transaction_cannot_overfill_a_lease() {
     let mut store = Shared::without_quota();
-    assert!(store.prepare(&grant(1)));
+    assert!(store.prepare(&grant(LeaseId(1))));
     let attach_some = |round: u8| {
         let keys = (0..50).map(|number| [&[b't', b'/', round, number][..], &[0; 996]].concat());
         let put = |key: Vec<u8>| Put {
             key: key.into(),
             value: Some("".into()),
-            lease: Some(1),
+            lease: Some(LeaseId(1)),
             returns_previous: false,
         };
         txn(&keys.map(put).map(Action::Put).collect::<Vec<_>>())
@@ -310,10 +311,14 @@ fn transaction_cannot_overfill_a_lease() {
 fn leases_of_a_revoked_client_expire_in_turn_and_delay_no_others() {
     let mut store = Shared::new(Some(8 << 20), 16 << 20);
     for lease in 1..=3 {
-        assert!(store.prepare(&grant(lease)));
-        assert!(store.prepare(&attach(&[b't', b'/', lease as u8], MAX_VALUE_BYTES, lease)));
+        assert!(store.prepare(&grant(LeaseId(lease))));
+        assert!(store.prepare(&attach(
+            &[b't', b'/', lease as u8],
+            MAX_VALUE_BYTES,
+            LeaseId(lease)
+        )));
     }
-    store.run(CLIENT, &grant(4));
+    store.run(CLIENT, &grant(LeaseId(4)));
     let record = store.state.client(TENANT).expect("listed");
     store.state.set_client(
         TENANT,
@@ -392,7 +397,7 @@ fn client_with_quota_cannot_erase_the_history_through_a_consumer() {
     let all = Delete { keys: KeyRange::prefix(b"t/"), returns_previous: false };
     for _ in 0..60 {
         store.run(CLIENT, &KvOperation::Do(Action::Delete(all.clone())));
-        store.run(TENANT, &attach(b"t/job", MAX_VALUE_BYTES, 0));
+        store.run(TENANT, &attach(b"t/job", MAX_VALUE_BYTES, LeaseId::NONE));
         store.pass(Span::seconds(1));
     }
     assert!(store.summary().history_bytes > 25 << 20, "{:?}", store.summary());

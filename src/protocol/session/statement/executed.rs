@@ -4,7 +4,7 @@ use super::commands::{self, describe_change};
 use super::operations::{self, undecoded};
 use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::Blob;
-use quorate_kv::{self as kv, KvOperation};
+use quorate_kv::{self as kv, KvOperation, LeaseId};
 use quorate_message::ExecutedOperation;
 use quorate_state::{Cause, KeyRange, KeyWrite, Snapshot};
 
@@ -76,7 +76,9 @@ impl Encoding {
             }
             Cause::Expiry { timer, owner, owner_name } => {
                 let (kind, id) = match self {
-                    Encoding::Store => ("lease expiry", fields! { lease: Value::Lease(*timer) }),
+                    Encoding::Store => {
+                        ("lease expiry", fields! { lease: Value::Lease(LeaseId(*timer)) })
+                    }
                     Encoding::Bytes => ("timer expiry", fields! { timer }),
                 };
                 (kind, id.and(fields! { owner, owner_name }))

@@ -8,7 +8,8 @@ use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseOperation, Put, Range, Relation, Sort, Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Sort, Target,
+    Watch,
 };
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
@@ -315,7 +316,7 @@ fn describe_blocks(
 }
 
 fn describe_refusal(refusal: &KvRefusal) -> Fields {
-    let lease = |lease: &u64| fields! { lease: Value::Lease(*lease) };
+    let lease = |lease: &LeaseId| fields! { lease: Value::Lease(*lease) };
     let (reason, details) = match refusal {
         KvRefusal::Unreadable => ("malformed operation", fields! {}),
         KvRefusal::KeyEmpty => ("empty key", fields! {}),

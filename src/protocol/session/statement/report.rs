@@ -43,7 +43,7 @@ pub enum Value {
     Flag(bool),
     Number(u64),
     /// A lease ID, which all commands show in hexadecimal; 0 is no lease.
-    Lease(u64),
+    Lease(LeaseId),
     Span(Span),
     Time(Timestamp),
     Hex(Vec<u8>),
@@ -226,11 +226,11 @@ impl Serialize for Fields {
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Value::Null(_) | Value::Lease(0) => serializer.serialize_none(),
+            Value::Null(_) | Value::Lease(LeaseId::NONE) => serializer.serialize_none(),
             Value::Words(words) => words.replace('\n', " ").serialize(serializer),
             Value::Flag(flag) => flag.serialize(serializer),
             Value::Number(number) => number.serialize(serializer),
-            Value::Lease(lease) => LeaseId(*lease).serialize(serializer),
+            Value::Lease(lease) => lease.serialize(serializer),
             Value::Span(span) if span.0.is_multiple_of(1_000) => {
                 span.as_millis().serialize(serializer)
             }
@@ -276,8 +276,8 @@ impl Value {
             Value::Null(words) | Value::Words(words) => Text::Inline((*words).to_owned()),
             Value::Flag(flag) => Text::Inline(if *flag { "yes" } else { "no" }.to_owned()),
             Value::Number(number) => Text::Inline(number.to_string()),
-            Value::Lease(0) => Text::Inline("none".to_owned()),
-            Value::Lease(lease) => Text::Inline(LeaseId(*lease).to_string()),
+            Value::Lease(LeaseId::NONE) => Text::Inline("none".to_owned()),
+            Value::Lease(lease) => Text::Inline(lease.to_string()),
             Value::Span(span) => Text::Inline(span.to_string()),
             Value::Time(time) => Text::Inline(time.to_string()),
             Value::Hex(bytes) => Text::Inline(hex(bytes)),

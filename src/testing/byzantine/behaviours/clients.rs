@@ -3,7 +3,7 @@
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{KvOutcome, KvRefusal, KvResult};
+use quorate_kv::{KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{LedgerRecord, LedgerResponse, Reply, ReplyOutcome, ToClient};
 use quorate_state::Refusal;
 use quorate_state::tree::Proof;
@@ -111,7 +111,7 @@ fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
     };
     match sender.random.below(8) {
         0 => return KvResult::Refused(KvRefusal::Compacted),
-        1 => return KvResult::Refused(KvRefusal::NoLease { lease: 1 }),
+        1 => return KvResult::Refused(KvRefusal::NoLease { lease: LeaseId(1) }),
         2 => revision = revision.saturating_sub(1),
         3 => revision += 1 + sender.random.below(1_000),
         _ => falsify(sender, &mut outcome),

@@ -92,7 +92,7 @@ fn started_timers(message: &PeerMessage) -> Vec<(u64, Seq)> {
     });
     let started = operations.filter_map(|operation| match KvOperation::from_bytes(operation) {
         Ok(KvOperation::Lease(LeaseOperation::Grant(id, _) | LeaseOperation::KeepAlive(id))) => {
-            Some((id, proposal.body.seq))
+            Some((id.0, proposal.body.seq))
         }
         _ => None,
     });

@@ -10,7 +10,7 @@ use crate::Coverage;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
-use quorate_kv::{Action, KvOperation, KvRefusal, KvResult};
+use quorate_kv::{Action, KvOperation, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
     Batch, Command, Configuration, Genesis, Item, Parameters, Request, TimerReport,
 };
@@ -310,7 +310,7 @@ impl Replay {
         self.store.has_leases()
     }
 
-    pub fn has_lease(&self, lease: u64) -> bool {
+    pub fn has_lease(&self, lease: LeaseId) -> bool {
         self.store.has_lease(lease)
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Checker, Invariant};
 use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_kv::LeaseId;
 use quorate_message::TimerReport;
 use std::collections::BTreeMap;
 
@@ -53,7 +54,7 @@ impl Checker {
     }
 
     /// Requires that a lease exists, because its client still relies on it (TM-5).
-    pub fn require_lease(&mut self, lease: u64, now: Instant) {
+    pub fn require_lease(&mut self, lease: LeaseId, now: Instant) {
         if !self.replay.has_lease(lease) {
             let problem =
                 format!("lease {lease} has ended, but its client relies on it at {now:?}");

@@ -9,8 +9,8 @@ use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId
 use quorate_core::wire::Blob;
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
-    Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseOperation, Range,
-    Watch,
+    Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation,
+    Range, Watch,
 };
 use quorate_message::{ClientMessage, TimerReport, ToClient};
 use quorate_session as client;
@@ -328,7 +328,7 @@ impl World {
     pub(super) fn renew_late(&mut self, report: &TimerReport) {
         for (lease, _) in &report.ended {
             if self.renewed.insert(*lease) {
-                let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(*lease));
+                let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(*lease)));
                 self.submit_extra(0, Purpose::Check, vec![renewal.to_bytes().into()]);
             }
         }

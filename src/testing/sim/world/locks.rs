@@ -8,7 +8,7 @@ use super::{Purpose, Task, World};
 use crate::plan::Fault;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseOperation};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
 use quorate_session::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
 
 const NAME: &[u8] = b"lock";
@@ -47,8 +47,8 @@ pub(super) struct Holder {
     until: Instant,
 }
 
-fn lease_of(client: usize) -> u64 {
-    FIRST_LEASE + client as u64
+fn lease_of(client: usize) -> LeaseId {
+    LeaseId(FIRST_LEASE + client as u64)
 }
 
 impl World {

@@ -1,6 +1,7 @@
 //! At least one way to break each invariant.
 
 use super::*;
+use quorate_kv::LeaseId;
 
 type Violate = fn(&mut Checker);
 
@@ -18,7 +19,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_second_quorum(r(2), 0, 0);
     }),
     ("a lease that ends too early", Invariant::Time, |checker| {
-        checker.require_lease(100, Instant(0));
+        checker.require_lease(LeaseId(100), Instant(0));
     }),
     ("two states at one number", Invariant::Agreement, |checker| {
         checker.check_state(r(0), Seq(4), A);
