@@ -9,8 +9,8 @@ use quorate_ledger::directory::{Appender, Resume};
 use quorate_ledger::format::{Condition, DiskLabel, Header, Kind, Writer};
 use quorate_ledger::{LedgerRecord, state_records};
 use quorate_message::{
-    AdminRequest, Admins, Batch, Change, ClientChange, ClientRequest, Command, Item, Proposal,
-    ProposalId, Signed, SignedProposal, Verdict,
+    AdminRequest, Admins, Batch, Change, ChangeProposal, ClientChange, ClientRequest, Command,
+    Item, ProposalId, Signed, SignedProposal, Verdict,
 };
 use quorate_replica::Settings;
 use quorate_state::{KeyRange, Owner, Rights};
@@ -117,7 +117,7 @@ fn approved_by_last(
     change: Change,
 ) -> Vec<u8> {
     let last = admins.names.len() - 1;
-    let mut signed = SignedProposal::new(Proposal {
+    let mut signed = SignedProposal::new(ChangeProposal {
         id: ProposalId { proposer: admins.names[last].clone(), serial },
         expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
         admins: admins.clone(),

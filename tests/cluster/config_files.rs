@@ -5,7 +5,7 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::{Limits, Party};
+use quorate_net::{Limits, Principal};
 use quorate_node::internal::{Log, ReplicaConfig, StorageSettings};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -38,7 +38,10 @@ fn files_from_init_load_with_their_keys_and_defaults() {
         assert_eq!(config.settings, quorate_replica::Settings::default());
         assert_eq!(config.limits, Limits::default());
         let keys = config.keys().expect("the keys just written");
-        assert_eq!(config.directory.party_of(&keys.identity.public()), Some(Party::Replica(id)));
+        assert_eq!(
+            config.directory.principal_of(&keys.identity.public()),
+            Some(Principal::Replica(id))
+        );
         let listen = config.listen_address().expect("an address of numbers");
         assert_eq!(listen.to_string(), cluster.replicas[usize::from(id.0)].address);
     }

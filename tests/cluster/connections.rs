@@ -1,4 +1,4 @@
-//! Connections to a node: invalid messages, refused parties, and the pages for operators.
+//! Connections to a node: invalid messages, refused principals, and the pages for operators.
 
 use crate::support::{
     Cluster, TEST_TIMEOUT, frequent_checkpoints, peer_frame, pin_new_cluster, replace_in_file,
@@ -11,7 +11,7 @@ use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
 use quorate_net::status::Status;
-use quorate_net::{Connection, DialError, Endpoint, Identity, Limits, Party, Refusal};
+use quorate_net::{Connection, DialError, Endpoint, Identity, Limits, Principal, Refusal};
 use quorate_node::internal::{ConnectionRuntime, Interceptor};
 use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
@@ -230,7 +230,7 @@ async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let (resume, paused) = mpsc::channel();
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
     let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
-    let identity = Identity::new(Party::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
+    let identity = Identity::new(Principal::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
     let endpoint = Endpoint::new(cluster.client_config(0).directory, identity, Limits::default());
     let endpoint = endpoint.expect("a client may have any key");
     until("a temporary refusal", async || {

@@ -11,8 +11,8 @@ use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Change, ClientChange, Command, CommandRefusal, Overview, Parameters, Proposal, ProposalId,
-    ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal, Verdict,
+    Change, ChangeProposal, ClientChange, Command, CommandRefusal, Overview, Parameters,
+    ProposalId, ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal, Verdict,
 };
 use quorate_node::{NodeBuilder, NodeError};
 use quorate_state::{KeyRange, Owner};
@@ -53,7 +53,7 @@ impl Admin {
         let id = ProposalId { proposer: admins.names[0].clone(), serial: next_serials[0] };
         let (expires, changes) = (Timestamp(time.0 + 3_600_000_000), vec![change].into());
         let mut signed =
-            SignedProposal::new(Proposal { id, expires, admins, admins_version, changes });
+            SignedProposal::new(ChangeProposal { id, expires, admins, admins_version, changes });
         signed.vote(Verdict::Approve, &self.cluster, &self.key);
         let Response::Voted(standing) = self.send(Command::Vote(signed)).await else {
             panic!("no vote")

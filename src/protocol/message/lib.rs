@@ -59,7 +59,7 @@ pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, s
 pub use origin::Origin;
 pub use parameters::Parameters;
 pub use proposal::{
-    AdminVote, Applied, Approvers, Change, ChangeRecord, ClientChange, Proposal, ProposalId,
+    AdminVote, Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, ProposalId,
     ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,
 };
 pub use reject::Reject;

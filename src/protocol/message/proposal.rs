@@ -128,7 +128,7 @@ impl ClientChange {
 
 /// Changes that take effect together, once enough administrators approve them.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct Proposal {
+pub struct ChangeProposal {
     pub id: ProposalId,
     pub expires: Timestamp,
     /// The administrators who decide on it.
@@ -138,7 +138,7 @@ pub struct Proposal {
     pub changes: List<Change>,
 }
 
-impl Proposal {
+impl ChangeProposal {
     /// The digest that votes sign.
     pub fn digest(&self) -> Digest {
         Digest::of_parts(&[b"quorate1 propose", &wire::encode(self)])
@@ -189,14 +189,14 @@ pub struct AdminVote {
 /// A proposal with votes.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SignedProposal {
-    pub proposal: Proposal,
+    pub proposal: ChangeProposal,
     /// At most one for each administrator, in their order.
     pub votes: List<AdminVote>,
 }
 
 impl SignedProposal {
     /// A proposal without votes.
-    pub fn new(proposal: Proposal) -> SignedProposal {
+    pub fn new(proposal: ChangeProposal) -> SignedProposal {
         SignedProposal { proposal, votes: List::default() }
     }
 
@@ -242,7 +242,7 @@ impl SignedProposal {
     /// Checks the form, and returns the signatures that must be valid.
     pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         let SignedProposal { proposal, votes } = self;
-        let Proposal { id, admins, changes, .. } = proposal;
+        let ChangeProposal { id, admins, changes, .. } = proposal;
         if admins.keys.len() > MAX_ADMINS || changes.len() > MAX_CHANGES {
             return Err(Reject::TooLarge);
         }

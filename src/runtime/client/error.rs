@@ -187,8 +187,9 @@ mod tests {
     #[test]
     fn causes_that_differ_only_in_numbers_are_both_written() {
         let refused = |id, supported| {
-            let party = quorate_net::Party::Replica(ReplicaId(id));
-            let refusal = quorate_net::Refusal::VersionMismatch { party, supported, version: 2 };
+            let principal = quorate_net::Principal::Replica(ReplicaId(id));
+            let refusal =
+                quorate_net::Refusal::VersionMismatch { principal, supported, version: 2 };
             let (replica, address) = (ReplicaId(id), "host".to_owned());
             (
                 replica,

@@ -687,7 +687,7 @@ mod tests {
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
     use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, VerifiedGenesis};
-    use quorate_net::{Directory, Identity, Limits, Party, PeerConnection};
+    use quorate_net::{Directory, Identity, Limits, PeerConnection, Principal};
     use quorate_session::{Settings, Setup};
 
     const PROCESS: ProcessId = ProcessId(7);
@@ -728,7 +728,7 @@ mod tests {
     fn connections() -> Connections {
         let tls_key = key(30);
         let directory = Directory::new(genesis(), vec!["127.0.0.1:1".to_owned(); 4]);
-        let identity = Identity::new(Party::Client(ClientId(0)), tls_key);
+        let identity = Identity::new(Principal::Client(ClientId(0)), tls_key);
         let endpoint =
             Endpoint::new(directory.expect("valid members"), identity, Limits::default());
         Connections {

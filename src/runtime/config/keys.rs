@@ -8,7 +8,7 @@ use super::regular;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_durable::{self as durable, Access};
-use quorate_net::{Directory, Identity, Party};
+use quorate_net::{Directory, Identity, Principal};
 use std::fs::{self, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -83,14 +83,14 @@ pub enum KeyError {
     NotAKey(PathBuf),
     /// The key differs from the one in the cluster's file.
     #[error(
-        "the key {path} does not belong to {party}: its public key is {found}, but the cluster's \
+        "the key {path} does not belong to {principal}: its public key is {found}, but the cluster's \
          file lists {listed}; correct the path of the key or of the cluster's file"
     )]
     WrongKey {
         /// Path of the file.
         path: PathBuf,
-        /// The party that needs the key.
-        party: Party,
+        /// The principal that needs the key.
+        principal: Principal,
         /// Public key in the cluster's file.
         listed: PublicKey,
         /// Public key of the key in the file.
@@ -98,7 +98,7 @@ pub enum KeyError {
     },
 }
 
-/// Paths of a party's two private keys.
+/// Paths of a principal's two private keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyFiles {
     /// Key that signs requests, or a replica's first voting key.
@@ -138,10 +138,10 @@ impl KeyFiles {
 
     /// Loads both keys of a client. They may have changed since the cluster's file was written.
     pub fn load(&self, client: ClientId) -> Result<Keys, KeyError> {
-        let party = Party::Client(client);
-        let signer = self.load_one(&self.key, party, None)?;
-        let tls_secret = self.load_one(&self.tls_key, party, None)?;
-        Ok(Keys { signer, identity: Identity::new(party, tls_secret) })
+        let principal = Principal::Client(client);
+        let signer = self.load_one(&self.key, principal, None)?;
+        let tls_secret = self.load_one(&self.tls_key, principal, None)?;
+        Ok(Keys { signer, identity: Identity::new(principal, tls_secret) })
     }
 
     /// Loads the keys of a replica, and compares them with the keys in the cluster's file.
@@ -150,29 +150,29 @@ impl KeyFiles {
         directory: &Directory,
         replica: ReplicaId,
     ) -> Result<ReplicaKeys, KeyError> {
-        let party = Party::Replica(replica);
+        let principal = Principal::Replica(replica);
         let listed = directory.genesis().replicas.get(usize::from(replica.0)).copied();
-        let first = match self.load_one(&self.key, party, listed) {
+        let first = match self.load_one(&self.key, principal, listed) {
             Ok(first) => Some(first),
             Err(KeyError::Read { error, .. }) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let permanent = self.load_one(&self.tls_key, party, directory.key_of(replica))?;
-        let identity = self.load_one(&self.tls_key, party, directory.key_of(replica))?;
-        Ok(ReplicaKeys { first, permanent, identity: Identity::new(party, identity) })
+        let permanent = self.load_one(&self.tls_key, principal, directory.key_of(replica))?;
+        let identity = self.load_one(&self.tls_key, principal, directory.key_of(replica))?;
+        Ok(ReplicaKeys { first, permanent, identity: Identity::new(principal, identity) })
     }
 
     fn load_one(
         &self,
         path: &Path,
-        party: Party,
+        principal: Principal,
         listed: Option<PublicKey>,
     ) -> Result<SecretKey, KeyError> {
         let secret = load(path, self.skip_permission_check)?;
         let found = secret.public();
         match listed {
             Some(listed) if listed != found => {
-                Err(KeyError::WrongKey { path: path.to_path_buf(), party, listed, found })
+                Err(KeyError::WrongKey { path: path.to_path_buf(), principal, listed, found })
             }
             Some(_) | None => Ok(secret),
         }

@@ -4,7 +4,7 @@
 //! handshakes, an address is refused for a while.
 
 use crate::admission::{Permit, rate_limit_time};
-use crate::directory::{Directory, Party};
+use crate::directory::{Directory, Principal};
 use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
 use crate::frame::{FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse};
@@ -285,7 +285,7 @@ enum Notification {
     /// A TLS alert with the reason is being sent.
     Alert(TcpStream),
     /// The peer has authenticated, and gets the reason as text.
-    Text(Party, Box<(FrameReader, FrameWriter)>),
+    Text(Principal, Box<(FrameReader, FrameWriter)>),
 }
 
 impl From<Refusal> for RefusedConnection {
@@ -305,17 +305,17 @@ async fn handshake(
     match admitted.await.unwrap_or(Err(Refusal::HandshakeTimeout.into())) {
         // Sending fails only if the acceptor was dropped.
         Ok(connection) => {
-            let outcome = match connection.party {
-                Party::Replica(_) => HandshakeResult::Replica,
-                Party::Client(_) => HandshakeResult::Client,
+            let outcome = match connection.principal {
+                Principal::Replica(_) => HandshakeResult::Replica,
+                Principal::Client(_) => HandshakeResult::Client,
             };
             let _ = ready.send(connection).await;
             outcome
         }
         Err(RefusedConnection { refusal, notification }) => {
             let peer = match &notification {
-                Notification::Text(party, _) => {
-                    format!("{} at {from}", shared.directory.label(*party))
+                Notification::Text(principal, _) => {
+                    format!("{} at {from}", shared.directory.label(*principal))
                 }
                 Notification::None | Notification::Alert(_) => from.to_string(),
             };
@@ -340,11 +340,11 @@ async fn admit(
         RefusedConnection { refusal: refusal_of(&error), notification: Notification::Alert(stream) }
     })?;
     let session = stream.get_ref().1;
-    let (party, tls_key) = shared.party_of(session.peer_certificates())?;
+    let (principal, tls_key) = shared.principal_of(session.peer_certificates())?;
     let protocol = require_protocol(session.alpn_protocol());
     let (mut reader, mut writer) = shared.halves(stream.into());
     let admitted = match protocol {
-        Ok(()) => check_hello(shared, &mut reader, party).await,
+        Ok(()) => check_hello(shared, &mut reader, principal).await,
         Err(refusal) => Err(refusal),
     };
     let (permit, process) = match admitted {
@@ -352,27 +352,27 @@ async fn admit(
         Err(refusal) => {
             return Err(RefusedConnection {
                 refusal,
-                notification: Notification::Text(party, Box::new((reader, writer))),
+                notification: Notification::Text(principal, Box::new((reader, writer))),
             });
         }
     };
-    let max_bytes = shared.directory.max_frame_bytes(party);
-    reader.admit(max_bytes, shared.idle_timeout(party), permit.clone());
+    let max_bytes = shared.directory.max_frame_bytes(principal);
+    reader.admit(max_bytes, shared.idle_timeout(principal), permit.clone());
     writer.admit(permit);
     let welcome = wire::encode(&HelloResponse::Welcome(shared.hello.clone()));
     writer.write(&[Bytes::from(welcome)]).await.map_err(failed)?;
-    Ok(Connection { party, process, tls_key, address, reader, writer })
+    Ok(Connection { principal, process, tls_key, address, reader, writer })
 }
 
 /// Checks the peer's hello and the connection limits.
 async fn check_hello(
     shared: &Shared,
     reader: &mut FrameReader,
-    party: Party,
+    principal: Principal,
 ) -> Result<(Permit, ProcessId), Refusal> {
     let hello: Hello = first_message(reader).await?;
-    shared.hello.check(&hello, party, shared.directory.protocol_version())?;
-    Ok((shared.admission.admit(party, Instant::now())?, hello.process))
+    shared.hello.check(&hello, principal, shared.directory.protocol_version())?;
+    Ok((shared.admission.admit(principal, Instant::now())?, hello.process))
 }
 
 impl Notification {

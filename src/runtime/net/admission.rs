@@ -1,6 +1,6 @@
 //! Limits the number and the rate of incoming connections.
 
-use crate::directory::Party;
+use crate::directory::Principal;
 use crate::limits::Limits;
 use crate::refusal::Refusal;
 use quorate_core::sync::Mutex;
@@ -29,7 +29,7 @@ pub struct Admission {
 #[derive(Default)]
 struct State {
     next_number: u64,
-    members: BTreeMap<Party, Member>,
+    members: BTreeMap<Principal, Member>,
     /// Open connections of all clients.
     client_connections: usize,
 }
@@ -38,8 +38,10 @@ impl State {
     /// Ends the oldest connection of the client with the most, if it has more than `least`. So a few clients
     /// cannot keep out all others.
     fn end_one_of_most(&mut self, least: usize) -> bool {
-        let clients =
-            self.members.iter_mut().filter(|(party, _)| matches!(party, Party::Client(_)));
+        let clients = self
+            .members
+            .iter_mut()
+            .filter(|(principal, _)| matches!(principal, Principal::Client(_)));
         let most = clients.map(|(_, member)| member).max_by_key(|member| member.open.len());
         let most = most.filter(|member| member.open.len() > least);
         let Some((_, oldest)) = most.and_then(|member| member.open.pop_first()) else {
@@ -61,7 +63,7 @@ struct Member {
 /// Permission for one connection, returned when it is dropped or taken back.
 pub struct Permit {
     admission: Arc<Admission>,
-    party: Party,
+    principal: Principal,
     number: u64,
     replaced: watch::Receiver<bool>,
 }
@@ -74,15 +76,19 @@ impl Admission {
     /// Admits a connection of this member, or refuses it because of a limit.
     ///
     /// A new connection of a replica replaces its older ones (fault X5). Clients may have several.
-    pub fn admit(self: &Arc<Admission>, party: Party, now: Instant) -> Result<Permit, Refusal> {
+    pub fn admit(
+        self: &Arc<Admission>,
+        principal: Principal,
+        now: Instant,
+    ) -> Result<Permit, Refusal> {
         let mut state = self.state.lock();
         let state = &mut *state;
-        let is_client = matches!(party, Party::Client(_));
-        let member = state.members.entry(party).or_default();
+        let is_client = matches!(principal, Principal::Client(_));
+        let member = state.members.entry(principal).or_default();
         if is_client && member.open.len() >= self.limits.max_connections_per_client {
             return Err(Refusal::TooManyConnectionsOfClient(member.open.len()));
         }
-        let cost = Span::seconds(1).0 / u64::from(self.rate_of(party).max(1));
+        let cost = Span::seconds(1).0 / u64::from(self.rate_of(principal).max(1));
         if !member.rate.try_charge(rate_limit_time(self.start, now), Span(cost), BURST) {
             return Err(Refusal::TooManyReconnects);
         }
@@ -93,7 +99,7 @@ impl Admission {
         {
             return Err(Refusal::TooManyConnections(state.client_connections));
         }
-        let member = state.members.entry(party).or_default();
+        let member = state.members.entry(principal).or_default();
         if !is_client {
             for older in member.open.values() {
                 older.send_replace(true);
@@ -104,23 +110,23 @@ impl Admission {
         state.next_number += 1;
         member.open.insert(number, sender);
         state.client_connections += usize::from(is_client);
-        Ok(Permit { admission: Arc::clone(self), party, number, replaced })
+        Ok(Permit { admission: Arc::clone(self), principal, number, replaced })
     }
 
     /// Ends all incoming connections of a member that has lost its key.
-    pub fn disconnect(&self, party: Party) {
+    pub fn disconnect(&self, principal: Principal) {
         let mut state = self.state.lock();
-        let open = state.members.get_mut(&party).map(|member| std::mem::take(&mut member.open));
+        let open = state.members.get_mut(&principal).map(|member| std::mem::take(&mut member.open));
         for (_, connection) in open.into_iter().flatten() {
             connection.send_replace(true);
-            state.client_connections -= usize::from(matches!(party, Party::Client(_)));
+            state.client_connections -= usize::from(matches!(principal, Principal::Client(_)));
         }
     }
 
-    fn rate_of(&self, party: Party) -> u32 {
-        match party {
-            Party::Replica(_) => self.limits.max_replica_connections_per_second,
-            Party::Client(_) => self.limits.max_client_connections_per_second,
+    fn rate_of(&self, principal: Principal) -> u32 {
+        match principal {
+            Principal::Replica(_) => self.limits.max_replica_connections_per_second,
+            Principal::Client(_) => self.limits.max_client_connections_per_second,
         }
     }
 
@@ -144,15 +150,15 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
-        let member = state.members.get_mut(&self.party);
+        let member = state.members.get_mut(&self.principal);
         let was_open = member.is_some_and(|member| member.open.remove(&self.number).is_some());
-        let is_client = matches!(self.party, Party::Client(_));
+        let is_client = matches!(self.principal, Principal::Client(_));
         state.client_connections -= usize::from(was_open && is_client);
     }
 }
 
 impl fmt::Debug for Permit {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Permit({} of {})", self.number, self.party)
+        write!(out, "Permit({} of {})", self.number, self.principal)
     }
 }

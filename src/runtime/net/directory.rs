@@ -20,16 +20,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A member that may connect: a replica or a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
-pub enum Party {
+pub enum Principal {
     Replica(ReplicaId),
     Client(ClientId),
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for Principal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Party::Replica(id) => write!(out, "replica {id}"),
-            Party::Client(id) => write!(out, "client {id}"),
+            Principal::Replica(id) => write!(out, "replica {id}"),
+            Principal::Client(id) => write!(out, "client {id}"),
         }
     }
 }
@@ -51,7 +51,7 @@ pub enum BadDirectory {
     Genesis(#[from] BadGenesis),
     /// A TLS key is weak or malformed.
     #[error("the TLS key of {0} is invalid: {1}")]
-    Key(Party, BadKey),
+    Key(Principal, BadKey),
     /// A key is listed for two purposes.
     #[error(
         "the key {0} is listed twice: each replica and client needs its own TLS key, different \
@@ -114,17 +114,17 @@ impl Directory {
         genesis: Arc<VerifiedGenesis>,
         first_addresses: Vec<String>,
     ) -> Result<Directory, BadDirectory> {
-        let mut parties = BTreeMap::new();
-        let replica_keys = (0..).map(|id| Party::Replica(ReplicaId(id)));
+        let mut principals = BTreeMap::new();
+        let replica_keys = (0..).map(|id| Principal::Replica(ReplicaId(id)));
         let replica_keys = replica_keys.zip(genesis.identities.iter().copied());
         let clients =
             genesis.client_ids().into_iter().zip(genesis.client_identities.iter().copied());
-        let client_keys = clients.clone().map(|(id, key)| (Party::Client(id), key));
+        let client_keys = clients.clone().map(|(id, key)| (Principal::Client(id), key));
         let signing: BTreeSet<PublicKey> =
             genesis.replicas.iter().chain(&genesis.clients).copied().collect();
-        for (party, key) in replica_keys.chain(client_keys) {
-            key.listed().map_err(|reason| BadDirectory::Key(party, reason))?;
-            if signing.contains(&key) || parties.insert(key, party).is_some() {
+        for (principal, key) in replica_keys.chain(client_keys) {
+            key.listed().map_err(|reason| BadDirectory::Key(principal, reason))?;
+            if signing.contains(&key) || principals.insert(key, principal).is_some() {
                 return Err(BadDirectory::DuplicateKey(key));
             }
         }
@@ -184,16 +184,16 @@ impl Directory {
     }
 
     /// How messages refer to a replica or client: `replica 2 (cora)`. An unknown or default name is omitted.
-    pub fn label(&self, party: Party) -> String {
-        let label = match party {
-            Party::Replica(id) => self.replica_names.read().get(&id).map(|name| name.label(id)),
-            Party::Client(id) => {
+    pub fn label(&self, principal: Principal) -> String {
+        let label = match principal {
+            Principal::Replica(id) => self.replica_names.read().get(&id).map(|name| name.label(id)),
+            Principal::Client(id) => {
                 let name = self.clients.read().names.get(&id).cloned();
                 let name = name.filter(|name| *name != format!("client-{id}"));
-                name.map(|name| format!("{party} ({name})"))
+                name.map(|name| format!("{principal} ({name})"))
             }
         };
-        label.unwrap_or_else(|| party.to_string())
+        label.unwrap_or_else(|| principal.to_string())
     }
 
     /// The replicas that may connect.
@@ -245,15 +245,15 @@ impl Directory {
     }
 
     /// The replica or client with this TLS key.
-    pub fn party_of(&self, tls_key: &PublicKey) -> Option<Party> {
+    pub fn principal_of(&self, tls_key: &PublicKey) -> Option<Principal> {
         if let Some(replica) = self.replicas.read().by_key.get(tls_key) {
-            return Some(Party::Replica(*replica));
+            return Some(Principal::Replica(*replica));
         }
         let clients = self.clients.read();
         let key = clients.by_key.get(tls_key)?;
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let is_valid = key.until.is_none_or(|until| now().as_micros() <= u128::from(until.0));
-        is_valid.then_some(Party::Client(key.client))
+        is_valid.then_some(Principal::Client(key.client))
     }
 
     /// The TLS key of a replica.
@@ -300,10 +300,10 @@ impl Directory {
     }
 
     /// Maximum bytes of a frame from this member: the largest message of a correct one.
-    pub fn max_frame_bytes(&self, party: Party) -> usize {
-        match party {
-            Party::Replica(_) => self.replicas.read().max_replica_frame,
-            Party::Client(_) => self.replicas.read().max_client_frame,
+    pub fn max_frame_bytes(&self, principal: Principal) -> usize {
+        match principal {
+            Principal::Replica(_) => self.replicas.read().max_replica_frame,
+            Principal::Client(_) => self.replicas.read().max_client_frame,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The local end of all connections, and outgoing connections.
 
 use crate::admission::Admission;
-use crate::directory::{Directory, Party};
+use crate::directory::{Directory, Principal};
 use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, sanitize};
 use crate::identity::Identity;
@@ -31,7 +31,7 @@ pub enum BadEndpoint {
         "the TLS key differs from the one that the cluster file lists for {0}: use the right key \
          file or the right cluster file"
     )]
-    KeyMismatch(Party),
+    KeyMismatch(Principal),
     /// The TLS library rejects the configuration.
     #[error("the TLS library rejects the configuration: {0}")]
     Tls(#[from] rustls::Error),
@@ -88,7 +88,7 @@ pub(crate) struct Shared {
 /// An established connection; both sides have verified the other.
 pub struct Connection {
     /// The peer.
-    pub party: Party,
+    pub principal: Principal,
     /// The process that the peer names.
     pub process: ProcessId,
     /// The peer's TLS key. Later, another replica may have the same number.
@@ -103,7 +103,7 @@ pub struct Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Connection({} at {})", self.party, self.address)
+        write!(out, "Connection({} at {})", self.principal, self.address)
     }
 }
 
@@ -115,12 +115,12 @@ impl Endpoint {
         limits: Limits,
     ) -> Result<Endpoint, BadEndpoint> {
         let directory = directory.into();
-        let local = identity.party;
+        let local = identity.principal;
         // A replica that is about to join is not listed yet.
         let listed = match local {
-            Party::Replica(id) => directory.key_of(id),
+            Principal::Replica(id) => directory.key_of(id),
             // The keys of a client may have changed since the cluster file was written.
-            Party::Client(_) => None,
+            Principal::Client(_) => None,
         };
         if listed.is_some_and(|key| key != identity.public()) {
             return Err(BadEndpoint::KeyMismatch(local));
@@ -142,8 +142,8 @@ impl Endpoint {
     }
 
     /// The local member.
-    pub fn party(&self) -> Party {
-        self.shared.hello.party
+    pub fn principal(&self) -> Principal {
+        self.shared.hello.principal
     }
 
     /// The random id that all connections of this endpoint name (CL-2).
@@ -173,7 +173,7 @@ impl Endpoint {
 
     /// Ends all incoming connections of a client.
     pub fn disconnect(&self, client: ClientId) {
-        self.shared.admission.disconnect(Party::Client(client));
+        self.shared.admission.disconnect(Principal::Client(client));
     }
 
     /// Connects to a replica and verifies its identity.
@@ -194,7 +194,7 @@ impl Endpoint {
 
     /// How messages refer to a replica.
     pub fn label(&self, replica: ReplicaId) -> String {
-        self.shared.directory.label(Party::Replica(replica))
+        self.shared.directory.label(Principal::Replica(replica))
     }
 
     async fn dial_at(&self, to: ReplicaId, address: &str) -> Result<Connection, DialError> {
@@ -227,10 +227,10 @@ impl Endpoint {
 
     async fn handshake(&self, to: ReplicaId, stream: TcpStream) -> Result<Connection, Refusal> {
         let failed = |error: io::Error| refusal_of(&error);
-        let party = Party::Replica(to);
+        let principal = Principal::Replica(to);
         let address = stream.peer_addr().map_err(failed)?;
         prepare(&stream, self.shared.limits.client_keepalive.min(MAX_SILENCE)).map_err(failed)?;
-        let config = self.shared.materials.client(party);
+        let config = self.shared.materials.client(principal);
         let config = config.map_err(|error| Refusal::HandshakeFailed(error.to_string()))?;
         let name = ServerName::try_from("quorate").expect("a valid host name");
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
@@ -242,7 +242,7 @@ impl Endpoint {
             })?;
         let tls = stream.get_ref().1;
         require_protocol(tls.alpn_protocol())?;
-        let (_, tls_key) = self.shared.party_of(tls.peer_certificates())?;
+        let (_, tls_key) = self.shared.principal_of(tls.peer_certificates())?;
         let (mut reader, mut writer) = self.shared.halves(stream.into());
         let hello = Bytes::from(wire::encode(&self.shared.hello));
         // A peer that refuses our key sends the reason before it closes the connection.
@@ -253,7 +253,7 @@ impl Endpoint {
         let process = match answer {
             HelloResponse::Welcome(hello) => {
                 let version = self.shared.directory.protocol_version();
-                self.shared.hello.check(&hello, party, version)?;
+                self.shared.hello.check(&hello, principal, version)?;
                 hello.process
             }
             HelloResponse::Refused(_, reason) => {
@@ -263,7 +263,7 @@ impl Endpoint {
         // No idle timeout: a replica may have nothing to send to peers that dialed it. TCP detects
         // a dead peer. No frame limit: the answer to a status query is not a protocol message.
         reader.admit(wire::MAX_BYTES, None, None);
-        Ok(Connection { party, process, tls_key, address, reader, writer })
+        Ok(Connection { principal, process, tls_key, address, reader, writer })
     }
 }
 
@@ -315,21 +315,21 @@ impl Shared {
     }
 
     /// The member whose TLS key the peer has shown.
-    pub fn party_of(
+    pub fn principal_of(
         &self,
         raw_keys: Option<&[rustls::pki_types::CertificateDer<'_>]>,
-    ) -> Result<(Party, PublicKey), Refusal> {
+    ) -> Result<(Principal, PublicKey), Refusal> {
         let key = decode_key(raw_keys.and_then(<[_]>::first).ok_or(Refusal::NoKey)?)?;
-        let party = self.directory.party_of(&key).ok_or(Refusal::NotListed(key))?;
-        Ok((party, key))
+        let principal = self.directory.principal_of(&key).ok_or(Refusal::NotListed(key))?;
+        Ok((principal, key))
     }
 
     /// Idle timeout of an incoming connection. Replicas send their status regularly; clients may be
     /// silent.
-    pub fn idle_timeout(&self, party: Party) -> Option<std::time::Duration> {
-        match party {
-            Party::Replica(_) => Some(self.limits.replica_idle_timeout),
-            Party::Client(_) => None,
+    pub fn idle_timeout(&self, principal: Principal) -> Option<std::time::Duration> {
+        match principal {
+            Principal::Replica(_) => Some(self.limits.replica_idle_timeout),
+            Principal::Client(_) => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The first message of each side. It names the cluster, so that peers with different cluster files
 //! learn which parts differ.
 
-use crate::directory::{Directory, Party};
+use crate::directory::{Directory, Principal};
 use crate::refusal::Refusal;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey};
@@ -70,7 +70,7 @@ pub(crate) struct Hello {
     /// Supported protocol versions. The hello has the same format in all versions.
     pub versions: List<u16>,
     pub cluster: ClusterId,
-    pub party: Party,
+    pub principal: Principal,
     /// Distinguishes the processes of a client (CL-2).
     pub process: ProcessId,
     pub fingerprints: Fingerprints,
@@ -109,11 +109,11 @@ pub(crate) fn sanitize(text: &[u8]) -> String {
 }
 
 impl Hello {
-    pub fn of(directory: &Directory, party: Party, process: ProcessId) -> Hello {
+    pub fn of(directory: &Directory, principal: Principal, process: ProcessId) -> Hello {
         Hello {
             versions: version::supported().into(),
             cluster: directory.cluster(),
-            party,
+            principal,
             process,
             fingerprints: Fingerprints::of(directory),
         }
@@ -121,33 +121,33 @@ impl Hello {
 
     /// Checks the peer's hello against the member whose TLS key it has shown, and the protocol
     /// version of the latest known epoch.
-    pub fn check(&self, theirs: &Hello, shown: Party, version: u16) -> Result<(), Refusal> {
+    pub fn check(&self, theirs: &Hello, shown: Principal, version: u16) -> Result<(), Refusal> {
         let is_usable = |offered: &u16| match shown {
             // The cluster may have switched since that epoch. A replica stops by itself in an epoch that it does
             // not support (EP-15).
-            Party::Replica(_) => *offered >= version && self.versions.contains(offered),
-            Party::Client(_) => *offered == version,
+            Principal::Replica(_) => *offered >= version && self.versions.contains(offered),
+            Principal::Client(_) => *offered == version,
         };
         if !theirs.versions.iter().any(is_usable) {
             let supported = theirs.versions.0.clone();
-            return Err(Refusal::VersionMismatch { party: shown, supported, version });
+            return Err(Refusal::VersionMismatch { principal: shown, supported, version });
         }
         if theirs.cluster != self.cluster {
             return Err(Refusal::ClusterMismatch(self.describe_mismatch(theirs, shown)));
         }
-        if theirs.party != shown {
-            return Err(Refusal::IdentityMismatch { claimed: theirs.party, shown });
+        if theirs.principal != shown {
+            return Err(Refusal::IdentityMismatch { claimed: theirs.principal, shown });
         }
         Ok(())
     }
 
-    fn describe_mismatch(&self, theirs: &Hello, shown: Party) -> String {
+    fn describe_mismatch(&self, theirs: &Hello, shown: Principal) -> String {
         format!(
             "{shown} belongs to cluster {} ({}), but {} to cluster {} ({}): their cluster files \
              differ in {}; use the same cluster.toml for both",
             theirs.cluster.0.short(),
             sanitize(&theirs.fingerprints.name),
-            self.party,
+            self.principal,
             self.cluster.0.short(),
             sanitize(&self.fingerprints.name),
             self.fingerprints.differences(&theirs.fingerprints),

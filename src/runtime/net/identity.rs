@@ -1,6 +1,6 @@
 //! The local TLS key, which handshakes present as a raw public key (RFC 7250).
 
-use crate::directory::Party;
+use crate::directory::Principal;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -11,14 +11,14 @@ pub(crate) const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 
 
 /// A member with its TLS key.
 pub struct Identity {
-    pub party: Party,
+    pub principal: Principal,
     secret: SecretKey,
 }
 
 impl Identity {
     /// Creates an identity.
-    pub fn new(party: Party, tls_secret: SecretKey) -> Identity {
-        Identity { party, secret: tls_secret }
+    pub fn new(principal: Principal, tls_secret: SecretKey) -> Identity {
+        Identity { principal, secret: tls_secret }
     }
 
     /// The public TLS key.
@@ -38,6 +38,6 @@ impl Identity {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Identity({}, {})", self.party, self.public())
+        write!(out, "Identity({}, {})", self.principal, self.public())
     }
 }

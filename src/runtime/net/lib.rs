@@ -50,7 +50,7 @@ mod tests;
 
 pub use acceptor::Acceptor;
 pub use alarm::Alarm;
-pub use directory::{Directory, Listed, Party};
+pub use directory::{Directory, Listed, Principal};
 pub use disconnection::{DisconnectCause, Disconnection};
 pub use endpoint::{Connection, DialError, Endpoint};
 pub use frame::{FrameError, FrameReader, FrameWriter};

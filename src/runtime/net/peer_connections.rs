@@ -1,6 +1,6 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, Listed, Party, PeerConnection, Received};
+use super::{Endpoint, Listed, PeerConnection, Principal, Received};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
@@ -35,7 +35,7 @@ impl PeerConnections {
         received: Option<&mpsc::Sender<Received>>,
     ) {
         let mut listed = endpoint.directory().replicas();
-        if let Party::Replica(own) = endpoint.party() {
+        if let Principal::Replica(own) = endpoint.principal() {
             listed.remove(&own);
         }
         let mut peers = self.running.write();

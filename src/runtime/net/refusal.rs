@@ -1,6 +1,6 @@
 //! Reasons to refuse a connection, as text for logs and as a label for metrics.
 
-use crate::directory::Party;
+use crate::directory::Principal;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
 use std::collections::BTreeMap;
@@ -27,15 +27,15 @@ pub enum Refusal {
     NotListedYet,
     /// Another member answered than the one at the dialed address (X2).
     #[error("it is {found}, but {expected} was expected: check the addresses in the cluster file")]
-    WrongParty {
+    WrongPrincipal {
         /// The dialed member.
-        expected: Party,
+        expected: Principal,
         /// The member that answered.
-        found: Party,
+        found: Principal,
     },
     /// A replica dialed itself.
     #[error("it is {0} itself: the cluster file lists this address for another replica")]
-    OwnAddress(Party),
+    OwnAddress(Principal),
     /// The peer uses X.509, or a key of another algorithm (X4).
     #[error(
         "it uses an X.509 certificate or another key type, but a raw Ed25519 public key is \
@@ -77,12 +77,12 @@ pub enum Refusal {
     ClusterMismatch(String),
     /// The peer does not support the cluster's protocol version.
     #[error(
-        "{party} supports the protocol versions {supported:?}, but the cluster uses {version}: upgrade \
+        "{principal} supports the protocol versions {supported:?}, but the cluster uses {version}: upgrade \
          its binary"
     )]
     VersionMismatch {
         /// The peer. It reads this text, too.
-        party: Party,
+        principal: Principal,
         /// Versions that the peer supports.
         supported: Vec<u16>,
         /// The version of the cluster.
@@ -92,9 +92,9 @@ pub enum Refusal {
     #[error("it claims to be {claimed}, but has the TLS key of {shown}: correct its configuration")]
     IdentityMismatch {
         /// The member in the hello.
-        claimed: Party,
+        claimed: Principal,
         /// The member with the peer's TLS key.
-        shown: Party,
+        shown: Principal,
     },
     /// The first message is malformed (D1, D2).
     #[error("its first message is malformed ({0}): it is not a quorate node")]
@@ -120,7 +120,7 @@ impl Refusal {
         match self {
             Refusal::NoKey => "no_key",
             Refusal::NotListed(_) | Refusal::NotListedYet => "not_listed",
-            Refusal::WrongParty { .. } => "wrong_party",
+            Refusal::WrongPrincipal { .. } => "wrong_principal",
             Refusal::OwnAddress(_) => "own_address",
             Refusal::WrongKeyType => "wrong_key_type",
             Refusal::BadSignature => "bad_signature",

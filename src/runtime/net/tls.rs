@@ -2,7 +2,7 @@
 //!
 //! Session resumption is disabled, since it would skip the check of the peer's key.
 
-use crate::directory::{Directory, Party};
+use crate::directory::{Directory, Principal};
 use crate::verifier::Verifier;
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
@@ -16,7 +16,7 @@ pub(crate) const PROTOCOL: &[u8] = b"quorate/1";
 /// Inputs of the configurations for both sides.
 pub(crate) struct Materials {
     pub directory: Arc<Directory>,
-    pub local: Party,
+    pub local: Principal,
     pub key: Arc<CertifiedKey>,
 }
 
@@ -25,7 +25,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 }
 
 impl Materials {
-    fn verifier(&self, expected: Option<Party>) -> Arc<Verifier> {
+    fn verifier(&self, expected: Option<Principal>) -> Arc<Verifier> {
         Arc::new(Verifier { directory: Arc::clone(&self.directory), local: self.local, expected })
     }
 
@@ -44,7 +44,7 @@ impl Materials {
     }
 
     /// Configuration for a connection to exactly this member.
-    pub fn client(&self, expected: Party) -> Result<ClientConfig, rustls::Error> {
+    pub fn client(&self, expected: Principal) -> Result<ClientConfig, rustls::Error> {
         let key = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.key));
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?

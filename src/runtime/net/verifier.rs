@@ -3,7 +3,7 @@
 //!
 //! rustls passes a raw public key as a `CertificateDer`, and refuses peers that offer only X.509.
 
-use crate::directory::{Directory, Party};
+use crate::directory::{Directory, Principal};
 use crate::identity::KEY_PREFIX;
 use crate::refusal::Refusal;
 use quorate_core::crypto::PublicKey;
@@ -27,9 +27,9 @@ pub(crate) fn decode_key(raw_key: &[u8]) -> Result<PublicKey, Refusal> {
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub directory: Arc<Directory>,
-    pub local: Party,
+    pub local: Principal,
     /// The only accepted member, for outgoing connections.
-    pub expected: Option<Party>,
+    pub expected: Option<Principal>,
 }
 
 impl Verifier {
@@ -37,9 +37,9 @@ impl Verifier {
         let key = decode_key(raw_key)?;
         let is_outdated = self.expected.is_none() && self.directory.is_outdated();
         let unlisted = if is_outdated { Refusal::NotListedYet } else { Refusal::NotListed(key) };
-        let found = self.directory.party_of(&key).ok_or(unlisted)?;
+        let found = self.directory.principal_of(&key).ok_or(unlisted)?;
         match self.expected {
-            Some(expected) if found != expected => Err(Refusal::WrongParty { expected, found }),
+            Some(expected) if found != expected => Err(Refusal::WrongPrincipal { expected, found }),
             None if found == self.local => Err(Refusal::OwnAddress(found)),
             Some(_) | None => Ok(()),
         }

@@ -6,7 +6,7 @@
 //! over its budget, or reads too slowly, waits while the others are served.
 
 use super::budget::{Budgets, cost_of_message, measure};
-use super::event::party_of;
+use super::event::principal_of;
 use super::interceptor::Interceptor;
 use super::outboxes::Outboxes;
 use quorate_core::sync::{Mutex, ignore_poison};
@@ -94,7 +94,7 @@ impl Worker {
                 work
             });
             self.budgets
-                .charge(party_of(to).into(), time.plus(cost_of_message(sent)).max(work.time()));
+                .charge(principal_of(to).into(), time.plus(cost_of_message(sent)).max(work.time()));
         }
     }
 
@@ -126,7 +126,7 @@ impl Worker {
 
     /// Whether a recipient is within its budget and reads fast enough.
     fn is_ready(&self, to: Remote) -> bool {
-        !self.outboxes.is_busy(to) && self.budgets.excess(party_of(to).into()).is_zero()
+        !self.outboxes.is_busy(to) && self.budgets.excess(principal_of(to).into()).is_zero()
     }
 }
 
@@ -138,9 +138,12 @@ impl<T> Queues<T> {
 
     /// Adds an answer, unless too many wait for the same recipient.
     fn put(&mut self, to: Remote, answer: T, now: Instant) {
-        let of_party = self.waiting.iter().filter(|(other, _)| party_of(**other) == party_of(to));
+        let of_principal =
+            self.waiting.iter().filter(|(other, _)| principal_of(**other) == principal_of(to));
         let own = self.waiting.get(&to).map_or(0, VecDeque::len);
-        if own >= RESERVED && of_party.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING {
+        if own >= RESERVED
+            && of_principal.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING
+        {
             return;
         }
         let queue = self.waiting.entry(to).or_default();

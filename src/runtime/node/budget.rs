@@ -24,7 +24,7 @@ use super::inbox::Source;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, RateLimit, Span};
 use quorate_message::ActiveEpoch;
-use quorate_net::Party;
+use quorate_net::Principal;
 use quorate_state::work::CLIENT_SHARE;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
@@ -212,8 +212,8 @@ impl Budgets {
     }
 
     /// Ends the connections of a sender after a bad signature, and charges the penalty.
-    pub(super) fn punish_bad_signature(&self, party: Party) {
-        let (now, source) = (self.clock.now().instant, Source::from(party));
+    pub(super) fn punish_bad_signature(&self, principal: Principal) {
+        let (now, source) = (self.clock.now().instant, Source::from(principal));
         let reserve = self.reserve_of(source);
         self.with(source, |account| {
             let left = reserve.minus(account.used.excess(now, Span::ZERO));
@@ -223,8 +223,8 @@ impl Budgets {
     }
 
     /// Notifies of the sender's next bad signature.
-    pub(super) fn bad_signatures(&self, party: Party) -> watch::Receiver<()> {
-        self.with(party.into(), |account| account.bad_signatures.subscribe())
+    pub(super) fn bad_signatures(&self, principal: Principal) -> watch::Receiver<()> {
+        self.with(principal.into(), |account| account.bad_signatures.subscribe())
     }
 
     /// Waits until no other long work of this sender runs. The returned permit ends with the new
@@ -395,9 +395,9 @@ mod tests {
     #[tokio::test]
     async fn bad_signature_ends_all_connections_of_its_sender_and_delays_the_next() {
         let budgets = budgets();
-        let client = Party::Client(ClientId(0));
+        let client = Principal::Client(ClientId(0));
         let mut connections = [budgets.bad_signatures(client), budgets.bad_signatures(client)];
-        let others = budgets.bad_signatures(Party::Replica(ReplicaId(1)));
+        let others = budgets.bad_signatures(Principal::Replica(ReplicaId(1)));
         budgets.punish_bad_signature(client);
         for connection in &mut connections {
             connection.changed().await.expect("the budget exists");

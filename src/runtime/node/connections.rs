@@ -26,7 +26,7 @@ use quorate_net::client_query::ClientQuery;
 use quorate_net::refusal::Counters;
 use quorate_net::status::ClientsStatus;
 use quorate_net::{
-    Acceptor, Connection, Directory, FrameError, FrameReader, FrameWriter, Outbox, Party,
+    Acceptor, Connection, Directory, FrameError, FrameReader, FrameWriter, Outbox, Principal,
 };
 use quorate_replica::Remote;
 use std::collections::BTreeMap;
@@ -108,10 +108,10 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
     loop {
         tokio::select! {
             connection = acceptor.accept() => {
-                let party = connection.party;
+                let principal = connection.principal;
                 let task = tasks.spawn(serve(connection, context.clone()));
                 // A client's connection replaces the earlier one only with its first request.
-                if let Party::Replica(id) = party
+                if let Principal::Replica(id) = principal
                     && let Some(earlier) = replicas.insert(id, task)
                 {
                     earlier.abort();
@@ -123,13 +123,13 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
 }
 
 async fn serve(connection: Connection, context: ConnectionContext) {
-    let Connection { party, process, tls_key, address, mut reader, writer } = connection;
-    tracing::debug!(%party, %address, "accepted a connection");
-    let mut bad_signatures = context.budgets.bad_signatures(party);
+    let Connection { principal, process, tls_key, address, mut reader, writer } = connection;
+    tracing::debug!(%principal, %address, "accepted a connection");
+    let mut bad_signatures = context.budgets.bad_signatures(principal);
     let serving = async {
-        match party {
-            Party::Replica(id) => context.serve_peer(id, tls_key, &mut reader).await,
-            Party::Client(client) => {
+        match principal {
+            Principal::Replica(id) => context.serve_peer(id, tls_key, &mut reader).await,
+            Principal::Client(client) => {
                 let from = ClientProcess { client, process };
                 context.serve_client(from, tls_key, &mut reader, writer).await
             }
@@ -139,20 +139,21 @@ async fn serve(connection: Connection, context: ConnectionContext) {
         result = serving => result,
         _ = bad_signatures.changed() => Err(CloseReason::BadSignature),
     };
-    tracing::debug!(%party, %address, %reason, "closed a connection");
+    tracing::debug!(%principal, %address, %reason, "closed a connection");
     context.metrics.count_closed_connection(reason.name());
     if matches!(reason, CloseReason::Malformed) {
-        context.metrics.count_rejected(party.into(), Reject::Malformed);
+        context.metrics.count_rejected(principal.into(), Reject::Malformed);
     }
     if matches!(reason, CloseReason::Malformed | CloseReason::BadSignature)
         && let Some(suppressed) = context.violations.count(reason.name())
     {
-        let party = context.directory.label(party);
-        tracing::warn!(%party, %address, suppressed, "closed a connection: {reason}");
+        let principal = context.directory.label(principal);
+        tracing::warn!(%principal, %address, suppressed, "closed a connection: {reason}");
     }
-    if let Party::Replica(id) = party {
+    if let Principal::Replica(id) = principal {
         // This fails only if the node stops.
-        let _ = context.inbox.put(party.into(), Event::Disconnected(id), Weight::default()).await;
+        let _ =
+            context.inbox.put(principal.into(), Event::Disconnected(id), Weight::default()).await;
     }
 }
 
@@ -274,7 +275,7 @@ impl ConnectionContext {
     ) -> Result<Bytes, CloseReason> {
         let frame = self.next_frame(Source::Client(id), reader).await?;
         self.budgets.wait_for_forwarding(id).await;
-        let is_present = self.directory.party_of(&tls_key) == Some(Party::Client(id));
+        let is_present = self.directory.principal_of(&tls_key) == Some(Principal::Client(id));
         is_present.then_some(frame).ok_or(CloseReason::Removed)
     }
 
@@ -295,7 +296,7 @@ impl ConnectionContext {
         if reject == Reject::Malformed {
             return Err(CloseReason::Malformed);
         }
-        self.metrics.count_rejected(from.party().into(), reject);
+        self.metrics.count_rejected(from.principal().into(), reject);
         if reject == Reject::BadSignature { Err(CloseReason::BadSignature) } else { Ok(()) }
     }
 
@@ -307,12 +308,12 @@ impl ConnectionContext {
         sender: Remote,
         frame: Bytes,
     ) -> Result<(Event, Weight), Reject> {
-        let (bytes, party) = (frame.len(), from.party());
+        let (bytes, principal) = (frame.len(), from.principal());
         self.budgets.charge(from, cost_of_message(bytes));
         let verifier = self.verifier.get();
-        let decode = move || match party {
-            Party::Replica(_) => verifier.decode_peer(&frame),
-            Party::Client(_) => verifier.decode_client(&frame),
+        let decode = move || match principal {
+            Principal::Replica(_) => verifier.decode_peer(&frame),
+            Principal::Client(_) => verifier.decode_client(&frame),
         };
         let message: UnverifiedMessage = if bytes <= MAX_INLINE_BYTES {
             tokio::task::consume_budget().await;
@@ -332,7 +333,7 @@ impl ConnectionContext {
             let (_, verdict) = verifier.verify_messages(vec![((), message)]).remove(0);
             // The budget is charged here, because the connection may be closed already.
             if verdict.is_err() {
-                budgets.punish_bad_signature(party);
+                budgets.punish_bad_signature(principal);
             }
             verdict
         };

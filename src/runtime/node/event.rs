@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{BatchVerdict, Received, UnverifiedMessage};
-use quorate_net::Party;
+use quorate_net::Principal;
 use quorate_replica::Remote;
 use quorate_storage::StorageError;
 
@@ -25,9 +25,9 @@ pub(super) enum Event {
 }
 
 /// The replica or client that pays for the work of a connection.
-pub(super) fn party_of(remote: Remote) -> Party {
+pub(super) fn principal_of(remote: Remote) -> Principal {
     match remote {
-        Remote::Replica(id) => Party::Replica(id),
-        Remote::Client(process) => Party::Client(process.client),
+        Remote::Replica(id) => Principal::Replica(id),
+        Remote::Client(process) => Principal::Client(process.client),
     }
 }

@@ -10,7 +10,7 @@ use super::budget::{Budgets, cost_of_bytes, cost_of_message, cost_of_signatures}
 use super::check_worker::CheckWorker;
 use super::clock::Clock;
 use super::current_verifier::CurrentVerifier;
-use super::event::{Event, party_of};
+use super::event::{Event, principal_of};
 use super::first_key::FirstKey;
 use super::inbox::{Inbox, Source};
 use super::incidents::Incidents;
@@ -27,7 +27,7 @@ use quorate_core::types::{Digest, Epoch, Instant, Seq, Span};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, EpochProof, PeerMessage, Received};
 use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
-use quorate_net::{Alarm, ConnectionState, Endpoint, Party};
+use quorate_net::{Alarm, ConnectionState, Endpoint, Principal};
 use quorate_replica::{
     Durable, Effects, Input, Notice, Outgoing, Outputs, Participation, Remote, Replica,
 };
@@ -258,8 +258,8 @@ impl EventLoop {
             match verdict {
                 Ok(message) => verified.push(input(from, message)),
                 Err(reject) => {
-                    self.metrics.count_rejected(party_of(from).into(), reject);
-                    forgers.insert(party_of(from));
+                    self.metrics.count_rejected(principal_of(from).into(), reject);
+                    forgers.insert(principal_of(from));
                 }
             }
         }
@@ -267,11 +267,11 @@ impl EventLoop {
         for forger in forgers {
             self.budgets.punish_bad_signature(forger);
             match forger {
-                Party::Replica(id) => {
+                Principal::Replica(id) => {
                     self.inbox.discard(Source::Peer(id));
                     self.inbox.discard(Source::Relayed(id));
                 }
-                Party::Client(id) => self.inbox.discard(Source::Client(id)),
+                Principal::Client(id) => self.inbox.discard(Source::Client(id)),
             }
         }
         verified

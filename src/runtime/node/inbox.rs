@@ -6,7 +6,7 @@
 
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId, Span};
-use quorate_net::Party;
+use quorate_net::Principal;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
@@ -50,20 +50,20 @@ impl Source {
         matches!(self, Source::Client(_))
     }
 
-    /// The party whose connection the messages came from.
-    pub(super) fn party(self) -> Party {
+    /// The principal whose connection the messages came from.
+    pub(super) fn principal(self) -> Principal {
         match self {
-            Source::Peer(id) | Source::Relayed(id) => Party::Replica(id),
-            Source::Client(id) | Source::Forwarded(id) => Party::Client(id),
+            Source::Peer(id) | Source::Relayed(id) => Principal::Replica(id),
+            Source::Client(id) | Source::Forwarded(id) => Principal::Client(id),
         }
     }
 }
 
-impl From<Party> for Source {
-    fn from(party: Party) -> Source {
-        match party {
-            Party::Replica(id) => Source::Peer(id),
-            Party::Client(id) => Source::Client(id),
+impl From<Principal> for Source {
+    fn from(principal: Principal) -> Source {
+        match principal {
+            Principal::Replica(id) => Source::Peer(id),
+            Principal::Client(id) => Source::Client(id),
         }
     }
 }

@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_message::{ActiveEpoch, Reject};
 use quorate_net::status::{RunState, Status};
-use quorate_net::{Directory, Party};
+use quorate_net::{Directory, Principal};
 use quorate_replica::ViewChangeReason;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -92,11 +92,11 @@ pub(super) enum Sender {
     Clients,
 }
 
-impl From<Party> for Sender {
-    fn from(party: Party) -> Sender {
-        match party {
-            Party::Replica(id) => Sender::Peer(id),
-            Party::Client(_) => Sender::Clients,
+impl From<Principal> for Sender {
+    fn from(principal: Principal) -> Sender {
+        match principal {
+            Principal::Replica(id) => Sender::Peer(id),
+            Principal::Client(_) => Sender::Clients,
         }
     }
 }
@@ -269,7 +269,7 @@ impl Metrics {
     /// Counts a rejected message.
     pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
         let from = match sender {
-            Sender::Peer(id) => self.directory.label(Party::Replica(id)),
+            Sender::Peer(id) => self.directory.label(Principal::Replica(id)),
             Sender::Clients => "clients".to_owned(),
         };
         let (kind, cause) = describe_reject(reject);

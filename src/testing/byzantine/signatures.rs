@@ -8,10 +8,10 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    AdminVote, Batch, Body, Checkpoint, CheckpointCertificate, Command, Commit, CommitCertificate,
-    Confirmation, Endorsement, EpochProof, Evidence, Item, NewView, NextKey, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Proposal, Receipt, Request, Signed, SignedProposal,
-    SignedVote, StartAnswer, TimerReport, ToClient, ViewChange,
+    AdminVote, Batch, Body, ChangeProposal, Checkpoint, CheckpointCertificate, Command, Commit,
+    CommitCertificate, Confirmation, Endorsement, EpochProof, Evidence, Item, NewView, NextKey,
+    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, Request, Signed,
+    SignedProposal, SignedVote, StartAnswer, TimerReport, ToClient, ViewChange,
 };
 
 /// Sees the signatures of a message, inner ones first. Each method returns whether it changed any.
@@ -21,7 +21,7 @@ pub trait Visitor {
     fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, is_stale: bool) -> bool;
 
     /// Visits an administrator's vote.
-    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool;
+    fn admin(&mut self, proposal: &ChangeProposal, vote: &mut AdminVote) -> bool;
 }
 
 /// A message, or a part of one.

@@ -5,9 +5,9 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, RequestNumber, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Applied, Change, ClientChange, ClientRequest, Command, CommandRefusal, CommandResult, Overview,
-    Proposal, ProposalId, ProposalStatus, ReplyOutcome, Request, Response, Signed, SignedProposal,
-    Verdict,
+    Applied, Change, ChangeProposal, ClientChange, ClientRequest, Command, CommandRefusal,
+    CommandResult, Overview, ProposalId, ProposalStatus, ReplyOutcome, Request, Response, Signed,
+    SignedProposal, Verdict,
 };
 use quorate_state::{NumberStatus, Owner, Rights};
 use world::solo::{Out, SESSION, Solo};
@@ -98,7 +98,7 @@ pub fn overview(solo: &mut Solo) -> Overview {
 
 pub fn signed(
     cluster: &Cluster,
-    proposal: &Proposal,
+    proposal: &ChangeProposal,
     verdict: Verdict,
     keys: &[&SecretKey],
 ) -> Command {
@@ -111,7 +111,7 @@ pub fn signed(
 
 /// A proposal of the only first administrator, with its approval.
 pub fn approved(cluster: &Cluster, serial: u64, now: Timestamp, change: Change) -> Command {
-    let proposal = Proposal {
+    let proposal = ChangeProposal {
         id: ProposalId { proposer: name("admin-0"), serial },
         expires: Timestamp(now.0 + Span::seconds(86_400).0),
         admins: cluster.genesis.admins.clone(),

@@ -7,8 +7,8 @@ use crate::commands::{
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_message::{
-    AdminRequest, Batch, Change, ClientChange, Command, CommandRefusal, FutureTime, Item,
-    Parameters, PartyKeys, PartyRequest, Proposal, ProposalId, ProposalStatus, Reject, ReplicaRef,
+    AdminRequest, Batch, Change, ChangeProposal, ClientChange, Command, CommandRefusal, FutureTime,
+    Item, Parameters, PartyKeys, PartyRequest, ProposalId, ProposalStatus, Reject, ReplicaRef,
     Response, TimerReport, Verdict,
 };
 use quorate_replica::Notice;
@@ -27,11 +27,11 @@ fn admin_key(admin: &str) -> SecretKey {
     }
 }
 
-fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> Proposal {
+fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> ChangeProposal {
     let overview = overview(solo);
     let serial =
         overview.next_serials[overview.admins.position(&name(proposer)).expect("an administrator")];
-    Proposal {
+    ChangeProposal {
         id: ProposalId { proposer: name(proposer), serial },
         expires: Timestamp(overview.time.0 + Span::seconds(60).0),
         admins: overview.admins,
@@ -42,7 +42,7 @@ fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> Proposal {
 
 type Status = Result<ProposalStatus, CommandRefusal>;
 
-fn vote(solo: &mut Solo, proposal: &Proposal, verdict: Verdict, by: &[&str]) -> Status {
+fn vote(solo: &mut Solo, proposal: &ChangeProposal, verdict: Verdict, by: &[&str]) -> Status {
     let keys: Vec<SecretKey> = by.iter().copied().map(admin_key).collect();
     let command = signed(solo, proposal, verdict, &keys.iter().collect::<Vec<_>>());
     match send(solo, &command)? {
@@ -51,7 +51,7 @@ fn vote(solo: &mut Solo, proposal: &Proposal, verdict: Verdict, by: &[&str]) -> 
     }
 }
 
-fn approve(solo: &mut Solo, proposal: &Proposal, by: &[&str]) -> Status {
+fn approve(solo: &mut Solo, proposal: &ChangeProposal, by: &[&str]) -> Status {
     vote(solo, proposal, Verdict::Approve, by)
 }
 
@@ -126,7 +126,7 @@ fn proposal_is_executed_once_with_the_third_approval() {
 fn votes_do_not_count_for_another_proposal_with_the_same_id() {
     let mut solo = consortium();
     let harmless = write(&mut solo, "dune", vec![Change::SetNeeded(4)]);
-    let harmful = Proposal { changes: revoke_three().into(), ..harmless.clone() };
+    let harmful = ChangeProposal { changes: revoke_three().into(), ..harmless.clone() };
     assert_eq!(approve(&mut solo, &harmful, &["dune"]), Ok(ProposalStatus::Open));
     assert_eq!(approve(&mut solo, &harmless, &ALL), Err(CommandRefusal::WrongSerial { next: 2 }));
     assert!(is_listed(&solo, 3));
@@ -153,7 +153,7 @@ fn withdrawn_expired_and_superseded_proposals_are_never_executed() {
     solo.now = solo.now.plus(Span::seconds(61));
     assert_eq!(approve(&mut solo, &second, &ALL), Ok(ProposalStatus::Expired));
     let endless =
-        Proposal { expires: Timestamp(u64::MAX), ..write(&mut solo, "bolt", revoke_three()) };
+        ChangeProposal { expires: Timestamp(u64::MAX), ..write(&mut solo, "bolt", revoke_three()) };
     assert_eq!(
         approve(&mut solo, &endless, &ALL),
         Ok(ProposalStatus::Refused(CommandRefusal::Expiry))
@@ -174,7 +174,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
     let mut solo = consortium();
     let early = write(&mut solo, "dune", revoke_three());
     let with_serial =
-        |serial| Proposal { id: ProposalId { serial, ..early.id.clone() }, ..early.clone() };
+        |serial| ChangeProposal { id: ProposalId { serial, ..early.id.clone() }, ..early.clone() };
     approve(&mut solo, &early, &["dune"]).expect("opened");
     let late = with_serial(20);
     assert_eq!(approve(&mut solo, &late, &["dune"]), Ok(ProposalStatus::Open));
@@ -256,7 +256,8 @@ fn flood_of_one_party_is_limited_and_displaces_only_its_own_proposals() {
     approve(&mut solo, &waiting, &["bolt"]).expect("opened");
     let first = write(&mut solo, "dune", vec![Change::SetNeeded(1)]);
     let mut flood = (1..200).map(|serial| {
-        let proposal = Proposal { id: ProposalId { serial, ..first.id.clone() }, ..first.clone() };
+        let proposal =
+            ChangeProposal { id: ProposalId { serial, ..first.id.clone() }, ..first.clone() };
         approve(&mut solo, &proposal, &["dune"])
     });
     assert_eq!(

@@ -13,8 +13,8 @@ use quorate_kv::{
 };
 use quorate_message as message;
 use quorate_message::{
-    Admins, Change, Command, CommandRefusal, CommandResult, Configuration, Overview, Proposal,
-    ProposalId, ReceiptCertificate, Request, Response, Signed, SignedProposal, Verdict,
+    Admins, Change, ChangeProposal, Command, CommandRefusal, CommandResult, Configuration,
+    Overview, ProposalId, ReceiptCertificate, Request, Response, Signed, SignedProposal, Verdict,
 };
 use quorate_session::Receipt;
 use quorate_session::statement::{self, Report};
@@ -355,8 +355,13 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
     let admins = Admins::numbered(vec![key(13)].into(), 1);
     let id = ProposalId { proposer: admins.names[0].clone(), serial: 7 };
     let changes = vec![Change::SetNeeded(2)].into();
-    let proposal =
-        Proposal { id, expires: Timestamp(0), admins: admins.clone(), admins_version: 0, changes };
+    let proposal = ChangeProposal {
+        id,
+        expires: Timestamp(0),
+        admins: admins.clone(),
+        admins_version: 0,
+        changes,
+    };
     let (digest, mut signed) = (proposal.digest(), SignedProposal::new(proposal));
     signed.vote(Verdict::Approve, &store.cluster.epoch.cluster(), &ModelSigner(key(13)));
     let command = Command::Vote(signed);

@@ -6,7 +6,7 @@ use quorate_client::internal::{ClientConfig, Survey};
 use quorate_client::{Client, ClientBuilder, ConnectError, Error};
 use quorate_core::name::Name;
 use quorate_message::{
-    Change, ClientChange, Command, CommandRefusal, CommandResult, Proposal, ProposalStatus,
+    Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult, ProposalStatus,
     Response, SignedProposal, Verdict,
 };
 use quorate_state::Owner;
@@ -107,7 +107,7 @@ impl Carrier<'_> {
     }
 
     /// How executing the proposal would invalidate the keys of this client.
-    async fn expected_loss(&self, proposal: &Proposal) -> Option<KeyLossError> {
+    async fn expected_loss(&self, proposal: &ChangeProposal) -> Option<KeyLossError> {
         let may_invalidate = |change: &Change| {
             matches!(
                 change,

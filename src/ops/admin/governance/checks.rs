@@ -9,7 +9,7 @@ use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::proposal::MAX_LIFETIME;
-use quorate_message::{Admins, Change, Learner, NextMember, Overview, Parameters, Proposal};
+use quorate_message::{Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters};
 use quorate_net::status::Status;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -42,7 +42,7 @@ pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) 
 }
 
 /// The checks that need no connection.
-pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), GovernanceError> {
+pub(super) fn offline(proposal: &ChangeProposal, force: bool) -> Result<(), GovernanceError> {
     for change in &proposal.changes {
         match change {
             Change::SetParameters { from, to } => require_safe_times(from, to)?,
@@ -68,7 +68,7 @@ pub(super) fn offline(proposal: &Proposal, force: bool) -> Result<(), Governance
 }
 
 /// Refuses a replica with the name of another party before it gathers approvals in vain (GV-5).
-fn require_own_name(name: &Name, proposal: &Proposal) -> Result<(), GovernanceError> {
+fn require_own_name(name: &Name, proposal: &ChangeProposal) -> Result<(), GovernanceError> {
     if *name == proposal.id.proposer || !proposal.admins.names.contains(name) {
         return Ok(());
     }
@@ -76,7 +76,10 @@ fn require_own_name(name: &Name, proposal: &Proposal) -> Result<(), GovernanceEr
 }
 
 /// Refuses a removal that leaves too few members before it gathers approvals in vain (EP-10).
-fn require_enough_members(overview: &Overview, proposal: &Proposal) -> Result<(), GovernanceError> {
+fn require_enough_members(
+    overview: &Overview,
+    proposal: &ChangeProposal,
+) -> Result<(), GovernanceError> {
     let removes = |next: &&NextMember| {
         proposal
             .changes
@@ -108,7 +111,7 @@ fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), Gov
 /// All checks. After an earlier change, they may take some seconds.
 pub(super) async fn online(
     carrier: &Carrier<'_>,
-    proposal: &Proposal,
+    proposal: &ChangeProposal,
     force: bool,
 ) -> Result<(), GovernanceError> {
     offline(proposal, force)?;
@@ -190,7 +193,7 @@ async fn require_support(
 async fn count_participants(
     survey: &Survey,
     overview: &Overview,
-    proposal: &Proposal,
+    proposal: &ChangeProposal,
 ) -> (usize, usize) {
     let (mut absent, mut size): (Vec<ReplicaId>, _) = (Vec::new(), overview.next.len());
     for change in &proposal.changes {

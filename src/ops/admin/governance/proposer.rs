@@ -8,7 +8,7 @@ use quorate_core::name::Name;
 use quorate_core::types::{Span, Timestamp};
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
 use quorate_message::{
-    Admins, Change, Command, Proposal, ProposalId, Response, SignedProposal, Verdict,
+    Admins, Change, ChangeProposal, Command, ProposalId, Response, SignedProposal, Verdict,
 };
 use std::path::{Path, PathBuf};
 
@@ -63,7 +63,7 @@ impl Proposer {
         let index = name.or(self.name.as_ref()).and_then(|name| admins.position(name));
         let index = index.ok_or(ArgumentError::UnknownProposer)?;
         let proposer = &admins.names[index];
-        let proposal = Proposal {
+        let proposal = ChangeProposal {
             id: ProposalId { proposer: proposer.clone(), serial: overview.next_serials[index] },
             expires: Timestamp(overview.time.0.saturating_add(self.lifetime.0)),
             admins: admins.clone(),

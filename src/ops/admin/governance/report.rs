@@ -7,7 +7,8 @@ use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::names;
 use quorate_message::{
-    Applied, Change, ClientChange, Proposal, ProposalStatus, SignedProposal, Standing, Verdict,
+    Applied, Change, ChangeProposal, ClientChange, ProposalStatus, SignedProposal, Standing,
+    Verdict,
 };
 use quorate_state::KeyRange;
 use serde::{Serialize, Serializer};
@@ -21,7 +22,7 @@ const SHORT_LINE_BYTES: usize = 160;
 /// A proposal, with what is known about it.
 #[derive(Debug)]
 pub struct ProposalReport {
-    pub proposal: Proposal,
+    pub proposal: ChangeProposal,
     pub approvers: Vec<Name>,
     /// None for a file.
     pub status: Option<ProposalStatus>,
@@ -35,7 +36,7 @@ impl ProposalReport {
     }
 
     pub(super) fn after_vote(
-        proposal: Proposal,
+        proposal: ChangeProposal,
         Standing { status, approvers }: Standing,
     ) -> ProposalReport {
         ProposalReport {
@@ -71,7 +72,7 @@ impl ProposalReport {
 
     /// The proposal, and who has approved it.
     pub fn text(&self, file: &ClusterFile) -> String {
-        let Proposal { id, expires, admins, admins_version, changes } = &self.proposal;
+        let ChangeProposal { id, expires, admins, admins_version, changes } = &self.proposal;
         let mut text = format!("Proposal {id}, expires {}\n", expires.rounded());
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
@@ -227,7 +228,7 @@ fn shortened(change: &Change) -> String {
 }
 
 /// Points out what an approver could easily overlook.
-fn warnings(proposal: &Proposal) -> Vec<String> {
+fn warnings(proposal: &ChangeProposal) -> Vec<String> {
     let warning = |change: &Change| {
         let (name, rights) = match change {
             Change::Admit { replica, replaces: Some(old), .. }

@@ -6,8 +6,8 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::{
-    Admins, Applied, Change, ClientChange, ClientRequest, CommandRefusal, Configuration,
-    PartyRequest, Proposal, ReplicaRef,
+    Admins, Applied, Change, ChangeProposal, ClientChange, ClientRequest, CommandRefusal,
+    Configuration, PartyRequest, ReplicaRef,
 };
 use quorate_state::{ClientRecord, ClientRefusal, Owner, Registry, Rights};
 
@@ -24,7 +24,7 @@ pub(super) struct Draft<'a, 'tree> {
     admins: Admins,
     current: &'a Configuration,
     /// The proposal with enough approvals. None if a client revokes itself.
-    proposal: Option<&'a Proposal>,
+    proposal: Option<&'a ChangeProposal>,
     /// The clients that got keys.
     keyed: Vec<ClientId>,
     removed_parties: Vec<Name>,
@@ -35,7 +35,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         registry: Registry<'tree>,
         plan: NextEpoch,
         current: &'a Configuration,
-        proposal: Option<&'a Proposal>,
+        proposal: Option<&'a ChangeProposal>,
     ) -> Self {
         let (admins, _) = entries::admins(&registry);
         Draft {
@@ -146,7 +146,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 self.require_owner(request)?;
                 let (client, record) = self.find(&request.name)?;
                 // A rotation that waits for approvals could undo a later one.
-                let waits = !self.proposal.is_some_and(Proposal::is_owners_decision);
+                let waits = !self.proposal.is_some_and(ChangeProposal::is_owners_decision);
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);
                 self.registry.replace_keys(client, request.keys, *overlap)?;

@@ -24,9 +24,9 @@ use quorate_core::types::ClientId;
 use quorate_core::wire::List;
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
-    Applied, Approvers, Change, ChangeRecord, ClientChange, Command, CommandRefusal, CommandResult,
-    Configuration, Overview, Proposal, ProposalId, ProposalStatus, Response, SignedProposal,
-    Standing, Verdict,
+    Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, Command,
+    CommandRefusal, CommandResult, Configuration, Overview, ProposalId, ProposalStatus, Response,
+    SignedProposal, Standing, Verdict,
 };
 use quorate_state::{ClientRecord, Owner, Registry};
 
@@ -227,7 +227,7 @@ impl Governance<'_, '_> {
     fn apply(
         &mut self,
         changes: List<Change>,
-        proposal: Option<&Proposal>,
+        proposal: Option<&ChangeProposal>,
         by: Approvers,
     ) -> Result<ChangeRecord, CommandRefusal> {
         let mut draft =

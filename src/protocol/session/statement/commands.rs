@@ -5,9 +5,9 @@ use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::{self, Blob};
 use quorate_message::parameters::ParameterValue;
 use quorate_message::{
-    Admins, Applied, Approvers, ChangeRecord, Command, CommandResult, Configuration, Learner,
-    Member, NextMember, Overview, Parameters, Proposal, ProposalStatus, Response, SignedProposal,
-    Standing, Verdict,
+    Admins, Applied, Approvers, ChangeProposal, ChangeRecord, Command, CommandResult,
+    Configuration, Learner, Member, NextMember, Overview, Parameters, ProposalStatus, Response,
+    SignedProposal, Standing, Verdict,
 };
 use quorate_state::{ClientKeys, ClientRecord, Right, Rights, clients};
 
@@ -48,7 +48,7 @@ fn describe_command(command: &Command) -> Fields {
 
 /// The votes were verified with a request. Only the result shows whether the administrators are genuine.
 fn describe_proposal(signed: &SignedProposal) -> Fields {
-    let Proposal { id, expires, admins, admins_version, changes } = &signed.proposal;
+    let ChangeProposal { id, expires, admins, admins_version, changes } = &signed.proposal;
     fields! {
         proposal: text(id),
         digest: signed.proposal.digest(),

@@ -79,12 +79,12 @@ fn new_connections_are_limited_in_rate() {
     let admission = Arc::new(Admission::new(limits));
     let start = Instant::now();
     let after = |milliseconds| start + Duration::from_millis(milliseconds);
-    let admit = |party, now| admission.admit(party, now).map(drop);
-    for (party, burst) in [(replica(1), 8), (client(0), 20)] {
+    let admit = |principal, now| admission.admit(principal, now).map(drop);
+    for (principal, burst) in [(replica(1), 8), (client(0), 20)] {
         for _ in 0..burst {
-            admit(party, start).expect("a burst of four seconds' worth is allowed");
+            admit(principal, start).expect("a burst of four seconds' worth is allowed");
         }
-        assert_eq!(admit(party, start), Err(Refusal::TooManyReconnects));
+        assert_eq!(admit(principal, start), Err(Refusal::TooManyReconnects));
     }
     admit(replica(2), start).expect("each member has its own rate");
     admit(replica(1), after(500)).expect("first_client is allowed after half a second");

@@ -11,10 +11,10 @@ use quorate_message::Parameters;
 async fn replicas_and_clients_connect_and_identify_each_other() {
     let mut cluster = TestCluster::default();
     let (listening, mut acceptor) = cluster.listen().await;
-    for party in [replica(1), replica(3), client(0), client(1)] {
-        let endpoint = cluster.endpoint(party);
+    for principal in [replica(1), replica(3), client(0), client(1)] {
+        let endpoint = cluster.endpoint(principal);
         let (mut dialed, mut accepted) = connect(&endpoint, &mut acceptor).await;
-        assert_eq!((dialed.party, accepted.party), (replica(0), party));
+        assert_eq!((dialed.principal, accepted.principal), (replica(0), principal));
         assert_eq!(dialed.address, acceptor.local_addr());
         let frames: Vec<Bytes> = ["one", "", "three"].map(Bytes::from).to_vec();
         dialed.writer.write(&frames).await.expect("the connection is open");
@@ -110,12 +110,12 @@ async fn listed_key_of_wrong_replica_is_refused() {
     cluster.addresses.swap(0, 2);
     let endpoint = cluster.endpoint(replica(1));
     let error = endpoint.dial(ReplicaId(2)).await.expect_err("replica 0 answers");
-    let expected = Refusal::WrongParty { expected: replica(2), found: replica(0) };
+    let expected = Refusal::WrongPrincipal { expected: replica(2), found: replica(0) };
     assert!(
         matches!(&error, DialError::Refused { refusal, .. } if *refusal == expected),
         "{error}"
     );
-    assert_eq!(endpoint.refusals().get("wrong_party"), Some(&1));
+    assert_eq!(endpoint.refusals().get("wrong_principal"), Some(&1));
     wait_for_refusal(&listening, "refused_by_peer").await;
 }
 
@@ -133,5 +133,5 @@ fn endpoint_with_unlisted_key_is_refused() {
     let cluster = TestCluster::default();
     let identity = Identity::new(replica(0), secret(replica(1)));
     let result = Endpoint::new(cluster.directory(), identity, cluster.limits);
-    assert!(matches!(result, Err(BadEndpoint::KeyMismatch(party)) if party == replica(0)));
+    assert!(matches!(result, Err(BadEndpoint::KeyMismatch(principal)) if principal == replica(0)));
 }

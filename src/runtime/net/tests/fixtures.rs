@@ -4,15 +4,15 @@ use super::support::{TestCluster, client, replica};
 use crate::frame::FrameWriter;
 use crate::hello::{Hello, HelloResponse};
 use crate::tls::PROTOCOL;
-use crate::{Limits, Party};
+use crate::{Limits, Principal};
 use quorate_core::hex::hex;
 use quorate_core::types::ProcessId;
 use quorate_core::wire;
 use std::fs;
 use std::path::Path;
 
-fn hello(party: Party) -> Hello {
-    let hello = Hello::of(&TestCluster::default().directory(), party, ProcessId(7));
+fn hello(principal: Principal) -> Hello {
+    let hello = Hello::of(&TestCluster::default().directory(), principal, ProcessId(7));
     Hello { versions: vec![1, 9].into(), ..hello }
 }
 

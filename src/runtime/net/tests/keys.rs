@@ -83,7 +83,7 @@ async fn unlisted_key_is_refused() {
 #[tokio::test]
 async fn key_of_another_member_than_the_dialed_one_is_refused() {
     for other in [replica(2), client(1)] {
-        assert_outgoing_refused(Credentials::of(other), "wrong_party").await;
+        assert_outgoing_refused(Credentials::of(other), "wrong_principal").await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::tls::PROTOCOL;
 use crate::verifier::Verifier;
-use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Party};
+use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Principal};
 use bytes::Bytes;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::types::{ClientId, ReplicaId};
@@ -26,19 +26,19 @@ pub const REPLICAS: u8 = 4;
 pub const CLIENTS: u8 = 2;
 
 /// The TLS key of a member. Signing keys have other seeds.
-pub fn secret(party: Party) -> SecretKey {
-    match party {
-        Party::Replica(ReplicaId(id)) => SecretKey::from_seed(&[100 + id as u8; 32]),
-        Party::Client(ClientId(id)) => SecretKey::from_seed(&[200 + id as u8; 32]),
+pub fn secret(principal: Principal) -> SecretKey {
+    match principal {
+        Principal::Replica(ReplicaId(id)) => SecretKey::from_seed(&[100 + id as u8; 32]),
+        Principal::Client(ClientId(id)) => SecretKey::from_seed(&[200 + id as u8; 32]),
     }
 }
 
-pub fn replica(id: u16) -> Party {
-    Party::Replica(ReplicaId(id))
+pub fn replica(id: u16) -> Principal {
+    Principal::Replica(ReplicaId(id))
 }
 
-pub fn client(id: u32) -> Party {
-    Party::Client(ClientId(id))
+pub fn client(id: u32) -> Principal {
+    Principal::Client(ClientId(id))
 }
 
 /// A cluster file. Replica 0 gets its address when it listens.
@@ -68,7 +68,7 @@ impl Default for TestCluster {
 impl TestCluster {
     pub fn directory(&self) -> Directory {
         let public = |seed: u8| SecretKey::from_seed(&[seed; 32]).public();
-        let tls = |party| secret(party).public();
+        let tls = |principal| secret(principal).public();
         let replica_keys: Vec<PublicKey> =
             (0..u16::from(REPLICAS)).map(|id| tls(replica(id))).collect();
         let client_keys: Vec<PublicKey> =
@@ -89,8 +89,8 @@ impl TestCluster {
         Directory::new(genesis, self.addresses.to_vec()).expect("a valid directory")
     }
 
-    pub fn endpoint(&self, party: Party) -> Endpoint {
-        let identity = Identity::new(party, secret(party));
+    pub fn endpoint(&self, principal: Principal) -> Endpoint {
+        let identity = Identity::new(principal, secret(principal));
         Endpoint::new(self.directory(), identity, self.limits).expect("a valid endpoint")
     }
 
@@ -136,8 +136,8 @@ pub struct Credentials {
 
 impl Credentials {
     /// What the member itself would present.
-    pub fn of(party: Party) -> Credentials {
-        Credentials { key: Some(Arc::new(raw_key(secret(party)))), is_raw: true }
+    pub fn of(principal: Principal) -> Credentials {
+        Credentials { key: Some(Arc::new(raw_key(secret(principal)))), is_raw: true }
     }
 }
 
@@ -201,8 +201,8 @@ pub async fn dial(config: ClientConfig, to: SocketAddr) -> std::io::Result<Tls> 
 }
 
 /// Connects as a listed member, up to the end of the TLS handshake.
-pub async fn dial_as(party: Party, to: SocketAddr) -> Tls {
-    dial(tls_config(Credentials::of(party), &[PROTOCOL]), to).await.expect("a listed key")
+pub async fn dial_as(principal: Principal, to: SocketAddr) -> Tls {
+    dial(tls_config(Credentials::of(principal), &[PROTOCOL]), to).await.expect("a listed key")
 }
 
 /// Accepts one connection of replica 0 with these credentials.

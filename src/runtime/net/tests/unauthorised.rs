@@ -3,7 +3,7 @@
 use super::support::*;
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES};
 use crate::tls::PROTOCOL;
-use crate::{Acceptor, Limits, Party};
+use crate::{Acceptor, Limits, Principal};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire;
@@ -76,7 +76,7 @@ async fn unfinished_handshakes_do_not_block_members() {
         idle.push(send_raw(acceptor.local_addr(), &[0x16]).await);
     }
     let (dialed, accepted) = connect(&cluster.endpoint(replica(1)), &mut acceptor).await;
-    assert_eq!((dialed.party, accepted.party), (replica(0), replica(1)));
+    assert_eq!((dialed.principal, accepted.principal), (replica(0), replica(1)));
     // 101 connections, of which 16 fit.
     wait_for_refusal(&listening, "handshake_evicted").await;
     let evicted = listening.refusals()["handshake_evicted"];
@@ -206,8 +206,8 @@ async fn slow_handshake_times_out() {
     wait_for_refusal(&listening, "handshake_timeout").await;
 }
 
-fn hello_of(cluster: &TestCluster, party: Party) -> Hello {
-    Hello::of(&cluster.directory(), party, Default::default())
+fn hello_of(cluster: &TestCluster, principal: Principal) -> Hello {
+    Hello::of(&cluster.directory(), principal, Default::default())
 }
 
 /// Sends the first message of replica 1 and returns the answer.
@@ -240,7 +240,7 @@ async fn invalid_hello_is_refused_with_reason() {
         change(&mut hello);
         framed(&wire::encode(&hello))
     };
-    cases.push((changed(|hello| hello.party = replica(2)), "identity_mismatch"));
+    cases.push((changed(|hello| hello.principal = replica(2)), "identity_mismatch"));
     cases.push((changed(|hello| hello.versions = vec![7, 8].into()), "version_mismatch"));
     cases.push((changed(|hello| hello.versions = vec![].into()), "version_mismatch"));
     cases.push((changed(|hello| hello.cluster = ClusterId(Digest::of(b"x"))), "cluster_mismatch"));

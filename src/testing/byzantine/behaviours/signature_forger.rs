@@ -5,7 +5,7 @@
 use crate::signatures::{Statement, Visit, Visitor};
 use crate::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::ReplicaId;
-use quorate_message::{AdminVote, Author, PeerMessage, Proposal, Signed, ToClient};
+use quorate_message::{AdminVote, Author, ChangeProposal, PeerMessage, Signed, ToClient};
 
 const MAX_FORGERIES: u64 = 4;
 
@@ -77,7 +77,7 @@ impl Visitor for Forgery<'_> {
         true
     }
 
-    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool {
+    fn admin(&mut self, proposal: &ChangeProposal, vote: &mut AdminVote) -> bool {
         if !self.is_target() {
             return false;
         }

@@ -5,7 +5,7 @@ use quorate_byzantine::signatures::{Role, Statement, Visit, Visitor};
 use quorate_core::crypto::Check;
 use quorate_core::types::{ClientId, Epoch, ReplicaId};
 use quorate_message::{
-    AdminVote, Author, EpochProof, PeerMessage, Proposal, Signed, ToClient, Verdict,
+    AdminVote, Author, ChangeProposal, EpochProof, PeerMessage, Signed, ToClient, Verdict,
 };
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
@@ -34,7 +34,7 @@ impl Visitor for Audit<'_> {
         false
     }
 
-    fn admin(&mut self, proposal: &Proposal, vote: &mut AdminVote) -> bool {
+    fn admin(&mut self, proposal: &ChangeProposal, vote: &mut AdminVote) -> bool {
         let tag = if vote.verdict == Verdict::Approve {
             b"quorate1 approve"
         } else {

@@ -13,9 +13,9 @@ use quorate_core::types::{Instant, Nonce, ProcessId, RequestNumber, SessionId, V
 use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_message::{
-    Admins, Change, Checkpoint, CheckpointCertificate, Command, Commit, Configuration, Genesis,
-    NewView, NextKey, Parameters, PrePrepare, Prepare, Proposal, ProposalId, Reply, ReplyOutcome,
-    SignedProposal, ToClient, Verdict, VerifiedClientMessage, Verifier, ViewChange,
+    Admins, Change, ChangeProposal, Checkpoint, CheckpointCertificate, Command, Commit,
+    Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, ProposalId, Reply,
+    ReplyOutcome, SignedProposal, ToClient, Verdict, VerifiedClientMessage, Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_replica::To;
@@ -273,7 +273,7 @@ fn proposal_of(change: Change) -> SignedProposal {
     let admins = genesis().admins;
     let id = ProposalId { proposer: admins.names[0].clone(), serial: 1 };
     let (expires, changes) = (quorate_core::types::Timestamp(1 << 40), vec![change].into());
-    SignedProposal::new(Proposal { id, expires, admins, admins_version: 0, changes })
+    SignedProposal::new(ChangeProposal { id, expires, admins, admins_version: 0, changes })
 }
 
 /// Executes a request with a command of the administrator, and the announcements of all replicas.

@@ -12,8 +12,8 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    AdminRequest, Admins, Change, ClientChange, ClientRequest, Command, CommandRefusal,
-    CommandResult, Overview, Parameters, Proposal, ProposalId, ProposalStatus, ReplicaRef,
+    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientRequest, Command,
+    CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus, ReplicaRef,
     Response, SignedProposal, Verdict,
 };
 use quorate_state::{KeyRange, Owner, Right, Rights};
@@ -57,7 +57,7 @@ pub(super) struct PlannedChange {
     change: MemberChange,
     progress: Progress,
     /// The proposal, once the client knows the administrators.
-    proposal: Option<Proposal>,
+    proposal: Option<ChangeProposal>,
     /// Whether the proposer's vote has opened it.
     is_opened: bool,
     /// Whether it was executed. The client then asks whether the epoch ends.
@@ -116,7 +116,7 @@ pub(super) fn draw_rights(random: &mut Random) -> Rights {
     Rights { keys: keys.into(), ..Rights::default() }
 }
 
-fn proposer_key(proposal: &Proposal) -> usize {
+fn proposer_key(proposal: &ChangeProposal) -> usize {
     let key =
         proposal.admins.position(&proposal.id.proposer).map(|index| proposal.admins.keys[index]);
     let found = ADMIN_KEYS.into_iter().find(|index| Some(public_keys(index + 1)[*index]) == key);
@@ -125,7 +125,12 @@ fn proposer_key(proposal: &Proposal) -> usize {
 
 impl World {
     /// Votes with those of these keys that the proposal lists.
-    fn sign_votes(&self, proposal: Proposal, verdict: Verdict, keys: &[usize]) -> SignedProposal {
+    fn sign_votes(
+        &self,
+        proposal: ChangeProposal,
+        verdict: Verdict,
+        keys: &[usize],
+    ) -> SignedProposal {
         let mut signed = SignedProposal::new(proposal);
         for key in keys {
             signed.vote(
@@ -194,7 +199,7 @@ impl World {
         let expires =
             Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
         let changes = vec![Change::Client(change)].into();
-        let proposal = Proposal { id, expires, admins, admins_version: 0, changes };
+        let proposal = ChangeProposal { id, expires, admins, admins_version: 0, changes };
         Command::Vote(self.sign_votes(proposal, verdict, &ADMIN_KEYS[1..2]))
     }
 
@@ -245,7 +250,7 @@ impl World {
         ReplicaRef { id, name: Name::numbered("replica", id.0), identity }
     }
 
-    fn write_proposal(&mut self, index: usize, overview: &Overview) -> Proposal {
+    fn write_proposal(&mut self, index: usize, overview: &Overview) -> ChangeProposal {
         let admins = overview.admins.clone();
         let mut proposer = index % admins.names.len();
         let changes = match self.changes[index].change {
@@ -282,7 +287,7 @@ impl World {
                 vec![Change::Admit { replica: self.replica_ref(id), address, replaces }]
             }
         };
-        Proposal {
+        ChangeProposal {
             id: ProposalId {
                 proposer: admins.names[proposer].clone(),
                 serial: overview.next_serials[proposer],

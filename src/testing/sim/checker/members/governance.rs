@@ -8,8 +8,8 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_message::{
-    Admins, Applied, Change, ClientChange, Command, CommandRefusal, CommandResult, Overview,
-    Proposal, ProposalStatus, Response, SignedProposal, Standing, Verdict,
+    Admins, Applied, Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult,
+    Overview, ProposalStatus, Response, SignedProposal, Standing, Verdict,
 };
 use quorate_state::{ClientRefusal, Owner};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ type At = (u64, u64);
 
 #[derive(Clone, Debug)]
 struct Opened {
-    proposal: Proposal,
+    proposal: ChangeProposal,
     approved: BTreeSet<u8>,
     withdrawn: BTreeSet<u8>,
     status: ProposalStatus,
@@ -179,7 +179,7 @@ impl Members {
     }
 
     fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: At) {
-        let (Proposal { id, admins, changes, .. }, mut has_new_approval) =
+        let (ChangeProposal { id, admins, changes, .. }, mut has_new_approval) =
             (&signed.proposal, false);
         for vote in &signed.votes {
             if vote.verdict == Verdict::Withdraw {
