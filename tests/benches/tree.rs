@@ -176,7 +176,7 @@ fn transfers(tree: &Tree) {
         let mut assembly = TreeDownload::later(wanted, base);
         while !assembly.is_complete() {
             for (path, _) in assembly.wanted(64) {
-                let (since, bytes) = assembly.question(&path, 256 << 10);
+                let (since, bytes) = assembly.query(&path, 256 << 10);
                 let part = target.part_since(&path, since, bytes);
                 assembly.accept(&path, part.expect("it is there")).expect("it is right");
             }

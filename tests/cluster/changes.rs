@@ -45,7 +45,7 @@ fn history_is_linearizable_through_all_changes() {
     run.step("lose a disk", 4..11, |processes| {
         processes.kill(5);
         let data = cluster.layout.directory.join("new-5/data/replica-5");
-        std::fs::remove_dir_all(data).expect("the folder exists");
+        std::fs::remove_dir_all(data).expect("the directory exists");
         processes.start_with(5, &["--recover"]).expect("the replica starts");
     });
     for id in (8..11).rev() {

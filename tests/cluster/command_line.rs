@@ -47,8 +47,8 @@ fn client_commands_return_results_and_exit_codes() {
 fn commands_accept_keys_and_values_of_any_bytes() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let folder = tempfile::tempdir().expect("a folder");
-    let value = folder.path().join("value");
+    let directory = tempfile::tempdir().expect("a directory");
+    let value = directory.path().join("value");
     std::fs::write(&value, b"\0value\xff").expect("a writable disk");
     let run = |arguments: &[&str]| {
         let mut command = processes.command(arguments);
@@ -492,16 +492,16 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.code(), stderr)
     };
-    let put = |folder: &str, timeout: &str| {
-        let config = format!("{}/config/billing.toml", path(folder));
+    let put = |directory: &str, timeout: &str| {
+        let config = format!("{}/config/billing.toml", path(directory));
         let arguments = ["put", "invoice/7", "paid", "--timeout", timeout, "--config", &config];
         quorate().args(arguments).output().expect("the binary starts").status.code()
     };
     // A replica that is behind still accepts the connection. Then the outcome is unknown.
-    let wait_for_refusal = |folder: &str| {
+    let wait_for_refusal = |directory: &str| {
         until_found("the refusal", || {
-            let code = put(folder, "1s");
-            assert_ne!(code, Some(0), "the keys in {folder} are invalid");
+            let code = put(directory, "1s");
+            assert_ne!(code, Some(0), "the keys in {directory} are invalid");
             (code == Some(6)).then_some(())
         });
     };
@@ -637,8 +637,8 @@ fn client_gets_new_keys_under_load_without_failed_write() {
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let path = |name: &str| cluster.layout.directory.join(name).display().to_string();
     let admin_key = cluster.layout.admins[0].display().to_string();
-    let manage = |command: &[&str], folder: &str| {
-        let arguments = ["billing", "--dir", &path(folder)];
+    let manage = |command: &[&str], directory: &str| {
+        let arguments = ["billing", "--dir", &path(directory)];
         let output = processes
             .run(&[&["client"], command, &arguments[..], &["--admin-key", &admin_key]].concat());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -742,8 +742,8 @@ fn keep_alive_keeps_trying_during_outage() {
 /// The command ends at once, although a pipe has no writer or a device has no end.
 #[test]
 fn errors_about_unusable_files_and_hosts_give_advice() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let pipe = folder.path().join("pipe");
+    let directory = tempfile::tempdir().expect("a directory");
+    let pipe = directory.path().join("pipe");
     let made = Command::new("mkfifo").arg(&pipe).status();
     assert!(made.is_ok_and(|status| status.success()));
     let cluster = Cluster::create_files(Parameters::default());
@@ -758,7 +758,7 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
         (&["get", "key", "--config", "/dev/zero"], 7, "it is not a regular file"),
     ];
     for (arguments, code, message) in mistakes {
-        let output = quorate().current_dir(folder.path()).args(arguments).output();
+        let output = quorate().current_dir(directory.path()).args(arguments).output();
         let output = output.expect("the binary starts");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{stderr}");
@@ -787,9 +787,9 @@ fn config_check_reports_as_text_and_json() {
 /// head -0`.
 #[test]
 fn init_does_not_panic_if_output_is_closed() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let mut command = quorate();
-    command.args(["init", "--dir"]).arg(folder.path().join("cluster"));
+    command.args(["init", "--dir"]).arg(directory.path().join("cluster"));
     let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
     drop(child.stdout.take());
     assert_eq!(child.wait().expect("the process ends").code(), Some(0));

@@ -27,8 +27,8 @@ fn replace(path: &Path, from: &str, to: &str) {
 
 #[test]
 fn files_from_init_load_with_their_keys_and_defaults() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     assert_eq!(cluster.id(), layout.id);
     assert_eq!(cluster.parameters, Parameters::default());
@@ -54,7 +54,7 @@ fn files_from_init_load_with_their_keys_and_defaults() {
     let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
     let keys = layout.directory.join("keys");
     assert_eq!(mode(&keys), 0o700);
-    let files: Vec<_> = fs::read_dir(&keys).expect("a folder").collect();
+    let files: Vec<_> = fs::read_dir(&keys).expect("a directory").collect();
     assert_eq!(files.len(), 2 * (4 + 2) + 1);
     for file in files {
         assert_eq!(mode(&file.expect("a file").path()), 0o600);
@@ -63,8 +63,8 @@ fn files_from_init_load_with_their_keys_and_defaults() {
 
 #[test]
 fn init_overwrites_no_files() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = options(folder.path());
+    let directory = tempfile::tempdir().expect("a directory");
+    let options = options(directory.path());
     let layout = init(&options).expect("a new cluster");
     assert!(matches!(init(&options), Err(InitError::Exists(path)) if path == layout.cluster));
     fs::remove_file(&layout.cluster).expect("our own file");
@@ -73,22 +73,22 @@ fn init_overwrites_no_files() {
 }
 
 #[test]
-fn init_refuses_key_folder_that_others_can_access() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = options(folder.path());
+fn init_refuses_key_directory_that_others_can_access() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let options = options(directory.path());
     let keys = options.directory.join("keys");
-    fs::create_dir_all(&keys).expect("a new folder");
+    fs::create_dir_all(&keys).expect("a new directory");
     set_mode(&keys, 0o755);
     assert!(matches!(init(&options), Err(InitError::Key(KeyError::NotPrivate { .. }))));
-    assert_eq!(fs::read_dir(&keys).expect("a folder").count(), 0, "nothing was written");
+    assert_eq!(fs::read_dir(&keys).expect("a directory").count(), 0, "nothing was written");
     set_mode(&keys, 0o700);
     init(&options).expect("a new cluster");
 }
 
 #[test]
 fn init_refuses_invalid_options() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let good = options(folder.path());
+    let directory = tempfile::tempdir().expect("a directory");
+    let good = options(directory.path());
     let three = InitOptions { replicas: 3, ..good.clone() };
     assert!(matches!(init(&three), Err(InitError::Config(_))));
     let high = InitOptions { ports: Ports::From(65_500), ..good.clone() };
@@ -108,8 +108,8 @@ fn init_refuses_invalid_options() {
 
 #[test]
 fn cluster_id_covers_everything_but_the_addresses() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     let changes_id = |change: fn(&mut ClusterFile)| {
         let mut other = cluster.clone();
@@ -135,8 +135,8 @@ fn cluster_id_covers_everything_but_the_addresses() {
 
 #[test]
 fn invalid_cluster_file_is_refused_with_an_explanation() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let text = fs::read_to_string(&layout.cluster).expect("a file");
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     let key = |id: usize| cluster.replicas[id].key.to_string();
@@ -178,8 +178,8 @@ fn invalid_cluster_file_is_refused_with_an_explanation() {
 
 #[test]
 fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let mistakes = [
         ("id = 0", "id = 4", "replica 4 is not in"),
         ("\"cluster.toml\"", "\"nowhere.toml\"", "cannot read"),
@@ -213,8 +213,8 @@ fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
 /// The log filter would take an unknown word for the name of a module, and log nothing.
 #[test]
 fn unknown_log_level_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
     let with = |level: &str| {
@@ -233,8 +233,8 @@ fn unknown_log_level_is_refused() {
 
 #[test]
 fn data_directory_inside_keys_or_configuration_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     symlink("keys", layout.directory.join("link")).expect("a new link");
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
@@ -244,7 +244,7 @@ fn data_directory_inside_keys_or_configuration_is_refused() {
     };
     for data in ["", ".", "data", "../keys", "../keys/data", "../link", "../none/../keys/data"] {
         let error = with(data).expect_err(data).to_string();
-        assert!(error.contains("set `data` to a separate folder"), "{error}");
+        assert!(error.contains("set `data` to a separate directory"), "{error}");
     }
     for data in ["../data", "../data/../elsewhere", "../keys-not", "/nowhere/data"] {
         with(data).expect(data);
@@ -253,8 +253,8 @@ fn data_directory_inside_keys_or_configuration_is_refused() {
 
 #[test]
 fn admin_address_that_overlaps_the_listen_address_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
     let with = |listen: &str, admin: &str| {
@@ -272,8 +272,8 @@ fn admin_address_that_overlaps_the_listen_address_is_refused() {
 
 #[test]
 fn commented_settings_are_valid_and_show_the_defaults() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let uncomment = |path: &Path| {
         let text = fs::read_to_string(path).expect("a file");
         let lines = text.lines().map(|line| match line.strip_prefix("# ") {
@@ -321,12 +321,12 @@ fn examples_equal_the_output_of_init() {
 #[test]
 fn examples_load_with_new_keys() {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let mut text = fs::read_to_string(examples.join("cluster.toml")).expect("an example");
     let cluster = ClusterFile::load(&examples.join("cluster.toml")).expect("a good example");
-    let config = folder.path().join("config");
-    fs::create_dir(&config).expect("a folder");
-    keys::make_folder(&folder.path().join("keys")).expect("a folder");
+    let config = directory.path().join("config");
+    fs::create_dir(&config).expect("a directory");
+    keys::create_directory(&directory.path().join("keys")).expect("a directory");
     let replicas = cluster.replicas.iter().map(|replica| (replica.key, replica.tls_key));
     let clients = cluster.clients.iter().map(|client| (client.key, client.tls_key));
     let named = (0..).map(|id| format!("replica-{id}")).zip(replicas);
@@ -334,7 +334,7 @@ fn examples_load_with_new_keys() {
     for (stem, (key, tls_key)) in named {
         for (listed, name) in [(key, format!("{stem}.key")), (tls_key, format!("{stem}-tls.key"))] {
             let own = keys::generate().expect("randomness");
-            keys::store(&folder.path().join("keys").join(name), &own).expect("a new file");
+            keys::store(&directory.path().join("keys").join(name), &own).expect("a new file");
             text = text.replace(&listed.to_string(), &own.public().to_string());
         }
     }
@@ -362,8 +362,8 @@ fn keys_of_another_user_are_refused() {
 
 #[test]
 fn keys_that_others_can_access_are_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let keys = layout.directory.join("keys");
     let key = keys.join("replica-0-tls.key");
     let loaded = || ReplicaConfig::load(&layout.replicas[0]).expect("a good file").keys();
@@ -377,27 +377,27 @@ fn keys_that_others_can_access_are_refused() {
     loaded().expect("write permission is not needed");
     for mode in [0o777, 0o755, 0o750, 0o701, 0o1777] {
         set_mode(&keys, mode);
-        let error = loaded().expect_err("an open folder");
+        let error = loaded().expect_err("an open directory");
         assert!(matches!(error, KeyError::NotPrivate { path, .. } if path.ends_with("keys")));
     }
     set_mode(&keys, 0o700);
     let moved = layout.directory.join("moved");
-    fs::rename(&keys, &moved).expect("our own folder");
+    fs::rename(&keys, &moved).expect("our own directory");
     symlink(&moved, &keys).expect("a new link");
-    assert!(matches!(loaded(), Err(KeyError::WrongType { needed: "a folder", .. })));
+    assert!(matches!(loaded(), Err(KeyError::WrongType { needed: "a directory", .. })));
     fs::remove_file(&keys).expect("our own link");
-    fs::rename(&moved, &keys).expect("our own folder");
+    fs::rename(&moved, &keys).expect("our own directory");
     loaded().expect("as it was");
 
-    let elsewhere = folder.path().join("elsewhere.key");
+    let elsewhere = directory.path().join("elsewhere.key");
     fs::rename(&key, &elsewhere).expect("our own file");
     assert!(matches!(loaded(), Err(KeyError::Read { .. })));
     symlink(&elsewhere, &key).expect("a new link");
     assert!(matches!(loaded(), Err(KeyError::WrongType { .. })));
     fs::remove_file(&key).expect("our own link");
-    fs::create_dir(&key).expect("a new folder");
+    fs::create_dir(&key).expect("a new directory");
     assert!(matches!(loaded(), Err(KeyError::WrongType { .. })));
-    fs::remove_dir(&key).expect("our own folder");
+    fs::remove_dir(&key).expect("our own directory");
 
     // The configuration can switch the check off.
     symlink(&elsewhere, &key).expect("a new link");
@@ -412,14 +412,14 @@ fn keys_that_others_can_access_are_refused() {
 }
 
 #[test]
-fn pipes_devices_and_folders_are_refused_at_once() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
-    let pipe = folder.path().join("pipe");
+fn pipes_devices_and_directories_are_refused_at_once() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
+    let pipe = directory.path().join("pipe");
     let user = rustix::fs::Mode::RWXU;
     let made = rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, user, 0);
     made.expect("a new pipe");
-    for path in [&pipe, Path::new("/dev/zero"), folder.path()] {
+    for path in [&pipe, Path::new("/dev/zero"), directory.path()] {
         let error = ClusterFile::load(path).expect_err("not a regular file").to_string();
         assert!(error.contains("it is not a regular file"), "{error}");
     }
@@ -436,8 +436,8 @@ fn pipes_devices_and_folders_are_refused_at_once() {
 
 #[test]
 fn keys_that_differ_from_the_cluster_file_are_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let keys = layout.directory.join("keys");
     let swap = |first: &str, second: &str| {
         let (first, second, aside) = (keys.join(first), keys.join(second), keys.join("aside"));
@@ -468,15 +468,15 @@ fn keys_that_differ_from_the_cluster_file_are_refused() {
 
 #[test]
 fn detects_the_kind_of_each_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let check =
         |code, file: &Path| expect_exit(&layout, code, &format!("config check {}", file.display()));
     assert!(check(0, &layout.cluster).contains("4 replicas"));
     assert!(check(0, &layout.replicas[3]).contains("listens at"));
     assert!(check(0, &layout.clients[1]).contains("client 1 of cluster"));
     check(7, &layout.directory);
-    let nothing = folder.path().join("nothing.toml");
+    let nothing = directory.path().join("nothing.toml");
     fs::write(&nothing, "").expect("a new file");
     let output = quorate().args(["config", "check"]).arg(&nothing).output().expect("it starts");
     assert!(String::from_utf8_lossy(&output.stdout).contains("is invalid"), "{output:?}");
@@ -484,8 +484,8 @@ fn detects_the_kind_of_each_file() {
 
 #[test]
 fn file_of_another_kind_or_with_a_misspelled_setting_is_explained_in_one_line() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let layout = init(&options(folder.path())).expect("a new cluster");
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
     let error = ClientConfig::load(&layout.replicas[0]).expect_err("a replica's file");
     let error = error.to_string();
     let complaint = "is the file of a replica, but the file of a client is needed";

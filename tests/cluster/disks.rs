@@ -2,7 +2,7 @@
 //! that give advice.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, copy_folder, frequent_checkpoints, replace_in_file,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, copy_directory, frequent_checkpoints, replace_in_file,
     replica_processes, status_of, until, within,
 };
 use quorate_client::KeyValueClient;
@@ -89,11 +89,11 @@ async fn damaged_state_is_replaced_or_refused_with_advice() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let (data, whole) = (scenario.data(), scenario.data().with_extension("whole"));
-    copy_folder(&data, &whole);
+    copy_directory(&data, &whole);
     let length = fs::read(data.join("states.redb")).expect("the file exists").len();
     for part in 0..6 {
-        fs::remove_dir_all(&data).expect("the folder exists");
-        copy_folder(&whole, &data);
+        fs::remove_dir_all(&data).expect("the directory exists");
+        copy_directory(&whole, &data);
         let mut bytes = fs::read(data.join("states.redb")).expect("the file exists");
         let from = length / 6 * part;
         bytes[from..from + length / 6].fill(0x5a);
@@ -126,14 +126,14 @@ async fn node_refuses_old_backup_or_empty_disk() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let (data, backup) = (scenario.data(), scenario.data().with_extension("backup"));
-    copy_folder(&data, &backup);
+    copy_directory(&data, &backup);
     scenario.processes.start(FAULTY).expect("the replica starts");
     scenario.wait_until_caught_up().await;
     scenario.write(3).await;
     scenario.wait_until_caught_up().await;
     scenario.processes.kill(FAULTY);
-    fs::remove_dir_all(&data).expect("the folder exists");
-    copy_folder(&backup, &data);
+    fs::remove_dir_all(&data).expect("the directory exists");
+    copy_directory(&backup, &data);
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("lost data"), "{message}");
@@ -143,7 +143,7 @@ async fn node_refuses_old_backup_or_empty_disk() {
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("an earlier start found"), "{message}");
 
-    fs::remove_dir_all(&data).expect("the folder exists");
+    fs::remove_dir_all(&data).expect("the directory exists");
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("with --recover"), "{message}");
@@ -158,7 +158,7 @@ async fn node_refuses_old_backup_or_empty_disk() {
 async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
     let mut scenario = Scenario::begin().await;
     (0..4).for_each(|id| scenario.processes.kill(id));
-    fs::remove_dir_all(scenario.data()).expect("the folder exists");
+    fs::remove_dir_all(scenario.data()).expect("the directory exists");
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");
     assert!(message.contains("this replica ran before"), "{message}");
@@ -170,26 +170,26 @@ async fn node_refuses_data_of_other_replica_or_cluster() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let (data, own) = (scenario.data(), scenario.data().with_extension("own"));
-    fs::rename(&data, &own).expect("the folder exists");
+    fs::rename(&data, &own).expect("the directory exists");
     scenario.processes.terminate(2);
-    copy_folder(&scenario.cluster.config(2).data, &data);
+    copy_directory(&scenario.cluster.config(2).data, &data);
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     assert!(message.contains("belongs to replica 2"), "{message}");
-    fs::remove_dir_all(&data).expect("the folder exists");
+    fs::remove_dir_all(&data).expect("the directory exists");
     scenario.processes.start(2).expect("the replica starts");
 
     // Data of replica 3 of another cluster.
     let mut other = Cluster::create_files(frequent_checkpoints());
     other.start_replica(usize::from(FAULTY)).await;
     other.stop_replica(usize::from(FAULTY)).await;
-    copy_folder(&other.config(usize::from(FAULTY)).data, &data);
+    copy_directory(&other.config(usize::from(FAULTY)).data, &data);
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     let named = format!("replica {FAULTY} of the cluster {}", &other.layout.id.0.to_string()[..6]);
     assert!(message.contains(&named), "{named}: {message}");
-    fs::remove_dir_all(&data).expect("the folder exists");
-    fs::rename(&own, &data).expect("the folder exists");
+    fs::remove_dir_all(&data).expect("the directory exists");
+    fs::rename(&own, &data).expect("the directory exists");
     scenario.processes.start(FAULTY).expect("the replica starts");
     scenario.wait_until_caught_up().await;
 }
@@ -291,21 +291,21 @@ async fn failed_sync_ends_node_until_restart() {
     for replica in &cluster.layout.replicas {
         replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
     }
-    let folder = cluster.layout.directory.clone();
-    let in_folder = |text: &str| text.replace("FOLDER", &folder.display().to_string());
-    let source = folder.join("failing-syncs.c");
-    fs::write(&source, in_folder(FAILING_SYNCS)).expect("a writable disk");
+    let directory = cluster.layout.directory.clone();
+    let in_directory = |text: &str| text.replace("DIRECTORY", &directory.display().to_string());
+    let source = directory.join("failing-syncs.c");
+    fs::write(&source, in_directory(FAILING_SYNCS)).expect("a writable disk");
     let library = source.with_extension("so");
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
     assert!(cc.status().is_ok_and(|status| status.success()), "the C code compiles");
 
-    let script = in_folder(WITH_FAILING_SYNCS);
+    let script = in_directory(WITH_FAILING_SYNCS);
     let mut scenario =
         Scenario::begin_with(cluster, |cluster| started_by(cluster, "with-failing-syncs", &script))
             .await;
     for file in [".log", "/states.redb"] {
-        fs::write(folder.join("fail"), file).expect("a writable disk");
+        fs::write(directory.join("fail"), file).expect("a writable disk");
         // The others continue, and this replica ends.
         let (client, processes) = (&scenario.client, &mut scenario.processes);
         let mut ended = None;
@@ -321,8 +321,8 @@ async fn failed_sync_ends_node_until_restart() {
         for part in [data.as_str(), "the disk may be failing", "then start the node again"] {
             assert!(tail.contains(part), "{file}: {part}: {tail}");
         }
-        assert!(!folder.join("fail").exists(), "{file}: no sync failed");
-        assert!(!folder.join("again").exists(), "{file}: the replica repeated the failed sync");
+        assert!(!directory.join("fail").exists(), "{file}: no sync failed");
+        assert!(!directory.join("again").exists(), "{file}: the replica repeated the failed sync");
         scenario.write(8).await;
 
         scenario.processes.start(FAULTY).expect("the replica starts");
@@ -552,12 +552,12 @@ static int fails(int file) {
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     if (readlink(link, path, sizeof path - 1) < 0) return 0;
     if (failed[0] && strcmp(path, failed) == 0)
-        close(open("FOLDER/again", O_CREAT | O_WRONLY, 0600));
-    int trigger = open("FOLDER/fail", O_RDONLY);
+        close(open("DIRECTORY/again", O_CREAT | O_WRONLY, 0600));
+    int trigger = open("DIRECTORY/fail", O_RDONLY);
     if (trigger < 0) return 0;
     ssize_t count = read(trigger, end, sizeof end - 1);
     close(trigger);
-    if (count < 0 || !ends(path, end) || unlink("FOLDER/fail") != 0) return 0;
+    if (count < 0 || !ends(path, end) || unlink("DIRECTORY/fail") != 0) return 0;
     strcpy(failed, path);
     errno = EIO;
     return 1;
@@ -570,7 +570,7 @@ int fdatasync(int file) { return fails(file) ? -1 : (int)syscall(SYS_fdatasync, 
 /// Runs replica 3 with the failing syncs. The others run as usual.
 const WITH_FAILING_SYNCS: &str = r#"#!/bin/sh
 case "$*" in
-*replica-3.toml*) LD_PRELOAD=FOLDER/failing-syncs.so exec PROGRAM "$@" ;;
+*replica-3.toml*) LD_PRELOAD=DIRECTORY/failing-syncs.so exec PROGRAM "$@" ;;
 *) exec PROGRAM "$@" ;;
 esac
 "#;

@@ -2,7 +2,7 @@
 
 mod create;
 
-use crate::support::{ReplicaProcesses, copy_folder, quorate, until_found};
+use crate::support::{ReplicaProcesses, copy_directory, quorate, until_found};
 use quorate_config::{ClusterFile, base_file, ports};
 use quorate_core::types::Digest;
 use quorate_kv::KeyValue;
@@ -38,7 +38,7 @@ fn for_each_version(check: impl Fn(&Path, &Value)) {
     for version in version::RELEASED {
         let copy = tempfile::tempdir().expect("a directory");
         let passed = catch_unwind(AssertUnwindSafe(|| {
-            copy_folder(&directory(version), copy.path());
+            copy_directory(&directory(version), copy.path());
             let expected = fs::read(copy.path().join("expected.json")).expect("a fixture");
             check(copy.path(), &serde_json::from_slice(&expected).expect("JSON"));
         }));

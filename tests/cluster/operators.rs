@@ -21,27 +21,27 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// One replica signs two votes. With it, and another one that is killed, no quorum is left.
 #[test]
 fn status_and_evidence_name_faulty_and_missing_replicas() {
-    let folder = folder();
-    let mut processes = processes(&folder, &[(1, "double-voter")]);
+    let directory = directory();
+    let mut processes = processes(&directory, &[(1, "double-voter")]);
     for number in 0..10 {
         let key = format!("key {number}");
-        assert_eq!(run_client(&folder, &["put", &key, "value"]).status.code(), Some(0));
+        assert_eq!(run_client(&directory, &["put", &key, "value"]).status.code(), Some(0));
     }
     let listed = until_found("evidence is listed", || {
-        let listed = run_client(&folder, &["evidence", "list", "-o", "json"]);
+        let listed = run_client(&directory, &["evidence", "list", "-o", "json"]);
         (listed.status.code() == Some(4)).then_some(listed)
     });
     let listed: Value = serde_json::from_str(&text(&listed)).expect("one object");
     assert_eq!(listed["records"][0]["replica"], 1);
     let id = listed["records"][0]["id"].as_str().expect("an id");
-    let shown = run_client(&folder, &["evidence", "show", id, "--save", "lie"]);
+    let shown = run_client(&directory, &["evidence", "show", id, "--save", "lie"]);
     assert_eq!(shown.status.code(), Some(0));
     assert_eq!(text(&shown).matches("signature: ").count(), 2);
     let verify = ["evidence", "verify", "lie", "--cluster", "cluster/config/cluster.toml"];
-    assert_eq!(quorate(&folder, &verify).status.code(), Some(0));
+    assert_eq!(quorate(&directory, &verify).status.code(), Some(0));
 
     let status = || {
-        let output = run_client(&folder, &["status", "-o", "json"]);
+        let output = run_client(&directory, &["status", "-o", "json"]);
         let status = serde_json::from_str::<Value>(&text(&output)).expect("one object");
         (output.status.code(), status)
     };
@@ -71,16 +71,16 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
 
 #[test]
 fn receipts_and_proofs_are_verified_without_running_cluster() {
-    let folder = folder();
-    let processes = processes(&folder, &[]);
-    let code = |arguments: &[&str]| run_client(&folder, arguments).status.code();
+    let directory = directory();
+    let processes = processes(&directory, &[]);
+    let code = |arguments: &[&str]| run_client(&directory, arguments).status.code();
     for number in 0..9 {
         assert_eq!(code(&["put", &format!("key {number}"), "value"]), Some(0));
     }
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(0));
     assert_eq!(code(&["put", "hostile", HOSTILE, "--receipt", "hostile"]), Some(0));
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(7));
-    let unsaved = run_client(&folder, &["put", "invoice", "late", "--receipt", "nowhere/put"]);
+    let unsaved = run_client(&directory, &["put", "invoice", "late", "--receipt", "nowhere/put"]);
     let stderr = String::from_utf8_lossy(&unsaved.stderr);
     assert_eq!(unsaved.status.code(), Some(7), "{stderr}");
     assert!(stderr.contains("the request was not sent"), "{stderr}");
@@ -91,14 +91,14 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         let code = code(&["get", "key 0", "--read", "proved", "--receipt", "proof"]);
         (code == Some(0)).then_some(())
     });
-    let proved = run_client(&folder, &["get", "key 0", "--read", "proved"]);
+    let proved = run_client(&directory, &["get", "key 0", "--read", "proved"]);
     let age = String::from_utf8_lossy(&proved.stderr);
     assert!(age.contains("value proved at checkpoint") && age.contains(" ago"), "{age}");
     assert_eq!(text(&proved), "value");
     drop(processes);
     let verify = |file: &str| {
         let cluster = "cluster/config/cluster.toml";
-        quorate(&folder, &["receipt", "verify", file, "--cluster", cluster, "-o", "json"])
+        quorate(&directory, &["receipt", "verify", file, "--cluster", cluster, "-o", "json"])
     };
     let facts = [
         ("put", "/client_name", "client-0"),
@@ -114,7 +114,7 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
     }
     assert!(verify("hostile").stdout.is_ascii());
     for file in ["put", "proof"] {
-        let path = folder.path().join(file);
+        let path = directory.path().join(file);
         let mut bytes = std::fs::read(&path).expect("the file exists");
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
@@ -125,14 +125,14 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
     assert_eq!(verify("nothing").status.code(), Some(7));
 }
 
-/// The data folder holds the whole state.
+/// The data directory holds the whole state.
 #[test]
 fn files_of_node_are_private_to_its_user() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = folder();
-    let processes = processes(&folder, &[]);
-    assert_eq!(run_client(&folder, &["put", "key", "value"]).status.code(), Some(0));
-    let mut paths = vec![folder.path().join("cluster/data/replica-0")];
+    let directory = directory();
+    let processes = processes(&directory, &[]);
+    assert_eq!(run_client(&directory, &["put", "key", "value"]).status.code(), Some(0));
+    let mut paths = vec![directory.path().join("cluster/data/replica-0")];
     let mut files = 0;
     while let Some(path) = paths.pop() {
         // The node may delete files meanwhile.
@@ -162,10 +162,10 @@ fn node_continues_if_its_log_cannot_be_written() {
 
 #[test]
 fn command_keeps_exit_code_if_error_cannot_be_written() {
-    let folder = folder();
+    let directory = directory();
     let mut command = Command::new(PROGRAM);
     command
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .args(["get", "key", "--config", "nothing"])
         .stderr(closed_pipe());
     assert_eq!(command.status().expect("the binary starts").code(), Some(7));
@@ -173,9 +173,9 @@ fn command_keeps_exit_code_if_error_cannot_be_written() {
 
 #[test]
 fn commands_end_without_error_if_output_is_closed() {
-    let folder = folder();
-    let _processes = processes(&folder, &[]);
-    assert_eq!(run_client(&folder, &["put", "key", "value"]).status.code(), Some(0));
+    let directory = directory();
+    let _processes = processes(&directory, &[]);
+    assert_eq!(run_client(&directory, &["put", "key", "value"]).status.code(), Some(0));
     let commands = [
         &["get", "key"][..],
         &["list", "-o", "json"],
@@ -186,7 +186,7 @@ fn commands_end_without_error_if_output_is_closed() {
     let commands = commands.into_iter().map(|command| [command, &CLIENT].concat());
     for command in commands.chain([vec!["completions", "bash"]]) {
         let mut program = Command::new(PROGRAM);
-        program.current_dir(folder.path()).args(&command).stdout(closed_pipe());
+        program.current_dir(directory.path()).args(&command).stdout(closed_pipe());
         let output = program.stderr(Stdio::piped()).output().expect("the binary starts");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), &*stderr), (Some(0), ""), "{command:?}");
@@ -197,14 +197,14 @@ fn commands_end_without_error_if_output_is_closed() {
 #[cfg(target_os = "linux")]
 #[test]
 fn write_is_reported_as_done_if_its_result_cannot_be_written() {
-    let folder = folder();
-    let _processes = processes(&folder, &[]);
+    let directory = directory();
+    let _processes = processes(&directory, &[]);
     for command in
         [&["put", "key", "1"][..], &["txn", "if value key = 1", "put key 2"], &["del", "key"]]
     {
         let full = File::options().write(true).open("/dev/full").expect("the file exists");
         let mut program = Command::new(PROGRAM);
-        program.current_dir(folder.path()).args(command);
+        program.current_dir(directory.path()).args(command);
         program.args(CLIENT).stdout(full);
         let output = program.stderr(Stdio::piped()).output().expect("the binary starts");
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -218,11 +218,11 @@ fn write_is_reported_as_done_if_its_result_cannot_be_written() {
 
 #[test]
 fn json_output_is_one_object_for_each_outcome() {
-    let folder = folder();
-    let mut processes = processes(&folder, &[]);
+    let directory = directory();
+    let mut processes = processes(&directory, &[]);
     let json_within = |timeout: &str, arguments: &[&str]| {
         let client = [&CLIENT[..2], &["--timeout", timeout, "-o", "json"]].concat();
-        let output = quorate(&folder, &[arguments, &client].concat());
+        let output = quorate(&directory, &[arguments, &client].concat());
         let (object, code) = object(&output);
         let error = object["error"].as_str().map(str::to_owned);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -255,9 +255,9 @@ fn json_output_is_one_object_for_each_outcome() {
 
 #[test]
 fn json_output_is_one_object_for_file_errors() {
-    let folder = folder();
+    let directory = directory();
     let json = |arguments: &[&str]| {
-        let (object, code) = object(&quorate(&folder, &[arguments, &["-o", "json"]].concat()));
+        let (object, code) = object(&quorate(&directory, &[arguments, &["-o", "json"]].concat()));
         (object["error"].as_str().map(str::to_owned), code)
     };
     let local = (Some("local".to_owned()), Some(7));
@@ -281,25 +281,25 @@ async fn in_process_cluster_tolerates_stopped_and_byzantine_replica() {
     client.put(b"greeting", b"goodbye").await.expect("written without the primary");
     cluster.start(0).await.expect("the replica starts");
     cluster.wait_ready(0).await.expect("the replica catches up");
-    let folder = cluster.layout().directory.clone();
+    let directory = cluster.layout().directory.clone();
     cluster.shutdown().await.expect("all replicas stop");
-    assert!(!Path::new(&folder).exists(), "its files are deleted");
+    assert!(!Path::new(&directory).exists(), "its files are deleted");
 }
 
 /// The user has the configuration of another cluster, but with the addresses of this one.
 #[test]
 fn client_of_other_cluster_is_refused_with_exit_code() {
-    let folder = folder();
-    let mut processes = processes(&folder, &[]);
+    let directory = directory();
+    let mut processes = processes(&directory, &[]);
     let ports = ports::free(4);
     let options = InitOptions {
-        directory: folder.path().join("other"),
+        directory: directory.path().join("other"),
         ports: Ports::Given(ports),
         ..InitOptions::default()
     };
-    let other = config::init(&options).expect("a new folder");
+    let other = config::init(&options).expect("a new directory");
     let text = std::fs::read_to_string(&other.cluster).expect("the file exists");
-    let own = folder.path().join("cluster/config/cluster.toml");
+    let own = directory.path().join("cluster/config/cluster.toml");
     let own = std::fs::read_to_string(own).expect("the file exists");
     let addresses = |text: &str| -> Vec<String> {
         text.lines().filter(|line| line.starts_with("address")).map(str::to_owned).collect()
@@ -311,7 +311,7 @@ fn client_of_other_cluster_is_refused_with_exit_code() {
     let commands = [&["status"][..], &["evidence", "list"], &["get", "key"], &["put", "key", "1"]];
     let assert_all_refused = || {
         for command in commands {
-            let output = quorate(&folder, &[command, &client].concat());
+            let output = quorate(&directory, &[command, &client].concat());
             let stderr = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(6), "{command:?}: {stderr}");
         }
@@ -321,16 +321,16 @@ fn client_of_other_cluster_is_refused_with_exit_code() {
     processes.kill(3);
     assert_all_refused();
     let replica = ["get", "key", "--config", "other/config/replica-0.toml"];
-    let output = quorate(&folder, &replica);
+    let output = quorate(&directory, &replica);
     assert_eq!(output.status.code(), Some(7));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("is the file of a replica"), "{stderr}");
 }
 
-/// Runs `quorate` in this folder until it ends.
-fn quorate(folder: &TempDir, arguments: &[&str]) -> Output {
+/// Runs `quorate` in this directory until it ends.
+fn quorate(directory: &TempDir, arguments: &[&str]) -> Output {
     let mut command = Command::new(PROGRAM);
-    command.current_dir(folder.path()).env_remove("QUORATE_CONFIG").args(arguments);
+    command.current_dir(directory.path()).env_remove("QUORATE_CONFIG").args(arguments);
     command.stdin(Stdio::null()).output().expect("the binary starts")
 }
 
@@ -339,19 +339,19 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn folder() -> TempDir {
-    tempfile::tempdir().expect("a folder")
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a directory")
 }
 
 /// Starts four replicas, of which some have a byzantine behaviour, and waits until they serve.
-fn processes(folder: &TempDir, byzantine: &[(u16, &str)]) -> Processes {
+fn processes(directory: &TempDir, byzantine: &[(u16, &str)]) -> Processes {
     let options = InitOptions {
-        directory: folder.path().join("cluster"),
+        directory: directory.path().join("cluster"),
         ports: Ports::Given(ports::free(4)),
         parameters: frequent_checkpoints(),
         ..InitOptions::default()
     };
-    let layout = config::init(&options).expect("an empty folder");
+    let layout = config::init(&options).expect("an empty directory");
     let mut processes = Processes::new(PROGRAM.into(), layout).expect("valid files");
     for (id, behaviour) in byzantine {
         processes.make_byzantine(*id, behaviour);
@@ -369,19 +369,19 @@ fn processes(folder: &TempDir, byzantine: &[(u16, &str)]) -> Processes {
 const CLIENT: [&str; 4] = ["--config", "cluster/config/client-0.toml", "--timeout", "300s"];
 
 /// Runs a client command.
-fn run_client(folder: &TempDir, arguments: &[&str]) -> Output {
-    quorate(folder, &[arguments, &CLIENT].concat())
+fn run_client(directory: &TempDir, arguments: &[&str]) -> Output {
+    quorate(directory, &[arguments, &CLIENT].concat())
 }
 
 /// Closes the standard input of a node at once, and returns its exit code.
 fn node_until_stdin_closes(log: Stdio) -> Option<i32> {
-    let folder = folder();
+    let directory = directory();
     let options = InitOptions {
-        directory: folder.path().join("cluster"),
+        directory: directory.path().join("cluster"),
         ports: Ports::Given(ports::free(4)),
         ..InitOptions::default()
     };
-    let layout = config::init(&options).expect("a new folder");
+    let layout = config::init(&options).expect("a new directory");
     let mut command = Command::new(PROGRAM);
     command.args(["node", "--until-stdin-closes", "--config"]).arg(&layout.replicas[0]);
     command.stdin(Stdio::piped()).stderr(log);

@@ -1,5 +1,5 @@
 //! A cluster in the test's own process or in processes of its own, with files in a temporary
-//! folder.
+//! directory.
 
 use bytes::Bytes;
 use quorate_client::internal::ClientConfig;
@@ -98,7 +98,7 @@ pub struct Cluster {
     pub nodes: Vec<Option<Node>>,
     /// The seeds of the first voting keys. The replicas delete the files.
     seeds: Vec<[u8; 32]>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Cluster {
@@ -121,16 +121,16 @@ impl Cluster {
 
     /// Like [`Cluster::create_files`], with these options.
     pub fn create_files_with(options: InitOptions) -> Cluster {
-        let folder = tempfile::tempdir().expect("a folder");
-        let options = InitOptions { directory: folder.path().join("cluster"), ..options };
-        let layout = config::init(&options).expect("a new folder");
+        let directory = tempfile::tempdir().expect("a directory");
+        let options = InitOptions { directory: directory.path().join("cluster"), ..options };
+        let layout = config::init(&options).expect("a new directory");
         let nodes = layout.replicas.iter().map(|_| None).collect();
         let seed = |path: &PathBuf| {
             let keys = ReplicaConfig::load(path).expect("a valid configuration").keys();
             *keys.expect("valid keys").first.expect("no replica has run").seed()
         };
         let seeds = layout.replicas.iter().map(seed).collect();
-        Cluster { layout, nodes, seeds, _folder: folder }
+        Cluster { layout, nodes, seeds, _directory: directory }
     }
 
     /// Creates and starts four replicas.
@@ -266,13 +266,13 @@ impl ReplicaProcesses {
         command
     }
 
-    /// Runs a command of client 0 in the cluster's folder. It must succeed. Returns its JSON output.
+    /// Runs a command of client 0 in the cluster's directory. It must succeed. Returns its JSON output.
     pub fn json(&self, line: &str) -> serde_json::Value {
         let output = self.expect(0, &format!("{line} -o json"));
         serde_json::from_str(&output).expect("one object")
     }
 
-    /// Runs a command of client 0 in the cluster's folder. See [`expect_exit`].
+    /// Runs a command of client 0 in the cluster's directory. See [`expect_exit`].
     pub fn expect(&self, code: i32, line: &str) -> String {
         let timeout = TEST_TIMEOUT.as_secs();
         let line = format!("{line} --config config/client-0.toml --timeout {timeout}s");
@@ -304,7 +304,7 @@ pub fn quorate() -> Command {
     command
 }
 
-/// Runs the binary in the cluster's folder, and requires an exit code. Returns the standard output
+/// Runs the binary in the cluster's directory, and requires an exit code. Returns the standard output
 /// after a success, else the error message.
 pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
     let output = quorate().current_dir(&layout.directory).args(line.split_whitespace()).output();
@@ -341,8 +341,8 @@ pub fn pin_new_cluster(config: &Path, old: &Layout) {
     replace_in_file(config, &old.id.0.to_string(), &file.expect("a valid file").id().0.to_string());
 }
 
-/// Copies a folder with its content and its permissions.
-pub fn copy_folder(from: &Path, to: &Path) {
+/// Copies a directory with its content and its permissions.
+pub fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a writable disk");
     let mode = fs::metadata(from).expect("the file exists").permissions();
     fs::set_permissions(to, mode).expect("a permitted operation");
@@ -350,7 +350,7 @@ pub fn copy_folder(from: &Path, to: &Path) {
         let path = entry.expect("a name").path();
         let target = to.join(path.file_name().expect("a file name"));
         if path.is_dir() {
-            copy_folder(&path, &target);
+            copy_directory(&path, &target);
         } else {
             fs::copy(&path, target).expect("a writable disk");
         }

@@ -1,8 +1,8 @@
 //! Two running copies of one replica, each with a disk of its own.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, copy_folder, frequent_checkpoints, replace_in_file, start_processes,
-    until,
+    Cluster, ReplicaProcesses, copy_directory, frequent_checkpoints, replace_in_file,
+    start_processes, until,
 };
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
@@ -55,7 +55,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
 
     processes.terminate(TWIN);
     let copied = config.data.with_extension("copy");
-    copy_folder(&config.data, &copied);
+    copy_directory(&config.data, &copied);
     let mut twin = Second::start(&cluster, first, &copied, second);
     processes.start(TWIN).expect("the replica starts");
     // There is nothing new to vote on yet, so both copies may vote. One of them may also notice
@@ -128,7 +128,7 @@ struct Second {
 }
 
 impl Second {
-    /// Starts the copy with its own data folder and ports. Its other settings and its keys are
+    /// Starts the copy with its own data directory and ports. Its other settings and its keys are
     /// those of the first.
     fn start(cluster: &Cluster, first: SocketAddr, data: &Path, listen: u16) -> Second {
         let config = &cluster.layout.replicas[usize::from(TWIN)];

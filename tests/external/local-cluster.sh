@@ -1,5 +1,5 @@
 # Shell functions that run four replicas on loopback, for the other scripts here.
-# The sourcing script sets $folder, the directory for the cluster's files. The replicas listen on
+# The sourcing script sets $directory, the directory for the cluster's files. The replicas listen on
 # BASE_PORT (24100) and the next three ports; their admin ports are 100 higher. Needs curl.
 
 base_port=${BASE_PORT:-24100}
@@ -20,7 +20,7 @@ provide_quorate() {
 
 # Writes the cluster's files: how many clients.
 make_cluster() {
-    "$QUORATE" init --dir "$folder/cluster" --name measured --clients "$1" \
+    "$QUORATE" init --dir "$directory/cluster" --name measured --clients "$1" \
         --base-port "$base_port" >/dev/null
 }
 
@@ -28,8 +28,8 @@ make_cluster() {
 start() {
     local id=$1
     shift
-    "$QUORATE" node --config "$folder/cluster/config/replica-$id.toml" "$@" \
-        >"$folder/log-$id" 2>&1 &
+    "$QUORATE" node --config "$directory/cluster/config/replica-$id.toml" "$@" \
+        >"$directory/log-$id" 2>&1 &
     pids[id]=$!
 }
 
@@ -53,7 +53,7 @@ await() {
     shift 2
     until "$@" >/dev/null 2>&1; do
         if ((SECONDS >= deadline)); then
-            tail -n 5 "$folder"/log-* >&2
+            tail -n 5 "$directory"/log-* >&2
             fail "$what: not in time"
         fi
         sleep 0.02
@@ -70,19 +70,19 @@ start_all() {
 
 # Starts a gateway at BASE_PORT + 12.
 start_gateway() {
-    "$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" \
-        --listen "127.0.0.1:$((base_port + 12))" --http-api >"$folder/log-gateway" 2>&1 &
+    "$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" \
+        --listen "127.0.0.1:$((base_port + 12))" --http-api >"$directory/log-gateway" 2>&1 &
     pids[12]=$!
-    await "the gateway serves" 30 grep -q "^Serving" "$folder/log-gateway"
+    await "the gateway serves" 30 grep -q "^Serving" "$directory/log-gateway"
 }
 
 # Starts a real etcd as process 10: its client URL, and more arguments. Its peer port is BASE_PORT + 11.
 start_etcd() {
     local url=$1 peer="http://127.0.0.1:$((base_port + 11))"
     shift
-    "${ETCD:-etcd}" --data-dir "$folder/etcd" --logger zap --log-level error \
+    "${ETCD:-etcd}" --data-dir "$directory/etcd" --logger zap --log-level error \
         --listen-client-urls "$url" --advertise-client-urls "$url" \
         --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
-        --initial-cluster "default=$peer" "$@" >"$folder/log-etcd" 2>&1 &
+        --initial-cluster "default=$peer" "$@" >"$directory/log-etcd" 2>&1 &
     pids[10]=$!
 }

@@ -41,14 +41,14 @@ bootstrap:
 postgresql:
   listen: 127.0.0.1:{port}
   connect_address: 127.0.0.1:{port}
-  data_dir: {folder}/{name}
+  data_dir: {directory}/{name}
   bin_dir: {bin}
-  pgpass: {folder}/pgpass-{name}
+  pgpass: {directory}/pgpass-{name}
   authentication:
     replication: {{username: replicator, password: secret}}
     superuser: {{username: postgres, password: secret}}
     rewind: {{username: rewind, password: secret}}
-  parameters: {{unix_socket_directories: '{folder}', fsync: 'off'}}
+  parameters: {{unix_socket_directories: '{directory}', fsync: 'off'}}
 """
 
 
@@ -59,19 +59,19 @@ def say(text):
 class Cluster:
     """The replicas, gateways and databases."""
 
-    def __init__(self, folder, quorate):
-        self.folder, self.quorate, self.processes = folder, quorate, {}
-        init = [quorate, "init", "--dir", f"{folder}/cluster", "--clients", "2", "--base-port", str(BASE_PORT)]
+    def __init__(self, directory, quorate):
+        self.directory, self.quorate, self.processes = directory, quorate, {}
+        init = [quorate, "init", "--dir", f"{directory}/cluster", "--clients", "2", "--base-port", str(BASE_PORT)]
         subprocess.run(init, check=True, stdout=subprocess.DEVNULL)
         for replica in range(4):
             self.start_replica(replica, is_correct=replica != 2)
         for index, name in enumerate(NAMES):
             ports = {"rest": self.rest(name), "port": self.port(name), "gateway": BASE_PORT + 20 + index}
-            config = ["--config", f"{folder}/cluster/config/client-{index}.toml"]
+            config = ["--config", f"{directory}/cluster/config/client-{index}.toml"]
             listen = ["--listen", f"127.0.0.1:{ports['gateway']}"]
             self.start(f"gateway {name}", [quorate, "gateway", "--http-api", *config, *listen])
-            with open(f"{folder}/{name}.yml", "w") as file:
-                file.write(CONFIG.format(name=name, folder=folder, bin=BIN, **ports))
+            with open(f"{directory}/{name}.yml", "w") as file:
+                file.write(CONFIG.format(name=name, directory=directory, bin=BIN, **ports))
 
     def rest(self, name):
         return BASE_PORT + 30 + NAMES.index(name)
@@ -80,18 +80,18 @@ class Cluster:
         return BASE_PORT + 40 + NAMES.index(name)
 
     def start(self, what, command, **options):
-        log = open(f"{self.folder}/{what.replace(' ', '-')}.log", "a")
+        log = open(f"{self.directory}/{what.replace(' ', '-')}.log", "a")
         self.processes[what] = subprocess.Popen(
             command, stdout=log, stderr=log, start_new_session=True, **options)
 
     def start_replica(self, replica, is_correct):
         kind = ["node"] if is_correct else ["byzantine-node", "--behaviour", "client-deceiver"]
-        config = ["--config", f"{self.folder}/cluster/config/replica-{replica}.toml"]
+        config = ["--config", f"{self.directory}/cluster/config/replica-{replica}.toml"]
         self.start(f"replica {replica}", [self.quorate, *kind, *config])
 
     def start_database(self, name):
-        self.start(name, ["/usr/bin/patroni", f"{self.folder}/{name}.yml"], user="postgres", group="postgres",
-                   extra_groups=[], cwd=self.folder, env={"PATH": "/usr/bin:/bin", "HOME": self.folder})
+        self.start(name, ["/usr/bin/patroni", f"{self.directory}/{name}.yml"], user="postgres", group="postgres",
+                   extra_groups=[], cwd=self.directory, env={"PATH": "/usr/bin:/bin", "HOME": self.directory})
 
     def kill(self, what):
         """Kills a process with all that it has started."""
@@ -108,7 +108,7 @@ class Cluster:
     def is_of_database(self, pid, name):
         # PostgreSQL has a session of its own.
         try:
-            with open(f"{self.folder}/{name}/postmaster.pid") as file:
+            with open(f"{self.directory}/{name}/postmaster.pid") as file:
                 return os.getsid(pid) == int(file.readline())
         except (OSError, ValueError):
             return False
@@ -149,9 +149,9 @@ class Cluster:
                 if name != other_than:
                     return name
             time.sleep(0.1)
-        for file in sorted(os.listdir(self.folder)):
+        for file in sorted(os.listdir(self.directory)):
             if file.endswith(".log"):
-                subprocess.run(["tail", "-v", "-n", "40", f"{self.folder}/{file}"], stdout=sys.stderr)
+                subprocess.run(["tail", "-v", "-n", "40", f"{self.directory}/{file}"], stdout=sys.stderr)
         sys.exit("no leader within two minutes")
 
 
@@ -222,15 +222,15 @@ def main():
     if not quorate:
         subprocess.run(["cargo", "build", "--quiet", "--bin", "quorate"], cwd=ROOT, check=True)
         quorate = os.path.join(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"), "debug/quorate")
-    folder = tempfile.mkdtemp()
-    os.chmod(folder, 0o755)
-    shutil.chown(folder, "postgres", "postgres")
-    cluster = Cluster(folder, quorate)
+    directory = tempfile.mkdtemp()
+    os.chmod(directory, 0o755)
+    shutil.chown(directory, "postgres", "postgres")
+    cluster = Cluster(directory, quorate)
     try:
         run(cluster, int(sys.argv[1]) if len(sys.argv) > 1 else 10)
     finally:
         cluster.end()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -260,7 +260,7 @@ pub(super) struct Feeds {
     client: KeyValueClient,
     feeds: Mutex<Vec<Weak<Feed>>>,
     news: watch::Sender<()>,
-    /// Limits the tasks that read the history for watches. The client library allows some hundred questions.
+    /// Limits the tasks that read the history for watches. The client library allows some hundred queries.
     pub(super) histories: Arc<Semaphore>,
 }
 

@@ -71,8 +71,8 @@ impl Gateway {
     }
 
     async fn size(&self) -> Result<Size, Status> {
-        let question = KvOperation::Size.to_bytes().into();
-        let answers = self.0.client.client().read_each(question).await;
+        let query = KvOperation::Size.to_bytes().into();
+        let answers = self.0.client.client().read_each(query).await;
         let answers = answers.map_err(|error| errors::of(&error))?;
         let sizes = answers.results.iter().filter_map(|result| {
             let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {

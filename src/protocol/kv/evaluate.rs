@@ -42,7 +42,7 @@ pub(super) struct Changes {
 
 /// The evaluation of one operation.
 pub(super) struct Evaluation<'a> {
-    view: &'a Snapshot<'a>,
+    snapshot: &'a Snapshot<'a>,
     /// None for queries, which change nothing.
     context: Option<&'a Context>,
     /// The revision that the changes get.
@@ -58,12 +58,12 @@ pub(super) struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// Begins an operation. Changes get the revision `next`.
     pub(super) fn new(
-        view: &'a Snapshot<'a>,
+        snapshot: &'a Snapshot<'a>,
         context: Option<&'a Context>,
         next: u64,
     ) -> Evaluation<'a> {
         let (changes, changed, weights) = Default::default();
-        Evaluation { view, context, next, changes, changed, weights, returned_bytes: 0 }
+        Evaluation { snapshot, context, next, changes, changed, weights, returned_bytes: 0 }
     }
 
     /// Executes an action that is not a nested transaction.
@@ -115,7 +115,7 @@ impl<'a> Evaluation<'a> {
     /// Whether a comparison holds for all its keys, in the state before the operation.
     fn compare(&self, compare: &Compare) -> bool {
         let mut is_empty = true;
-        for (_, record) in history::latest_in(self.view, &compare.keys) {
+        for (_, record) in history::latest_in(self.snapshot, &compare.keys) {
             is_empty = false;
             if !holds(compare, &record) {
                 return false;
@@ -128,13 +128,13 @@ impl<'a> Evaluation<'a> {
     // Reading.
 
     fn range(&mut self, range: &Range) -> Result<KvOutcome, KvRefusal> {
-        let view = self.view;
+        let snapshot = self.snapshot;
         if range.revision > 0 {
-            Summary::of(view).require(range.revision)?;
-            return self.select(range, history::earlier_in(view, &range.keys, range.revision));
+            Summary::of(snapshot).require(range.revision)?;
+            return self.select(range, history::earlier_in(snapshot, &range.keys, range.revision));
         }
         if self.changed.is_empty() {
-            return self.select(range, history::latest_in(view, &range.keys).map(Ok));
+            return self.select(range, history::latest_in(snapshot, &range.keys).map(Ok));
         }
         // The changes of this operation are visible.
         let until = range.keys.until.as_ref().map(|until| until.max(&range.keys.from));
@@ -143,14 +143,14 @@ impl<'a> Evaluation<'a> {
         let changed = self
             .changed
             .range::<Blob, _>(bounds)
-            .inspect(|(key, _)| view.count(work::step(key).times(2)));
+            .inspect(|(key, _)| snapshot.count(work::step(key).times(2)));
         let changed: Vec<(Blob, Blob)> =
             changed.map(|(_, place)| self.changes.records[*place].clone()).collect();
         let mut own = changed
             .iter()
-            .map(|(key, record)| (&key[..], Record::of(view.counted(record))))
+            .map(|(key, record)| (&key[..], Record::of(snapshot.counted(record))))
             .peekable();
-        let mut others = history::latest_in(view, &range.keys).peekable();
+        let mut others = history::latest_in(snapshot, &range.keys).peekable();
         let next = || match (own.peek(), others.peek()) {
             (Some((one, _)), Some((other, _))) if one > other => others.next(),
             (Some((one, _)), _) => {
@@ -194,7 +194,7 @@ impl<'a> Evaluation<'a> {
             }
             if let Some(sort) = &range.sort {
                 // Counting each comparison would make the work depend on the sorting algorithm.
-                self.view.count(ITEM);
+                self.snapshot.count(ITEM);
                 let value = if sort.by == Field::Value { record.value.read() } else { &[] };
                 sorted.push((key, value, record));
             } else if range.content != Content::Count
@@ -217,7 +217,7 @@ impl<'a> Evaluation<'a> {
         if is_whole && page.next.is_some() && page.items.len() < limit {
             return Err(KvRefusal::TooMuch);
         }
-        self.view.count(RETURNED_ITEM.times(page.items.len() as u64));
+        self.snapshot.count(RETURNED_ITEM.times(page.items.len() as u64));
         self.returned_bytes += page.bytes + page.next.as_ref().map_or(0, |next| next.len());
         if self.returned_bytes > MAX_RETURNED_BYTES {
             return Err(KvRefusal::TooMuch);
@@ -238,10 +238,10 @@ impl<'a> Evaluation<'a> {
 
     fn put(&mut self, put: &Put) -> Result<KvOutcome, KvRefusal> {
         let Put { key, value, lease, returns_previous } = put;
-        let before = history::latest(self.view, key);
+        let before = history::latest(self.snapshot, key);
         if let Some(lease) = lease.filter(|lease| *lease > LeaseId::NONE) {
             let context = self.context.ok_or(KvRefusal::WriteAsQuery)?;
-            lease::require(self.view, lease, context)?;
+            lease::require(self.snapshot, lease, context)?;
         }
         let missing = || KvRefusal::Missing { key: key.clone() };
         let kept = before.as_ref().ok_or_else(missing);
@@ -267,9 +267,9 @@ impl<'a> Evaluation<'a> {
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<KvOutcome, KvRefusal> {
-        let (view, mut count, mut previous) = (self.view, 0, Vec::new());
-        for (key, before) in history::latest_in(view, &delete.keys) {
-            view.count(ITEM.plus(work::step(key)));
+        let (snapshot, mut count, mut previous) = (self.snapshot, 0, Vec::new());
+        for (key, before) in history::latest_in(snapshot, &delete.keys) {
+            snapshot.count(ITEM.plus(work::step(key)));
             // An earlier action of the same transaction may have deleted it.
             if self.changed.contains_key(key) {
                 continue;
@@ -319,10 +319,11 @@ impl<'a> Evaluation<'a> {
         }
         let own = bytes.get(&context.client).copied().unwrap_or(0);
         if let Some(limit) = client.filter(|_| own > 0) {
-            records::usage(self.view, context.client).require_room(own.unsigned_abs(), limit)?;
+            records::usage(self.snapshot, context.client)
+                .require_room(own.unsigned_abs(), limit)?;
         }
         for (lease, added) in self.weights.into_iter().filter(|(_, added)| *added > 0) {
-            lease::require_room(self.view, lease, added)?;
+            lease::require_room(self.snapshot, lease, added)?;
         }
         Ok(self.changes)
     }

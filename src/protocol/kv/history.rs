@@ -45,8 +45,8 @@ struct Marks {
 }
 
 impl Marks {
-    fn of(view: &Snapshot<'_>) -> Marks {
-        let stored = view.get(&[MARKS]);
+    fn of(snapshot: &Snapshot<'_>) -> Marks {
+        let stored = snapshot.get(&[MARKS]);
         stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
     }
 }
@@ -97,21 +97,21 @@ fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
 }
 
 /// The current record of a key.
-pub(super) fn latest<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    view.get(&key_in(PRESENT, &[key])).map(Record::of)
+pub(super) fn latest<'a>(snapshot: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
+    snapshot.get(&key_in(PRESENT, &[key])).map(Record::of)
 }
 
 /// The record of a deleted key.
-fn deleted<'a>(view: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    view.get(&key_in(DELETED, &[key])).map(Record::of)
+fn deleted<'a>(snapshot: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
+    snapshot.get(&key_in(DELETED, &[key])).map(Record::of)
 }
 
 /// The current records of a range, in the order of their keys.
 pub(super) fn latest_in<'v, 'a>(
-    view: &'v Snapshot<'a>,
+    snapshot: &'v Snapshot<'a>,
     keys: &KeyRange,
 ) -> impl Iterator<Item = (&'a [u8], Record<'a>)> + use<'v, 'a> {
-    view.range(&present_range(keys)).map(record_of)
+    snapshot.range(&present_range(keys)).map(record_of)
 }
 
 fn record_of<'a>((key, value): (&'a [u8], Value<'a>)) -> (&'a [u8], Record<'a>) {
@@ -122,34 +122,34 @@ fn record_of<'a>((key, value): (&'a [u8], Value<'a>)) -> (&'a [u8], Record<'a>) 
 ///
 /// If that is much work, it ends with the key at which the rest begins, as an error.
 pub(super) fn earlier_in<'v, 'a>(
-    view: &'v Snapshot<'a>,
+    snapshot: &'v Snapshot<'a>,
     keys: &KeyRange,
     revision: u64,
 ) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), &'a [u8]>> + use<'v, 'a> {
-    let mut present = latest_in(view, keys).peekable();
-    let mut deleted = view.range(&region_range(DELETED, keys)).map(record_of).peekable();
+    let mut present = latest_in(snapshot, keys).peekable();
+    let mut deleted = snapshot.range(&region_range(DELETED, keys)).map(record_of).peekable();
     let next = move || match (present.peek(), deleted.peek()) {
         (Some((one, _)), Some((other, _))) if other < one => deleted.next(),
         (None, _) => deleted.next(),
         _ => present.next(),
     };
     std::iter::from_fn(next).filter_map(move |(key, record)| {
-        if view.is_half_spent() {
+        if snapshot.is_half_spent() {
             return Some(Err(key));
         }
-        earlier(view, key, record, revision).filter(exists).map(|record| Ok((key, record)))
+        earlier(snapshot, key, record, revision).filter(exists).map(|record| Ok((key, record)))
     })
 }
 
 /// Follows the chain of a key's records back to a revision. The result may be the record of a deletion.
 fn earlier<'a>(
-    view: &Snapshot<'a>,
+    snapshot: &Snapshot<'a>,
     key: &[u8],
     mut record: Record<'a>,
     revision: u64,
 ) -> Option<Record<'a>> {
     while record.modified > revision {
-        record = Record::of(view.get(&change_key(&record, key))?);
+        record = Record::of(snapshot.get(&change_key(&record, key))?);
     }
     Some(record)
 }
@@ -165,11 +165,11 @@ fn changes_of(revision: u64) -> Vec<KeyRange> {
 
 /// The keys of the service's data that are written with a revision, if a read must wait for it. Replicas
 /// that lag a little answer a read at the latest revision like the others.
-pub(super) fn awaited_revision(view: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
+pub(super) fn awaited_revision(snapshot: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
     }
-    let latest = Summary::of(view).revision;
+    let latest = Summary::of(snapshot).revision;
     let must_wait = latest < revision && revision <= latest.saturating_add(MAX_SKIPPED);
     must_wait.then(|| changes_of(revision))
 }
@@ -179,11 +179,11 @@ const MAX_EVENTS: usize = 1_000;
 
 /// The changes after a revision that are in the history: revision, key and replaced record.
 fn changes_after<'v, 'a>(
-    view: &'v Snapshot<'a>,
+    snapshot: &'v Snapshot<'a>,
     after: u64,
     end: u64,
 ) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
-    view.range(&changes_range(after, end)).map(|(key, before)| {
+    snapshot.range(&changes_range(after, end)).map(|(key, before)| {
         let (place, key) = key[1..].split_at_checked(12).unwrap_or((&[0; 12], &[]));
         (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, before)
     })
@@ -196,31 +196,31 @@ fn changes_range(after: u64, end: u64) -> KeyRange {
 
 /// The changes that a watch must examine: those from the first revision on that changes its keys.
 fn changes_for<'v, 'a>(
-    view: &'v Snapshot<'a>,
+    snapshot: &'v Snapshot<'a>,
     watch: &Watch,
 ) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
     let end = end_of(watch);
-    changes_after(view, first_match(view, watch).map_or(end, |first| first - 1), end)
+    changes_after(snapshot, first_match(snapshot, watch).map_or(end, |first| first - 1), end)
 }
 
 /// The first revision after the known one that changes a watched key. If that is beyond the watch's end, may be none.
 ///
 /// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
 /// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch (RD-8).
-fn first_match(view: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
+fn first_match(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
     let Watch { keys, after, .. } = watch;
-    let (oldest, _) = view.range(&changes_range(*after, end_of(watch))).next()?;
-    let since = view.written_at(oldest)?;
-    let written = |region| view.range_since(&region_range(region, keys), since);
+    let (oldest, _) = snapshot.range(&changes_range(*after, end_of(watch))).next()?;
+    let since = snapshot.written_at(oldest)?;
+    let written = |region| snapshot.range_since(&region_range(region, keys), since);
     let records = [PRESENT, DELETED].into_iter().flat_map(written).map(record_of);
     let mut own = records.flat_map(|(key, record)| {
         let previous =
-            move |record: &Record<'_>| view.get(&change_key(record, key)).map(Record::of);
+            move |record: &Record<'_>| snapshot.get(&change_key(record, key)).map(Record::of);
         let chain = std::iter::successors(Some(record), previous);
         chain.map(|record| record.modified).take_while(|revision| revision > after)
     });
     let mut lowest = None;
-    for (revision, key, _) in changes_after(view, *after, end_of(watch)) {
+    for (revision, key, _) in changes_after(snapshot, *after, end_of(watch)) {
         if keys.contains(key) {
             return Some(revision);
         }
@@ -259,8 +259,8 @@ impl Unknown {
 /// The keys of the service's data that change before a watch has an answer. None if it has one.
 ///
 /// A watch is rarely woken in vain: by its start revision, by a revision that it skips, and by two marks.
-pub(super) fn awaited(view: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange>> {
-    let summary = Summary::of(view);
+pub(super) fn awaited(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange>> {
+    let summary = Summary::of(snapshot);
     if end_of(watch) <= summary.revision || watch.after.saturating_add(1) < summary.first {
         return None;
     }
@@ -271,26 +271,27 @@ pub(super) fn awaited(view: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange
         return Some(changes_of(watch.after));
     }
     // The history that it needs may be deleted soon. So it learns that it must catch up.
-    if watch.after < Marks::of(view).earlier {
+    if watch.after < Marks::of(snapshot).earlier {
         return None;
     }
     let mut unknown = Unknown::new(watch);
-    let has_answer = (1..).zip(changes_for(view, watch)).any(|(scanned, (revision, key, _))| {
-        scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
-    });
+    let has_answer =
+        (1..).zip(changes_for(snapshot, watch)).any(|(scanned, (revision, key, _))| {
+            scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
+        });
     (!has_answer).then(|| vec![present_range(&watch.keys), KeyRange::single(&[MARKS])])
 }
 
 /// Finds the changes that a watch asks for. The answer depends only on the history after the known
 /// revision. Refused if the watch must catch up.
-pub(super) fn events(view: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
-    let summary = Summary::of(view);
+pub(super) fn events(snapshot: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
+    let summary = Summary::of(snapshot);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
     }
     let (mut last, mut scanned, mut unknown) = (watch.after, 0, Unknown::new(watch));
     let (mut found, mut found_bytes, mut is_cut) = (Vec::new(), 0, false);
-    for (revision, key, before) in changes_for(view, watch) {
+    for (revision, key, before) in changes_for(snapshot, watch) {
         let is_enough = watch.until == 0 && !found.is_empty() || scanned >= MAX_EVENTS;
         if is_enough && revision != last {
             is_cut = true;
@@ -313,9 +314,9 @@ pub(super) fn events(view: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, Kv
     let mut later: BTreeMap<&[u8], Record<'_>> = BTreeMap::new();
     let mut events = Vec::with_capacity(found.len());
     for (revision, key, before) in found.into_iter().rev() {
-        view.count(ITEM);
+        snapshot.count(ITEM);
         let before = Record::of(before);
-        let after = later.insert(key, before).or_else(|| at(view, key, revision));
+        let after = later.insert(key, before).or_else(|| at(snapshot, key, revision));
         events.push((revision, key, after, Some(before).filter(exists)));
     }
     Ok(first_events(events.into_iter().rev(), through))
@@ -351,8 +352,8 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
 }
 
 /// The record of a key at an earlier revision.
-fn at<'a>(view: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
-    earlier(view, key, latest(view, key).or_else(|| deleted(view, key))?, revision)
+fn at<'a>(snapshot: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
+    earlier(snapshot, key, latest(snapshot, key).or_else(|| deleted(snapshot, key))?, revision)
 }
 
 /// The bytes that an entry of the state takes.
@@ -470,9 +471,9 @@ pub(super) fn remove_old_changes(
     let revision_of = |key: &[u8]| u64::from_be_bytes(key[1..9].try_into().expect("8 bytes"));
     let (mut freed, mut removed) = (0, 0);
     while (removed < MIN_REMOVED || freed < 2 * added_bytes) && !data.snapshot().is_half_spent() {
-        let view = data.snapshot();
+        let snapshot = data.snapshot();
         if summary.history_bytes > context.space.history
-            && let Some((oldest, _)) = view.range(&all).next()
+            && let Some((oldest, _)) = snapshot.range(&all).next()
         {
             let next = revision_of(oldest) + 1;
             summary.first = summary.first.max(next.min(summary.revision));
@@ -480,7 +481,7 @@ pub(super) fn remove_old_changes(
         if summary.first == 0 {
             return;
         }
-        let oldest = view.range(&all).take(MIN_REMOVED).map(|(key, _)| key.to_vec());
+        let oldest = snapshot.range(&all).take(MIN_REMOVED).map(|(key, _)| key.to_vec());
         let is_old = |key: &Vec<u8>| revision_of(key) < summary.first;
         let old: Vec<Vec<u8>> = oldest.take_while(is_old).collect();
         if old.is_empty() {

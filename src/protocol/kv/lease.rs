@@ -79,8 +79,8 @@ pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
     weight_of(key, record.value.len()).0.cast_signed()
 }
 
-fn find(view: &Snapshot<'_>, lease: LeaseId) -> Option<Lease> {
-    let value = view.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
+fn find(snapshot: &Snapshot<'_>, lease: LeaseId) -> Option<Lease> {
+    let value = snapshot.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
     wire::decode(value.read(), wire::MAX_BYTES).ok()
 }
 
@@ -94,11 +94,11 @@ fn is_visible(lease: &Lease, context: &Context) -> bool {
 }
 
 fn require_visible(
-    view: &Snapshot<'_>,
+    snapshot: &Snapshot<'_>,
     lease: LeaseId,
     context: &Context,
 ) -> Result<Lease, KvRefusal> {
-    let found = find(view, lease).ok_or(KvRefusal::NoLease { lease })?;
+    let found = find(snapshot, lease).ok_or(KvRefusal::NoLease { lease })?;
     if is_visible(&found, context) {
         return Ok(found);
     }
@@ -110,11 +110,11 @@ fn require_visible(
 /// A client with few rights can take the number of a lease that has ended. Clients with all rights must
 /// not take that lease for their own: it could end at any time, with their keys.
 fn require_usable(
-    view: &Snapshot<'_>,
+    snapshot: &Snapshot<'_>,
     lease: LeaseId,
     context: &Context,
 ) -> Result<Lease, KvRefusal> {
-    let found = require_visible(view, lease, context)?;
+    let found = require_visible(snapshot, lease, context)?;
     if found.client == context.client || found.is_shared {
         return Ok(found);
     }
@@ -123,20 +123,20 @@ fn require_usable(
 
 /// Requires a lease to which the client may add keys.
 pub(super) fn require(
-    view: &Snapshot<'_>,
+    snapshot: &Snapshot<'_>,
     lease: LeaseId,
     context: &Context,
 ) -> Result<(), KvRefusal> {
-    require_usable(view, lease, context).map(drop)
+    require_usable(snapshot, lease, context).map(drop)
 }
 
 /// Requires that a lease with this much more weight can still expire in one revision.
 pub(super) fn require_room(
-    view: &Snapshot<'_>,
+    snapshot: &Snapshot<'_>,
     lease: LeaseId,
     added: i64,
 ) -> Result<(), KvRefusal> {
-    let weight = find(view, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
+    let weight = find(snapshot, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
     if Work(weight) <= MAX_WEIGHT { Ok(()) } else { Err(KvRefusal::TooMuch) }
 }
 
@@ -172,9 +172,9 @@ pub(super) fn follow_key(
 }
 
 /// The keys of a lease, in order. Its weight limits them to a third of a result.
-pub(super) fn keys_of(view: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
+pub(super) fn keys_of(snapshot: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
-    view.range(&keys).map(|(key, _)| view.counted(&key[9..]).read().into()).collect()
+    snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read().into()).collect()
 }
 
 /// Deletes a lease. The caller deletes its keys.
@@ -222,15 +222,15 @@ pub(super) fn execute(
             (id, Lease { renewed: context.time, ..require_usable(&data.snapshot(), id, context)? })
         }
         LeaseOperation::Info(id) | LeaseOperation::Revoke(id) => {
-            let view = data.snapshot();
-            let Lease { ttl, renewed, .. } = require_visible(&view, id, context)?;
+            let snapshot = data.snapshot();
+            let Lease { ttl, renewed, .. } = require_visible(&snapshot, id, context)?;
             let age = context.time.0.saturating_sub(renewed.0);
             let remaining = Span(ttl.0.saturating_sub(age));
-            return Ok(KvOutcome::Lease { ttl, remaining, keys: keys_of(&view, id).into() });
+            return Ok(KvOutcome::Lease { ttl, remaining, keys: keys_of(&snapshot, id).into() });
         }
         LeaseOperation::List => {
-            let view = data.snapshot();
-            let all = view.range(&KeyRange::prefix(&[LEASES]));
+            let snapshot = data.snapshot();
+            let all = snapshot.range(&KeyRange::prefix(&[LEASES]));
             let visible = all.filter(|(_, value)| {
                 let lease = wire::decode(value.read(), wire::MAX_BYTES);
                 lease.is_ok_and(|lease| is_visible(&lease, context))

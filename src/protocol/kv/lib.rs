@@ -279,9 +279,9 @@ fn evaluate(
     operation: &KvOperation,
     summary: &mut Summary,
     context: &Context,
-    view: &Snapshot<'_>,
+    snapshot: &Snapshot<'_>,
 ) -> Result<(KvOutcome, Changes), KvRefusal> {
-    let mut evaluation = Evaluation::new(view, Some(context), summary.revision + 1);
+    let mut evaluation = Evaluation::new(snapshot, Some(context), summary.revision + 1);
     let outcome = match operation {
         KvOperation::Do(action) => evaluation.act(action)?,
         KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
@@ -289,7 +289,7 @@ fn evaluate(
             KvOutcome::Revision
         }
         KvOperation::Size | KvOperation::CheckRead(_) => summary.size(),
-        KvOperation::Watch(watch) => history::events(view, watch)?,
+        KvOperation::Watch(watch) => history::events(snapshot, watch)?,
         KvOperation::Compact(revision) => {
             if *revision <= summary.first {
                 return Err(KvRefusal::Compacted);

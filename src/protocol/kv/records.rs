@@ -30,8 +30,8 @@ pub struct Summary {
 
 impl Summary {
     /// Reads the summary.
-    pub fn of(view: &Snapshot<'_>) -> Summary {
-        let stored = view.get(&[SUMMARY]);
+    pub fn of(snapshot: &Snapshot<'_>) -> Summary {
+        let stored = snapshot.get(&[SUMMARY]);
         let summary = stored.and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
         summary.unwrap_or(Summary {
             revision: 1,
@@ -163,8 +163,8 @@ impl Usage {
 }
 
 /// The usage of a client.
-pub(super) fn usage(view: &Snapshot<'_>, client: ClientId) -> Usage {
-    let stored = view.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
+pub(super) fn usage(snapshot: &Snapshot<'_>, client: ClientId) -> Usage {
+    let stored = snapshot.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
     stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
 }
 

@@ -141,10 +141,12 @@ fn raised_revision_wakes_every_waiting_query() {
     let waiting = [watch_after(1), watch_after(5), until, get_at("a", 2)].map(|it| it.to_bytes());
     let awaited = waiting.clone().map(|query| KeyValue.awaits(&query, &Snapshot::new(&store.tree)));
     store.run(&KvOperation::RaiseRevision(1_000));
-    let view = Snapshot::new(&store.tree);
+    let snapshot = Snapshot::new(&store.tree);
     for (query, awaited) in waiting.iter().zip(awaited) {
-        assert!(awaited.expect("it waits").iter().any(|keys| view.range(keys).next().is_some()));
-        assert_eq!(KeyValue.awaits(query, &view), None);
+        assert!(
+            awaited.expect("it waits").iter().any(|keys| snapshot.range(keys).next().is_some())
+        );
+        assert_eq!(KeyValue.awaits(query, &snapshot), None);
     }
 }
 
@@ -376,7 +378,7 @@ fn watch_returns_each_change_of_large_transactions_once() {
     assert_eq!(seen, all.collect::<Vec<_>>());
 }
 
-/// A client cannot wait for many changes with one question.
+/// A client cannot wait for many changes with one query.
 #[test]
 fn watch_knows_changes_of_one_revision_at_most() {
     let mut store = Solo::new();
@@ -595,20 +597,20 @@ fn quiet_watch_learns_in_time_that_it_must_catch_up() {
     let mut store = Solo::new();
     store.context.space.history = 20_000;
     let (keys, after) = (KeyRange::single(b"quiet"), 1);
-    let question = Watch { keys, after, until: 0, skip: 0 };
-    let watch = KvOperation::Watch(question.clone());
+    let query = Watch { keys, after, until: 0, skip: 0 };
+    let watch = KvOperation::Watch(query.clone());
     let awaits = |store: &Solo| KeyValue.awaits(&watch.to_bytes(), &Snapshot::new(&store.tree));
     let ranges = awaits(&store).expect("nothing has changed");
     while awaits(&store).is_some() {
         store.put("busy", &"x".repeat(200));
         assert!(store.seq < 1_000);
     }
-    let view = Snapshot::new(&store.tree);
+    let snapshot = Snapshot::new(&store.tree);
     let changed =
         |range: &KeyRange| store.tree.last_change(&quorate_state::data::data_range(range));
     assert!(ranges.iter().any(|range| changed(range) == Seq(store.seq)), "replicas check it now");
     assert_eq!(store.query(&watch), refused(KvRefusal::Future));
-    let latest = Watch { until: Summary::of(&view).revision, ..question };
+    let latest = Watch { until: Summary::of(&snapshot).revision, ..query };
     assert!(matches!(store.query(&KvOperation::Watch(latest)), KvResult::Done { .. }));
 }
 

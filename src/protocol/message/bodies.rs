@@ -259,7 +259,7 @@ pub struct Receipt {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Confirmation {
     pub client: ClientId,
-    /// The nonce of the question.
+    /// The nonce of the query.
     pub nonce: Nonce,
     pub by: ReplicaId,
 }

@@ -272,7 +272,7 @@ pub enum ToClient {
     Refused(Epoch, RequestNumber, Refusal),
     /// The numbers from which a process chooses `born` (CL-16).
     Session {
-        /// The nonce of the question.
+        /// The nonce of the query.
         nonce: Nonce,
         /// The replica's epoch. Answers of different epochs do not count together.
         epoch: Epoch,

@@ -81,7 +81,7 @@ pub enum Reject {
     UnknownClient,
     /// The request is already executed, acknowledged or expired.
     Acknowledged,
-    /// The nonce is not that of a pending question.
+    /// The nonce is not that of a pending query.
     WrongNonce,
     /// The certificate is not newer than the known one.
     OldCertificate,

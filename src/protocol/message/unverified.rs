@@ -113,7 +113,7 @@ impl<S: Scheme> Verifier<S> {
 
 impl UnverifiedMessage {
     /// Whether the sender asks for data for which a replica may search a whole window.
-    pub fn is_question(&self) -> bool {
+    pub fn is_query(&self) -> bool {
         let peer = match &self.content {
             Received::Peer(_, peer) => peer,
             Received::Client(query) => return matches!(query, VerifiedClientMessage::Ledger(..)),

@@ -363,7 +363,7 @@ impl Replica {
             wanted: self.fetches.len(),
             checkpoints: self.checkpoints.held(),
             evidence: self.evidence().len(),
-            questions: self.reads.held(),
+            queries: self.reads.held(),
         }
     }
 
@@ -443,5 +443,5 @@ pub struct MemoryUsage {
     /// Evidence against faulty replicas.
     pub evidence: usize,
     /// Waiting reads; limited for each client and in total.
-    pub questions: usize,
+    pub queries: usize,
 }

@@ -9,7 +9,7 @@ use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, Span};
 use quorate_message::{ClientMessage, Reject};
 use std::collections::BTreeSet;
 
-/// How long a confirmation is valid, counted from its question.
+/// How long a confirmation is valid, counted from its query.
 const VALID_FOR: Span = Span::seconds(60);
 
 /// When a busy session asks again. If members are replaced one after another, it must learn of that
@@ -50,10 +50,10 @@ impl Confirmation {
     /// Forgets the confirmations of an earlier epoch.
     pub(super) fn begin_epoch(&mut self) {
         self.valid_until = None;
-        self.begin_question();
+        self.begin_query();
     }
 
-    fn begin_question(&mut self) {
+    fn begin_query(&mut self) {
         self.nonce = Nonce(self.nonce.0.wrapping_add(1));
         self.confirmed.clear();
         (self.asked, self.retry_at) = (None, Instant(0));
@@ -75,14 +75,14 @@ impl Confirmation {
                 || now.since(asked) >= VALID_FOR.halved()
         };
         if self.asked.is_some_and(is_done) {
-            self.begin_question();
+            self.begin_query();
         }
         self.asked.get_or_insert(now);
         self.retry_at = now.plus(self.retry_interval);
         out.send(Recipient::All, ClientMessage::Confirm(self.nonce));
     }
 
-    /// Requires that a member has not confirmed the current question. To check a signature takes long.
+    /// Requires that a member has not confirmed the current query. To check a signature takes long.
     pub(super) fn require_open(&self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
         self.asked.filter(|_| nonce == self.nonce).ok_or(Reject::WrongNonce)?;
         if self.confirmed.contains(&from) { Err(Reject::Duplicate) } else { Ok(()) }
@@ -97,7 +97,7 @@ impl Confirmation {
     ) -> Result<(), Reject> {
         self.require_open(from, nonce)?;
         self.confirmed.insert(from);
-        let asked = self.asked.expect("the question is open");
+        let asked = self.asked.expect("the query is open");
         if self.confirmed.len() == committee.quorum() {
             self.valid_until = Some(asked.plus(VALID_FOR));
         }

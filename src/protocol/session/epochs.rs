@@ -25,7 +25,7 @@ pub(super) struct Epochs<S> {
     later: Vec<VerifiedEpochProof>,
     /// When each replica was last asked for epoch proofs, and whether it has not answered yet.
     asked: BTreeMap<ReplicaId, (Instant, bool)>,
-    /// Minimum time between two questions to one replica.
+    /// Minimum time between two queries to one replica.
     retry_interval: Span,
 }
 
@@ -75,8 +75,8 @@ impl<S: Scheme> Epochs<S> {
         let asked = self.asked.get(&from);
         if asked.is_none_or(|(asked, _)| asked.plus(self.retry_interval) <= now) {
             self.asked.insert(from, (now, true));
-            let question = ClientMessage::EpochProofs(self.latest().number());
-            out.send(Recipient::One(from), question);
+            let query = ClientMessage::EpochProofs(self.latest().number());
+            out.send(Recipient::One(from), query);
         }
     }
 
@@ -88,7 +88,7 @@ impl<S: Scheme> Epochs<S> {
         epoch_proofs: Vec<EpochProof>,
         out: &mut Output,
     ) -> Result<(), Reject> {
-        // One answer to each question: bad epoch proofs cost many signature checks.
+        // One answer to each query: bad epoch proofs cost many signature checks.
         let is_open = self.asked.get_mut(&from).map(|(_, is_open)| std::mem::take(is_open));
         if is_open != Some(true) {
             return Err(Reject::Unrequested);

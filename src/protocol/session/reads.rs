@@ -36,7 +36,7 @@ const SLOW_FOR: Span = Span::seconds(60);
 /// longer if the quorum took longer.
 const MIN_SPREAD: Span = Span::milliseconds(2);
 
-/// The same for reads that need equal answers. More questions, or an agreement, cost more than this time.
+/// The same for reads that need equal answers. More queries, or an agreement, cost more than this time.
 const MIN_SPREAD_OF_EQUAL: Span = Span::milliseconds(20);
 
 /// Maximum bytes of an answer to a read of all replicas. They are kept until the read ends.
@@ -107,7 +107,7 @@ struct ProofRead {
     answered: BTreeSet<ReplicaId>,
     /// When the next replica is asked.
     until: Instant,
-    /// Whether the last replica sent a proof of an unknown epoch. The question is repeated when the
+    /// Whether the last replica sent a proof of an unknown epoch. The query is repeated when the
     /// session knows the epoch.
     awaits_epoch_proofs: bool,
     /// The newest checkpoint among proofs that were too old.
@@ -193,15 +193,15 @@ impl Reads {
         let first_answer = self.settings.first_answer_timeout();
         let timeout = if query == Query::Change { MAX_WAIT } else { first_answer };
         let number = self.next_number();
-        let question = ClientMessage::Read(number, operation.clone());
+        let message = ClientMessage::Read(number, operation.clone());
         let (mut first_asked, mut others_at) = (Vec::new(), None);
         if query == Query::Past {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
-            first_asked.iter().for_each(|id| out.send(Recipient::One(*id), question.clone()));
+            first_asked.iter().for_each(|id| out.send(Recipient::One(*id), message.clone()));
             others_at = Some(now.plus(Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR)));
         } else {
-            out.send(Recipient::All, question);
+            out.send(Recipient::All, message);
         }
         let read = QuorumRead {
             first_asked,
@@ -245,8 +245,8 @@ impl Reads {
         }
         let asked = &read.first_asked;
         for replica in self.committee.replicas().filter(|replica| !asked.contains(replica)) {
-            let question = ClientMessage::Read(number, read.operation.clone());
-            out.send(Recipient::One(replica), question);
+            let query = ClientMessage::Read(number, read.operation.clone());
+            out.send(Recipient::One(replica), query);
         }
     }
 
@@ -462,12 +462,12 @@ impl Reads {
         }
     }
 
-    /// Repeats questions whose proofs were forgotten, because the session learned of a new epoch.
+    /// Repeats queries whose proofs were forgotten, because the session learned of a new epoch.
     pub(super) fn retry_now(&mut self, out: &mut Output) {
         for (number, read) in &mut self.with_proof {
             if let Some(last) = read.asked.last().filter(|_| read.awaits_epoch_proofs) {
-                let question = ClientMessage::Prove(*number, read.operation.clone());
-                out.send(Recipient::One(*last), question);
+                let query = ClientMessage::Prove(*number, read.operation.clone());
+                out.send(Recipient::One(*last), query);
                 read.awaits_epoch_proofs = false;
             }
         }

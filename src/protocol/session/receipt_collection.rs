@@ -233,7 +233,7 @@ impl ReceiptCollector {
         Some(pending)
     }
 
-    /// Gives up receipts at the caller's deadline, and repeats due questions.
+    /// Gives up receipts at the caller's deadline, and repeats due queries.
     ///
     /// If the session may have expired, asks the replicas that have signed, too: the others may be too few to
     /// confirm the expiry.
@@ -266,9 +266,9 @@ impl ReceiptCollector {
                 }
                 let is_missing =
                     |replica: &ReplicaId| may_be_expired || !expected.signed.contains_key(replica);
-                let question = ClientMessage::Receipt(pending.bundle.request.body.session, number);
+                let query = ClientMessage::Receipt(pending.bundle.request.body.session, number);
                 for replica in self.committee.replicas().filter(is_missing) {
-                    out.send(Recipient::One(replica), question.clone());
+                    out.send(Recipient::One(replica), query.clone());
                 }
             }
         }

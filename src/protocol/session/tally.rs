@@ -3,7 +3,7 @@
 use quorate_core::types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The latest answer of each replica to one question.
+/// The latest answer of each replica to one query.
 #[derive(Clone, Debug)]
 pub(super) struct Tally<T> {
     answers: BTreeMap<ReplicaId, T>,

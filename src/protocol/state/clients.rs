@@ -160,29 +160,29 @@ pub(super) fn last_change(tree: &Tree) -> Seq {
 }
 
 /// A read-only operation that begins with these bytes asks for clients.
-const QUESTION: &[u8; 16] = b"quorate1 clients";
+const QUERY: &[u8; 16] = b"quorate1 clients";
 
 /// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put (WK-2).
 const ENOUGH_BYTES: usize = 8 << 10;
 
-/// Encodes the question for the clients from a number on. Any client may ask.
-pub fn question(from: ClientId) -> Blob {
-    [&QUESTION[..], &from.0.to_be_bytes()].concat().into()
+/// Encodes the query for the clients from a number on. Any client may ask.
+pub fn query(from: ClientId) -> Blob {
+    [&QUERY[..], &from.0.to_be_bytes()].concat().into()
 }
 
-/// The first client that a [`question`] asks for. None if the operation is not one.
-pub fn decode_question(operation: &[u8]) -> Option<ClientId> {
-    Some(ClientId(u32::from_be_bytes(operation.strip_prefix(QUESTION)?.try_into().ok()?)))
+/// The first client that a [`query`] asks for. None if the operation is not one.
+pub fn decode_query(operation: &[u8]) -> Option<ClientId> {
+    Some(ClientId(u32::from_be_bytes(operation.strip_prefix(QUERY)?.try_into().ok()?)))
 }
 
-/// Decodes the answer to [`question`]. It may list only the next clients. After the last one, it is empty.
+/// Decodes the answer to [`query`]. It may list only the next clients. After the last one, it is empty.
 pub fn decode_answer(answer: &[u8]) -> Option<List<(ClientId, ClientRecord)>> {
     wire::decode(answer, MAX_BYTES).ok()
 }
 
-/// Answers a question for clients. None if the operation is not one.
+/// Answers a query for clients. None if the operation is not one.
 pub(super) fn answer(tree: &Tree, operation: &[u8]) -> Option<Vec<u8>> {
-    let range = KeyRange { from: client_key(decode_question(operation)?).into(), ..all_clients() };
+    let range = KeyRange { from: client_key(decode_query(operation)?).into(), ..all_clients() };
     let mut bytes = 0;
     let found = tree.range(&range).take_while(|(_, entry)| {
         let is_listed = bytes < ENOUGH_BYTES;

@@ -133,7 +133,7 @@ impl<'a> Snapshot<'a> {
         if let Some(before) = seq.0.checked_sub(1) {
             entries = entries.changed_after(Seq(before));
         }
-        Reading { view: self, entries, range, progress: Progress::Nothing }
+        Reading { snapshot: self, entries, range, progress: Progress::Nothing }
     }
 
     /// The sequence number at which the data read so far last changed (RD-2).
@@ -187,9 +187,9 @@ enum Progress<'a> {
     All,
 }
 
-/// An iterator over a range. When dropped, it tells the view how far the range was read.
+/// An iterator over a range. When dropped, it tells the snapshot how far the range was read.
 struct Reading<'v, 'a> {
-    view: &'v Snapshot<'a>,
+    snapshot: &'v Snapshot<'a>,
     entries: Entries<'a>,
     range: KeyRange,
     progress: Progress<'a>,
@@ -202,20 +202,20 @@ impl<'a> Iterator for Reading<'_, 'a> {
         let next = self.entries.next();
         self.progress = next.map_or(Progress::All, |(key, _)| Progress::Through(key));
         let step = next.map_or(Work(0), |(key, _)| work::step(key));
-        self.view.count(step.plus(work::of_reading(self.entries.take_walk())));
-        next.map(|(key, entry)| (&key[1..], self.view.counted(&entry.value)))
+        self.snapshot.count(step.plus(work::of_reading(self.entries.take_walk())));
+        next.map(|(key, entry)| (&key[1..], self.snapshot.counted(&entry.value)))
     }
 }
 
 impl Drop for Reading<'_, '_> {
     fn drop(&mut self) {
-        self.view.note(|| {
+        self.snapshot.note(|| {
             let until = match self.progress {
                 Progress::Nothing => return Seq::GENESIS,
                 Progress::Through(key) => KeyRange::single(key).until,
                 Progress::All => self.range.until.clone(),
             };
-            self.view.tree.last_change(&KeyRange { from: self.range.from.clone(), until })
+            self.snapshot.tree.last_change(&KeyRange { from: self.range.from.clone(), until })
         });
     }
 }
@@ -355,8 +355,8 @@ mod tests {
     use super::*;
     use crate::namespace::{SESSIONS, SYSTEM};
 
-    fn keys(view: &Snapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
-        view.range(range).map(|(key, _)| key.to_vec()).collect()
+    fn keys(snapshot: &Snapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
+        snapshot.range(range).map(|(key, _)| key.to_vec()).collect()
     }
 
     fn change<T>(tree: &mut Tree, seq: u64, service: impl FnOnce(&mut Data<'_>) -> T) -> T {
@@ -381,9 +381,9 @@ mod tests {
             assert!(Snapshot::new(&tree).get(&key).is_none());
             assert!(change(&mut tree, 10, |data| data.remove(&key)).is_none());
         }
-        let view = Snapshot::new(&tree);
-        assert_eq!(keys(&view, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
-        assert_eq!(keys(&view, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
+        let snapshot = Snapshot::new(&tree);
+        assert_eq!(keys(&snapshot, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
+        assert_eq!(keys(&snapshot, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
     }
 
@@ -410,37 +410,37 @@ mod tests {
     #[test]
     fn unread_range_does_not_count_as_changed() {
         let tree = sample_data();
-        let view = Snapshot::new(&tree);
-        drop(view.range(&KeyRange::all()));
-        assert_eq!(view.changed(), Seq::GENESIS);
+        let snapshot = Snapshot::new(&tree);
+        drop(snapshot.range(&KeyRange::all()));
+        assert_eq!(snapshot.changed(), Seq::GENESIS);
     }
 
     #[test]
     fn changed_is_the_latest_write_of_all_keys_read() {
         let tree = sample_data();
-        let view = Snapshot::new(&tree);
-        view.get(b"c");
-        assert_eq!(view.changed(), Seq(4));
-        view.get(b"a");
-        assert_eq!(view.changed(), Seq(4));
+        let snapshot = Snapshot::new(&tree);
+        snapshot.get(b"c");
+        assert_eq!(snapshot.changed(), Seq(4));
+        snapshot.get(b"a");
+        assert_eq!(snapshot.changed(), Seq(4));
     }
 
     #[test]
     fn deletion_counts_as_change_of_missing_key() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.remove(b"b"));
-        let view = Snapshot::new(&tree);
-        assert!(view.get(b"b").is_none());
-        assert_eq!(view.changed(), Seq(7));
+        let snapshot = Snapshot::new(&tree);
+        assert!(snapshot.get(b"b").is_none());
+        assert_eq!(snapshot.changed(), Seq(7));
     }
 
     #[test]
     fn complete_range_covers_deletion_at_its_end() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.remove(b"c"));
-        let view = Snapshot::new(&tree);
-        assert_eq!(keys(&view, &KeyRange::between(b"a", b"d")).len(), 2);
-        assert_eq!(view.changed(), Seq(7), "the deleted key belongs to the range");
+        let snapshot = Snapshot::new(&tree);
+        assert_eq!(keys(&snapshot, &KeyRange::between(b"a", b"d")).len(), 2);
+        assert_eq!(snapshot.changed(), Seq(7), "the deleted key belongs to the range");
     }
 
     /// Missing keys are covered by a wider range, so the number may be later.
@@ -448,8 +448,8 @@ mod tests {
     fn partial_range_covers_at_least_entries_taken() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.put(b"a", "again"));
-        let view = Snapshot::new(&tree);
-        assert_eq!(view.range(&KeyRange::all()).take(2).count(), 2);
-        assert_eq!(view.changed(), Seq(7));
+        let snapshot = Snapshot::new(&tree);
+        assert_eq!(snapshot.range(&KeyRange::all()).take(2).count(), 2);
+        assert_eq!(snapshot.changed(), Seq(7));
     }
 }

@@ -170,7 +170,7 @@ impl Client {
         let mut clients: Vec<(ClientId, ClientRecord)> = Vec::new();
         loop {
             let from = clients.last().map_or(0, |(id, _)| id.0 + 1);
-            let answer = self.read(clients::question(ClientId(from))).await?;
+            let answer = self.read(clients::query(ClientId(from))).await?;
             let found = clients::decode_answer(&answer.result).ok_or(Error::Unreadable)?;
             if found.is_empty() {
                 return Ok(clients);

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 ///
 /// The request takes the path of a write, but changes no data. It needs no rights, and works with any service.
 pub async fn probe(client: &Client, timeout: Duration) -> bool {
-    let empty_page = clients::question(ClientId(u32::MAX));
+    let empty_page = clients::query(ClientId(u32::MAX));
     matches!(tokio::time::timeout(timeout, client.read_ordered(empty_page)).await, Ok(Ok(_)))
 }
 

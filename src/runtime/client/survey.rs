@@ -186,10 +186,10 @@ impl Survey {
         &self,
         inquiry: ClientQuery,
     ) -> Responses<Timed<T>> {
-        let mut questions = JoinSet::new();
+        let mut queries = JoinSet::new();
         for replica in self.endpoint.directory().replicas().into_keys() {
             let (endpoint, timeout) = (self.endpoint.clone(), self.timeout);
-            questions.spawn(async move {
+            queries.spawn(async move {
                 let answer = tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry));
                 let late = || {
                     NoResponse::new(format_args!(
@@ -203,7 +203,7 @@ impl Survey {
                 )
             });
         }
-        questions.join_all().await.into_iter().collect()
+        queries.join_all().await.into_iter().collect()
     }
 }
 

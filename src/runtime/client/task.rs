@@ -399,7 +399,7 @@ impl Driver {
             self.session.abandon(now, previous);
         }
         if self.connections.peers.all().iter().any(|peer| peer.is_down()) {
-            let empty_page = clients::question(ClientId(u32::MAX));
+            let empty_page = clients::query(ClientId(u32::MAX));
             self.member_check = self.session.ask(now, Query::Each, empty_page).ok();
         }
     }

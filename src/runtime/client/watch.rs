@@ -4,7 +4,7 @@ use super::KeyValueClient;
 use super::error::Error;
 use futures_core::Stream;
 use quorate_core::wire::Blob;
-use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, KvResult, Watch as Question};
+use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, KvResult, Watch as Query};
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 /// Revisions with changes in a row, after which the watch fetches many at once.
 const MAX_SINGLE: u32 = 8;
 
-/// The revision up to which the changes are fetched at once, and the result of the question for them.
+/// The revision up to which the changes are fetched at once, and the result of the query for them.
 type Fetched = Result<(u64, Option<KvResult>), Error>;
 
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
@@ -47,7 +47,7 @@ pub struct Watch {
     events: VecDeque<Event>,
     /// Answers since the watch last caught up.
     answers: u32,
-    /// The open question. It stays open if the caller drops the future that waits for it.
+    /// The open query. It stays open if the caller drops the future that waits for it.
     open: Option<Pin<Box<dyn Future<Output = Fetched> + Send>>>,
     /// Whether the stream has returned an error.
     has_failed: bool,
@@ -123,9 +123,9 @@ impl Watch {
     fn poll_fetch(&mut self, context: &mut Context) -> Poll<Result<(), Error>> {
         let Watch { through: after, until, skip, .. } = *self;
         let open = self.open.get_or_insert_with(|| {
-            let question = Question { keys: self.keys.clone(), after, until, skip };
+            let query = Query { keys: self.keys.clone(), after, until, skip };
             let must_catch_up = self.answers >= MAX_SINGLE;
-            Box::pin(ask(self.client.clone(), question, must_catch_up, self.follows_revisions))
+            Box::pin(ask(self.client.clone(), query, must_catch_up, self.follows_revisions))
         });
         let fetched = ready!(open.as_mut().poll(context));
         self.open = None;
@@ -180,25 +180,25 @@ impl Stream for Watch {
 /// Asks for changes. If there may be many, learns the latest revision first.
 async fn ask(
     client: KeyValueClient,
-    question: Question,
+    query: Query,
     must_catch_up: bool,
     follows_revisions: bool,
 ) -> Fetched {
-    let mut until = question.until;
+    let mut until = query.until;
     if must_catch_up {
         until = match client.recent_revision().await {
-            Ok(latest) if latest > question.after => latest,
+            Ok(latest) if latest > query.after => latest,
             // A client that has reached its maximum rate catches up one by one.
             Ok(_) | Err(Error::Service(KvRefusal::Denied(_))) => 0,
             Err(error) => return Err(error),
         };
     }
     if until == 0 && follows_revisions {
-        until = question.after.saturating_add(1);
+        until = query.after.saturating_add(1);
     }
-    let question: Blob = KvOperation::Watch(Question { until, ..question }).to_bytes().into();
+    let query: Blob = KvOperation::Watch(Query { until, ..query }).to_bytes().into();
     let decoded = |result: &[u8]| KvResult::from_bytes(result).map_err(|_| Error::Unreadable);
-    let Some(answer) = client.client().wait(question.clone()).await? else {
+    let Some(answer) = client.client().wait(query.clone()).await? else {
         return Ok((until, None));
     };
     let result = decoded(&answer.result)?;
@@ -206,6 +206,6 @@ async fn ask(
         return Ok((until, Some(result)));
     }
     // A replica that lags may not know the current rights yet, and a faulty one could say the same.
-    let ordered = client.client().submit_one(question).await?;
+    let ordered = client.client().submit_one(query).await?;
     Ok((until, Some(decoded(&ordered.result)?)))
 }

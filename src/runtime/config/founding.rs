@@ -152,7 +152,7 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
 fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
     let PartyOptions { directory, name, address, allow, max_rate, max_bytes, admin_key } =
         options.clone();
-    let folder = create_key_directory(&directory)?;
+    let key_directory = create_key_directory(&directory)?;
     let mut secrets = Vec::new();
     let mut create = |path: PathBuf| -> Result<PublicKey, FoundingError> {
         if !path.exists() {
@@ -175,7 +175,7 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
         key: create(key)?,
         tls_key: create(tls_key)?,
     };
-    let admin_key = admin_key.map_or_else(|| create(folder.join("admin.key")), Ok)?;
+    let admin_key = admin_key.map_or_else(|| create(key_directory.join("admin.key")), Ok)?;
     Ok(PartyFile::new(Founder { replica, admin_key, client }, &secrets))
 }
 

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 /// Options for a new cluster.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
-    /// Folder for its files. It is created if it does not exist.
+    /// Directory for its files. It is created if it does not exist.
     pub directory: PathBuf,
     /// Name of the cluster, for people.
     pub name: String,
@@ -72,7 +72,7 @@ impl Default for InitOptions {
 /// The files of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// Folder of all files.
+    /// Directory of all files.
     pub directory: PathBuf,
     /// Id of the cluster.
     pub id: ClusterId,
@@ -263,7 +263,7 @@ pub fn init_replica(
     }
     create_key_directory(directory)?;
     keys::store(&key, &secret)?;
-    // The first start deletes this file. So a later one with an empty data folder is noticed.
+    // The first start deletes this file. So a later one with an empty data directory is noticed.
     keys::store(&first_key, &keys::generate().map_err(InitError::Randomness)?)?;
     if !is_same {
         write_new(&copy, &text)?;
@@ -351,10 +351,10 @@ impl InitOptions {
 pub(super) fn create_key_directory(directory: &Path) -> Result<PathBuf, InitError> {
     let path = directory.join(KEYS);
     durable::create_dir_all(directory, Access::Public)
-        .and_then(|()| keys::make_folder(&path))
+        .and_then(|()| keys::create_directory(&path))
         .map_err(|error| InitError::Write { path: path.clone(), error })?;
     // It may have existed before, with other permissions.
-    keys::require_private_folder(&path)?;
+    keys::require_private_directory(&path)?;
     Ok(path)
 }
 

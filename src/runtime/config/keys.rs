@@ -24,7 +24,7 @@ const ROOT: u32 = 0;
 /// Why a private key cannot be loaded or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The file or its folder cannot be read.
+    /// The file or its directory cannot be read.
     #[error(
         "cannot read the key {path} ({error}): put the key there, correct the path, or run this command as the \
          owner of the key"
@@ -37,7 +37,7 @@ pub enum KeyError {
     },
     /// The file cannot be written.
     #[error(
-        "cannot write the key {path} ({error}): choose a folder with free space where you may \
+        "cannot write the key {path} ({error}): choose a directory with free space where you may \
          create files"
     )]
     Write {
@@ -46,32 +46,32 @@ pub enum KeyError {
         /// The system's error.
         error: io::Error,
     },
-    /// The key or its folder is a link, whose target may change, or has another type.
+    /// The key or its directory is a link, whose target may change, or has another type.
     #[error("{path} is not {needed}: put the private keys themselves there, not a link to them")]
     WrongType {
-        /// Path of the file or folder.
+        /// Path of the file or directory.
         path: PathBuf,
         /// The type that it must have.
         needed: &'static str,
     },
-    /// Other users can access the key or its folder.
+    /// Other users can access the key or its directory.
     #[error(
         "other users can access {path} (mode {mode:03o}), which must be private: run 'chmod go-rwx \
          {path}', and replace all keys that they may have read"
     )]
     NotPrivate {
-        /// Path of the file or folder.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// Permissions of the file or folder.
+        /// Permissions of the file or directory.
         mode: u32,
     },
-    /// The key or its folder belongs to another user, who could replace the key.
+    /// The key or its directory belongs to another user, who could replace the key.
     #[error(
         "{path}, which must be private, belongs to user {owner}, but this process runs as user \
          {ours}: run this command as that user"
     )]
     OtherOwner {
-        /// Path of the file or folder.
+        /// Path of the file or directory.
         path: PathBuf,
         /// User id of the owner.
         owner: u32,
@@ -130,7 +130,7 @@ pub struct ReplicaKeys {
 }
 
 impl KeyFiles {
-    /// The keys of a client, in the folder of a cluster that [`super::init()`] made.
+    /// The keys of a client, in the directory of a cluster that [`super::init()`] made.
     pub fn of_client(directory: &Path, id: u32) -> KeyFiles {
         let [_, key, tls_key] = paths(directory, &format!("client-{id}"));
         KeyFiles { key, tls_key, skip_permission_check: false }
@@ -211,7 +211,7 @@ pub fn load(path: &Path, skip_permission_check: bool) -> Result<SecretKey, KeyEr
     }
 }
 
-/// Checks that only this process's user has access to a key or folder. Root may own a folder.
+/// Checks that only this process's user has access to a key or directory. Root may own a directory.
 pub fn require_private(path: &Path, found: &Metadata) -> Result<(), KeyError> {
     let (owner, ours) = (found.uid(), rustix::process::geteuid().as_raw());
     if owner != ours && !(found.is_dir() && owner == ROOT) {
@@ -224,24 +224,24 @@ pub fn require_private(path: &Path, found: &Metadata) -> Result<(), KeyError> {
     Ok(())
 }
 
-/// Checks that only this process's user and root have access to the folder of a key.
+/// Checks that only this process's user and root have access to the directory of a key.
 fn require_private_parent(path: &Path) -> Result<(), KeyError> {
-    require_private_folder(match path.parent() {
-        Some(folder) if folder != Path::new("") => folder,
+    require_private_directory(match path.parent() {
+        Some(directory) if directory != Path::new("") => directory,
         _ => Path::new("."),
     })
 }
 
-/// Checks that only this process's user and root have access to a folder. Any other user could
+/// Checks that only this process's user and root have access to a directory. Any other user could
 /// replace the keys in it.
-pub(super) fn require_private_folder(folder: &Path) -> Result<(), KeyError> {
-    let path = || folder.to_path_buf();
+pub(super) fn require_private_directory(directory: &Path) -> Result<(), KeyError> {
+    let path = || directory.to_path_buf();
     let found =
-        fs::symlink_metadata(folder).map_err(|error| KeyError::Read { path: path(), error })?;
+        fs::symlink_metadata(directory).map_err(|error| KeyError::Read { path: path(), error })?;
     if !found.is_dir() {
-        return Err(KeyError::WrongType { path: path(), needed: "a folder" });
+        return Err(KeyError::WrongType { path: path(), needed: "a directory" });
     }
-    require_private(folder, &found)
+    require_private(directory, &found)
 }
 
 /// Generates a new key.
@@ -257,7 +257,7 @@ pub fn store(path: &Path, secret: &SecretKey) -> Result<(), KeyError> {
         .map_err(|error| KeyError::Write { path: path.to_path_buf(), error })
 }
 
-/// Creates a folder for keys, to which no other user has access.
-pub fn make_folder(path: &Path) -> io::Result<()> {
+/// Creates a directory for keys, to which no other user has access.
+pub fn create_directory(path: &Path) -> io::Result<()> {
     durable::create_dir_all(path, Access::Private)
 }

@@ -24,7 +24,7 @@ pub fn create(
         _ => InitError::Write { path: directory.to_path_buf(), error },
     };
     durable::create_dir(directory, Access::Public).map_err(failed)?;
-    keys::make_folder(&directory.join(KEYS)).map_err(failed)?;
+    keys::create_directory(&directory.join(KEYS)).map_err(failed)?;
     let [_, key_path, tls_key_path] = paths(directory, &name.to_string());
     keys::store(&key_path, &key)?;
     keys::store(&tls_key_path, &tls_key)?;

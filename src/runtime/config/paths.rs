@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-/// Folder of the configuration files.
+/// Directory of the configuration files.
 pub const CONFIG: &str = "config";
 
-/// Folder of the private keys.
+/// Directory of the private keys.
 pub const KEYS: &str = "keys";
 
 /// Paths of a party's configuration and its two keys.

@@ -66,7 +66,7 @@ impl Volume<'_> {
     pub fn prepare(&self, source: &Path) -> Result<ClusterFile, VolumeError> {
         for directory in [self.0.join(CONFIG), self.0.join(KEYS), self.data()] {
             // Kubernetes opens a volume to the pod's group when it mounts it, which the replica refuses.
-            keys::make_folder(&directory)
+            keys::create_directory(&directory)
                 .and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)))
                 .map_err(unusable(&directory))?;
         }

@@ -291,10 +291,10 @@ mod tests {
     }
 
     fn budgets() -> Budgets {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let options =
-            InitOptions { directory: folder.path().join("cluster"), ..InitOptions::default() };
-        let layout = config::init(&options).expect("a new folder");
+            InitOptions { directory: directory.path().join("cluster"), ..InitOptions::default() };
+        let layout = config::init(&options).expect("a new directory");
         let config =
             crate::config::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
         let genesis = Arc::clone(config.directory.genesis());

@@ -245,21 +245,21 @@ impl ReplicaConfig {
         Ok(())
     }
 
-    /// Refuses a data directory inside the folder of the keys or of the configuration. These
-    /// folders are copied to other hosts and restored from backups, which must never happen to the
+    /// Refuses a data directory inside the directory of the keys or of the configuration. These
+    /// directories are copied to other hosts and restored from backups, which must never happen to the
     /// data.
     fn require_separate_data(&self) -> Result<(), String> {
         let KeyFiles { key, tls_key, .. } = &self.key_files;
         let data = resolve(&self.data);
         let files = [(key, "keys"), (tls_key, "keys"), (&self.path, "configuration")];
         let conflict = files.into_iter().find(|(file, _)| {
-            let folder = file.parent().unwrap_or(Path::new(""));
-            data.starts_with(resolve(folder))
+            let directory = file.parent().unwrap_or(Path::new(""));
+            data.starts_with(resolve(directory))
         });
         match conflict {
             Some((_, content)) => Err(format!(
-                "the data directory {} is in the folder of the {content}: set `data` to a separate \
-                 folder, e.g. \"../data/replica-{}\"",
+                "the data directory {} is in the directory of the {content}: set `data` to a separate \
+                 directory, e.g. \"../data/replica-{}\"",
                 data.display(),
                 self.id
             )),
@@ -320,7 +320,8 @@ fn resolve(path: &Path) -> PathBuf {
     let path = Path::new(".").join(path);
     let path = std::path::absolute(&path).unwrap_or(path);
     let mut ancestors = path.ancestors();
-    let existing = ancestors.find_map(|folder| Some((folder, folder.canonicalize().ok()?)));
+    let existing =
+        ancestors.find_map(|directory| Some((directory, directory.canonicalize().ok()?)));
     let Some((existing, real)) = existing else { return path };
     let rest = path.strip_prefix(existing).unwrap_or(Path::new(""));
     rest.components().fold(real, |mut resolved, part| {

@@ -39,9 +39,9 @@ const MAX_INLINE_BYTES: usize = 64 << 10;
 /// Maximum signatures of a message that the event loop checks. More would make its steps too long.
 const MAX_INLINE_SIGNATURES: usize = 32;
 
-/// Estimated cost of answering a peer's question in the event loop, which may search a whole
+/// Estimated cost of answering a peer's query in the event loop, which may search a whole
 /// window.
-const QUESTION_COST: Span = Span::microseconds(100);
+const QUERY_COST: Span = Span::microseconds(100);
 
 /// The parts of the node that connections use.
 #[derive(Clone)]
@@ -322,8 +322,8 @@ impl ConnectionContext {
             self.run_long_work(from, decode).await?
         };
         if bytes <= MAX_INLINE_BYTES && message.signatures() <= MAX_INLINE_SIGNATURES {
-            let question = if message.is_question() { QUESTION_COST } else { Span::ZERO };
-            let work = cost_of_signatures(message.signatures()).plus(question);
+            let query = if message.is_query() { QUERY_COST } else { Span::ZERO };
+            let work = cost_of_signatures(message.signatures()).plus(query);
             self.budgets.charge(from, work);
             let work = cost_of_message(0).plus(work);
             return Ok((Event::Unverified(sender, message), Weight { bytes, work }));

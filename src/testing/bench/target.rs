@@ -9,7 +9,7 @@ use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
 use quorate_core::types::{ClientId, Committee};
 use quorate_net::Directory;
 use quorate_node::internal::ReplicaConfig;
-use quorate_testkit::internal::temporary_folder;
+use quorate_testkit::internal::temporary_directory;
 use quorate_testkit::internal::{Processes, existing_layout};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ pub(crate) struct Target {
     /// Replaces the timeout of all clients.
     pub(crate) timeout: Option<Duration>,
     /// Temporary directory, removed at the end.
-    _folder: Option<TempDir>,
+    _root: Option<TempDir>,
 }
 
 impl Target {
@@ -71,9 +71,9 @@ impl Target {
         cluster.check()?;
         let replicas = cluster.replicas;
         // If temporary files are in memory, the benchmark does not measure the disk.
-        let folder = temporary_folder().map_err(BenchError::TemporaryDirectory)?;
+        let root = temporary_directory().map_err(BenchError::TemporaryDirectory)?;
         let options = InitOptions {
-            directory: folder.path().join("cluster"),
+            directory: root.path().join("cluster"),
             name: "bench".to_owned(),
             clients,
             replicas,
@@ -105,20 +105,20 @@ impl Target {
             processes: Some(processes),
             admins,
             timeout: None,
-            _folder: Some(folder),
+            _root: Some(root),
         })
     }
 
-    pub(crate) fn find(folder: &Path, clients: u32) -> Result<Target, BenchError> {
+    pub(crate) fn find(root: &Path, clients: u32) -> Result<Target, BenchError> {
         let layout =
-            existing_layout(folder)?.ok_or_else(|| BenchError::NoCluster(folder.to_owned()))?;
+            existing_layout(root)?.ok_or_else(|| BenchError::NoCluster(root.to_owned()))?;
         let listed = layout.clients.len();
         if usize::try_from(clients).unwrap_or(usize::MAX) > listed {
             return Err(BenchError::TooFewClients { listed, clients });
         }
         let directory = directory(&layout)?;
         let admins = admins(&layout)?;
-        Ok(Target { layout, directory, processes: None, admins, timeout: None, _folder: None })
+        Ok(Target { layout, directory, processes: None, admins, timeout: None, _root: None })
     }
 
     /// Configuration and keys of a client.

@@ -50,11 +50,11 @@ impl Usages {
 
 impl Usage {
     fn read(process: &str) -> Option<Usage> {
-        let folder = Path::new("/proc").join(process);
-        let stat = fs::read_to_string(folder.join("stat")).ok()?;
-        let status = fs::read_to_string(folder.join("status")).ok()?;
+        let directory = Path::new("/proc").join(process);
+        let stat = fs::read_to_string(directory.join("stat")).ok()?;
+        let status = fs::read_to_string(directory.join("status")).ok()?;
         // Some kernels do not have this file.
-        let io = fs::read_to_string(folder.join("io")).unwrap_or_default();
+        let io = fs::read_to_string(directory.join("io")).unwrap_or_default();
         let written = written(&io).unwrap_or_default();
         Some(Usage { cpu: cpu(&stat)?, peak_memory: peak_memory(&status)?, written, sent: None })
     }

@@ -593,7 +593,7 @@ mod tests {
 
     /// After a failed sync of a name, a later sync may succeed without storing it.
     #[test]
-    fn folder_whose_name_was_not_synced_is_created_again() {
+    fn directory_whose_name_was_not_synced_is_created_again() {
         for seed in 0..100 {
             let mut random = Random::new(seed);
             let mut disk = Disk::new(&mut random);

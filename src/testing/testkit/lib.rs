@@ -48,7 +48,7 @@ pub use {
 pub mod internal {
     pub use crate::byzantine::ByzantineInterceptor;
     pub use crate::processes::{ProcessError, Processes, existing_layout};
-    pub use crate::temporary::temporary_folder;
+    pub use crate::temporary::temporary_directory;
 
     pub mod http {
         pub use crate::http::{Response, request};

@@ -1,8 +1,8 @@
-//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary folder
+//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary directory
 //! and on local ports.
 
 use super::byzantine::ByzantineInterceptor;
-use super::temporary::temporary_folder;
+use super::temporary::temporary_directory;
 use quorate_byzantine::{
     ActsAs, Behaviour, BehaviourKind, Collusion, UnknownBehaviour, find_behaviour,
 };
@@ -67,9 +67,9 @@ pub enum ClusterError {
     /// A client cannot connect.
     #[error(transparent)]
     Client(#[from] ConnectError),
-    /// The temporary folder cannot be created.
-    #[error("cannot create a temporary folder ({0}): free disk space, or set TMPDIR")]
-    Folder(#[from] io::Error),
+    /// The temporary directory cannot be created.
+    #[error("cannot create a temporary directory ({0}): free disk space, or set TMPDIR")]
+    Directory(#[from] io::Error),
     /// A replica does not become ready.
     #[error("replica {id} was not ready within {TIMEOUT:?}: {}", why.join("; "))]
     NotReady {
@@ -153,9 +153,9 @@ impl ClusterBuilder {
         &self,
         byzantine: &BTreeMap<u16, BehaviourKind>,
     ) -> Result<Cluster, ClusterError> {
-        let folder = temporary_folder()?;
+        let directory = temporary_directory()?;
         let options = InitOptions {
-            directory: folder.path().to_path_buf(),
+            directory: directory.path().to_path_buf(),
             replicas: self.replicas,
             clients: self.clients,
             ports: Ports::Given(ports::free(usize::from(self.replicas))),
@@ -175,7 +175,7 @@ impl ClusterBuilder {
             collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
             nodes: BTreeMap::new(),
             next_client: AtomicUsize::new(0),
-            _folder: folder,
+            _directory: directory,
         })
     }
 }
@@ -189,7 +189,7 @@ pub struct Cluster {
     service: Arc<dyn RawService>,
     collusion: Arc<Mutex<Collusion>>,
     next_client: AtomicUsize,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Cluster {

@@ -309,16 +309,16 @@ impl Drop for Processes {
     }
 }
 
-/// Finds the files of an existing cluster in a folder.
+/// Finds the files of an existing cluster in a directory.
 pub fn existing_layout(directory: &Path) -> Result<Option<Layout>, ConfigError> {
-    let folder = directory.join(CONFIG);
-    let cluster = folder.join("cluster.toml");
+    let config = directory.join(CONFIG);
+    let cluster = config.join("cluster.toml");
     if !cluster.exists() {
         return Ok(None);
     }
     let file = quorate_config::ClusterFile::load(&cluster)?;
     let named = |stem: &str, count: usize| -> Vec<PathBuf> {
-        (0..count).map(|id| folder.join(format!("{stem}-{id}.toml"))).collect()
+        (0..count).map(|id| config.join(format!("{stem}-{id}.toml"))).collect()
     };
     Ok(Some(Layout {
         directory: directory.to_path_buf(),

@@ -11,15 +11,15 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 keys=${1:-600}
-folder=$(mktemp -d)
+directory=$(mktemp -d)
 . tests/external/local-cluster.sh
-trap 'end_all; rm -rf "$folder"' EXIT
+trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 url="https://127.0.0.1:$((base_port + 10))"
 gateway="127.0.0.1:$((base_port + 12))"
-tls=(--cacert "$folder/ca.crt" --cert "$folder/etcd.crt" --key "$folder/etcd.key")
-export QUORATE_CONFIG=$folder/cluster/config/client-0.toml
+tls=(--cacert "$directory/ca.crt" --cert "$directory/etcd.crt" --key "$directory/etcd.key")
+export QUORATE_CONFIG=$directory/cluster/config/client-0.toml
 
 old() { etcdctl --endpoints "$url" "${tls[@]}" --command-timeout 60s "$@"; }
 new() { etcdctl --endpoints "$gateway" --command-timeout 60s "$@"; }
@@ -37,9 +37,9 @@ grant_id() { curl --fail --silent --show-error --noproxy '*' "${tls[@]}" "$1/v3/
 expect() {
     local expected=$1 pattern=$2 code=0
     shift 2
-    "$@" >"$folder/output" 2>&1 || code=$?
-    ((code == expected)) && grep -q -- "$pattern" "$folder/output" ||
-        { cut -c 1-300 "$folder/output" >&2; fail "$*: exit code $code; expected $expected and '$pattern'"; }
+    "$@" >"$directory/output" 2>&1 || code=$?
+    ((code == expected)) && grep -q -- "$pattern" "$directory/output" ||
+        { cut -c 1-300 "$directory/output" >&2; fail "$*: exit code $code; expected $expected and '$pattern'"; }
 }
 
 # The keys, values and leases of a store, except the bulk of a large run: old or new.
@@ -50,21 +50,21 @@ content() {
 }
 
 require_equal() {
-    content old >"$folder/old"
-    content new >"$folder/new"
-    cmp "$folder/old" "$folder/new" || fail "$1: the stores differ"
+    content old >"$directory/old"
+    content new >"$directory/new"
+    cmp "$directory/old" "$directory/new" || fail "$1: the stores differ"
 }
 
 # Starts an import in the background: its options.
 start_import() {
-    rm -f "$folder/log-import"
-    "$QUORATE" import --from-etcd "$url" "${tls[@]/#--/--etcd-}" "$@" >"$folder/log-import" 2>&1 &
+    rm -f "$directory/log-import"
+    "$QUORATE" import --from-etcd "$url" "${tls[@]/#--/--etcd-}" "$@" >"$directory/log-import" 2>&1 &
     pids[13]=$!
 }
 
 follow() {
     start_import --follow "$@"
-    await "the import follows" 600 grep -q '^Following' "$folder/log-import"
+    await "the import follows" 600 grep -q '^Following' "$directory/log-import"
 }
 
 # Sends it SIGTERM, and returns its exit code.
@@ -73,21 +73,21 @@ stop_import() {
     unset 'pids[13]'
     kill -TERM "$pid" 2>/dev/null || true
     wait "$pid" || code=$?
-    cat "$folder/log-import"
+    cat "$directory/log-import"
     return "$code"
 }
 
 # Writes a certificate and its key: their name, more options.
 certify() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
-        -keyout "$folder/$1.key" -out "$folder/$1.crt" "${@:2}" 2>/dev/null
+        -keyout "$directory/$1.key" -out "$directory/$1.crt" "${@:2}" 2>/dev/null
 }
 
 etcd_listens() { (: <>"/dev/tcp/127.0.0.1/$((base_port + 10))"); }
 
 start_tls_etcd() {
-    start_etcd "$url" --cert-file "$folder/etcd.crt" --key-file "$folder/etcd.key" --client-cert-auth \
-        --trusted-ca-file "$folder/ca.crt" --max-txn-ops 1000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
+    start_etcd "$url" --cert-file "$directory/etcd.crt" --key-file "$directory/etcd.key" --client-cert-auth \
+        --trusted-ca-file "$directory/ca.crt" --max-txn-ops 1000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
         --heartbeat-interval 20 --election-timeout 200 "$@"
     # etcdctl waits a second after a refused connection.
     await "etcd listens" 60 etcd_listens
@@ -110,8 +110,8 @@ fill() {
 test_mistakes() {
     local long day
     expect 2 'add --etcd-cacert' "$QUORATE" import --from-etcd "$url"
-    expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$folder/other.crt"
-    expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$folder/ca.crt"
+    expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$directory/other.crt"
+    expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$directory/ca.crt"
     expect 2 '"...@host"' "$QUORATE" import --from-etcd https://root:secret@host
     expect 2 'without TLS' "$QUORATE" import --from-etcd "${url#https://}" --etcd-user root:secret
     expect 1 "$((1 << 50))" import --prefix none --revision-margin "$((1 << 53))"
@@ -119,7 +119,7 @@ test_mistakes() {
     head -c 1100000 /dev/zero | old put x-large >/dev/null
     old put "$long" 1 --lease "$day" >/dev/null
     expect 1 'value of "x-large" has 1100000 bytes' import --prefix x
-    grep -q "has 1001 bytes" "$folder/output" && grep -q "has a TTL of" "$folder/output" ||
+    grep -q "has 1001 bytes" "$directory/output" && grep -q "has a TTL of" "$directory/output" ||
         fail "not all problems were reported"
     old del x-large >/dev/null
     old lease revoke "$day" >/dev/null
@@ -130,7 +130,7 @@ test_mistakes() {
 test_copy() {
     local began=${EPOCHREALTIME/./}
     expect 0 'the stores are equal' import
-    grep -q 'can renew the imported leases' "$folder/output" || fail "the rights for leases were not named"
+    grep -q 'can renew the imported leases' "$directory/output" || fail "the rights for leases were not named"
     say "$keys keys were checked, copied and compared in $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
     require_equal "the first import"
     expect 0 'TTL(700s)' new lease timetolive "$unused"
@@ -146,7 +146,7 @@ test_repetition() {
     expect 1 'add --overwrite to replace 1 key and delete 1' import
     has own data || fail "a refused import has deleted a key"
     start_import --overwrite
-    await "the import has begun" 600 grep -q 'to add' "$folder/log-import"
+    await "the import has begun" 600 grep -q 'to add' "$directory/log-import"
     stop_import >/dev/null || (($? == 8)) || fail "the interrupted import has another exit code"
     expect 0 '"is_equal":true' import --overwrite -o json
     require_equal "the repeated import"
@@ -211,10 +211,10 @@ notices_late_write() { import --prefix late --overwrite; (($? == 4)); }
 
 test_late_application() {
     old put late 0 >/dev/null
-    while [[ -d $folder && ! -e $folder/stop ]]; do old put late "$EPOCHREALTIME" >/dev/null; done &
+    while [[ -d $directory && ! -e $directory/stop ]]; do old put late "$EPOCHREALTIME" >/dev/null; done &
     pids[14]=$!
     await "an import fails while etcd's client writes" 120 notices_late_write
-    touch "$folder/stop"
+    touch "$directory/stop"
     wait "${pids[14]}"
     unset 'pids[14]'
 }
@@ -294,7 +294,7 @@ replace_etcd() {
     follow --overwrite --prefix kept/
     kill -STOP "${pids[13]}"
     end 10 KILL
-    rm -r "$folder/etcd"
+    rm -r "$directory/etcd"
     start_tls_etcd "${@:3}"
     for ((write = 0; write < $2; write++)); do old put kept/plain 2 >/dev/null; done
     kill -CONT "${pids[13]}"
@@ -326,7 +326,7 @@ test_password() {
 provide_quorate
 certify ca
 certify other
-certify etcd -CA "$folder/ca.crt" -CAkey "$folder/ca.key" -addext basicConstraints=CA:FALSE \
+certify etcd -CA "$directory/ca.crt" -CAkey "$directory/ca.key" -addext basicConstraints=CA:FALSE \
     -addext subjectAltName=IP:127.0.0.1
 make_cluster 1
 start_all

@@ -12,16 +12,16 @@
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
 # Installs etcd and a Go compiler from the distribution where they are missing, which takes root, and the
-# other clients into a temporary folder. Ends only what it started.
+# other clients into a temporary directory. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 requests=${1:-5000}
 seed=${2:-$RANDOM}
-folder=$(mktemp -d)
-clients=${ETCD_CLIENTS:-$folder}
+directory=$(mktemp -d)
+clients=${ETCD_CLIENTS:-$directory}
 . tests/external/local-cluster.sh
-trap 'end_all; rm -rf "$folder"' EXIT
+trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 install() {
@@ -59,8 +59,8 @@ start_etcd "http://$etcd"
 
 make_cluster 1
 for id in 0 1 2 3; do start "$id"; done
-"$QUORATE" gateway --config "$folder/cluster/config/client-0.toml" --listen "$gateway" --http-api \
-    >"$folder/gateway.log" 2>&1 &
+"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$gateway" --http-api \
+    >"$directory/gateway.log" 2>&1 &
 pids[11]=$!
 await "etcd serves" 30 etcdctl --endpoints "$etcd" endpoint health
 await "the gateway serves" 30 etcdctl --endpoints "$gateway" endpoint health
@@ -70,12 +70,12 @@ compare() {
     local name=$1 server
     shift
     for server in etcd gateway; do
-        mkdir -p "$folder/$name-$server"
-        timeout 120 "$@" "${!server}" "$folder/$name-$server" >"$folder/$name-$server.txt" 2>&1 ||
-            { cat "$folder/$name-$server.txt" >&2; fail "$name failed with $server"; }
+        mkdir -p "$directory/$name-$server"
+        timeout 120 "$@" "${!server}" "$directory/$name-$server" >"$directory/$name-$server.txt" 2>&1 ||
+            { cat "$directory/$name-$server.txt" >&2; fail "$name failed with $server"; }
     done
-    diff "$folder/$name-etcd.txt" "$folder/$name-gateway.txt" || fail "$name: different output"
-    say "$name: the same output ($(wc -l <"$folder/$name-etcd.txt") lines)"
+    diff "$directory/$name-etcd.txt" "$directory/$name-gateway.txt" || fail "$name: different output"
+    say "$name: the same output ($(wc -l <"$directory/$name-etcd.txt") lines)"
 }
 
 compare etcdctl tests/external/etcd/clients/etcdctl.sh
@@ -91,10 +91,10 @@ QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh
 
 # test_cluster needs several etcd servers. The gateway does not offer the calls of the other skipped tests.
 if [[ -n ${RUST_CLIENT:-} ]]; then
-    cargo new --quiet --vcs none "$folder/rust"
-    (cd "$folder/rust" && cargo add --quiet "etcd-client@=$RUST_CLIENT" && cargo fetch --quiet)
-    cp -r "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"etcd-client-$RUST_CLIENT" "$folder/etcd-client"
-    cd "$folder/etcd-client"
+    cargo new --quiet --vcs none "$directory/rust"
+    (cd "$directory/rust" && cargo add --quiet "etcd-client@=$RUST_CLIENT" && cargo fetch --quiet)
+    cp -r "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"etcd-client-$RUST_CLIENT" "$directory/etcd-client"
+    cd "$directory/etcd-client"
     sed -i "s/localhost:2379/$gateway/" tests/*.rs
     skipped=(test_cluster auth hash move_leader role snapshot user)
     cargo test --tests -- --test-threads 1 --include-ignored "${skipped[@]/#/--skip=}"

@@ -4,7 +4,7 @@
 # Usage: tests/external/kubernetes/run.sh run PROGRAMS
 #            Starts Kubernetes' control plane while one replica answers falsely, and later while the primary
 #            is dead. Creates, scales and deletes a deployment, whose pods must be bound to a node.
-#            PROGRAMS: folder with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl.
+#            PROGRAMS: directory with kube-apiserver, kube-controller-manager, kube-scheduler and kubectl.
 #
 #        tests/external/kubernetes/run.sh migrate PROGRAMS
 #            Starts the control plane on a real etcd, and moves it to the cluster with `quorate import --follow`.
@@ -23,9 +23,9 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
 mode=${1:-} given=${2:+$(realpath "$2")}
 cd "$root"
-folder=$(mktemp -d)
+directory=$(mktemp -d)
 . tests/external/local-cluster.sh
-trap 'end_all; rm -rf "$folder"' EXIT
+trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 # Starts a part of Kubernetes: its number, its program, its arguments.
@@ -33,11 +33,11 @@ part() {
     local id=$1 name=$2
     shift 2
     "$given/$name" --bind-address 127.0.0.1 --secure-port "$((base_port + id))" \
-        --cert-dir "$folder/certs-$name" "$@" >"$folder/log-$name" 2>&1 &
+        --cert-dir "$directory/certs-$name" "$@" >"$directory/log-$name" 2>&1 &
     pids[id]=$!
 }
 
-kubectl() { "$given/kubectl" --kubeconfig "$folder/kubeconfig" "$@"; }
+kubectl() { "$given/kubectl" --kubeconfig "$directory/kubeconfig" "$@"; }
 api_is_ready() { kubectl get --raw /readyz; }
 
 # Whether this number of pods is bound to the node.
@@ -56,16 +56,16 @@ pods_end() {
 # Starts the API server: the port of its etcd, relative to BASE_PORT.
 start_api_server() {
     part 20 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + $1))" \
-        --authorization-mode RBAC --token-auth-file "$folder/tokens" --service-cluster-ip-range 10.0.0.0/24 \
-        --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$folder/accounts.key" \
-        --service-account-signing-key-file "$folder/accounts.key" --disable-admission-plugins ServiceAccount
+        --authorization-mode RBAC --token-auth-file "$directory/tokens" --service-cluster-ip-range 10.0.0.0/24 \
+        --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$directory/accounts.key" \
+        --service-account-signing-key-file "$directory/accounts.key" --disable-admission-plugins ServiceAccount
     await "the API server serves" 120 api_is_ready
 }
 
 # Starts all parts: the port of the API server's etcd relative to BASE_PORT, and arguments for the other parts.
 start_control_plane() {
     local server="https://127.0.0.1:$((base_port + 20))"
-    cat >"$folder/kubeconfig" <<END
+    cat >"$directory/kubeconfig" <<END
 apiVersion: v1
 kind: Config
 clusters: [{name: quorate, cluster: {server: "$server", insecure-skip-tls-verify: true}}]
@@ -73,29 +73,29 @@ users: [{name: admin, user: {token: secret}}]
 contexts: [{name: admin, context: {cluster: quorate, user: admin}}]
 current-context: admin
 END
-    echo "secret,admin,1,system:masters" >"$folder/tokens"
-    openssl genrsa -out "$folder/accounts.key" 2048 2>/dev/null
+    echo "secret,admin,1,system:masters" >"$directory/tokens"
+    openssl genrsa -out "$directory/accounts.key" 2048 2>/dev/null
     start_api_server "$1"
     # Without its controller, the node stays ready although no program runs on it.
-    part 21 kube-controller-manager --kubeconfig "$folder/kubeconfig" --controllers '*,-nodelifecycle' \
-        --service-account-private-key-file "$folder/accounts.key" "${@:2}"
-    part 22 kube-scheduler --kubeconfig "$folder/kubeconfig" "${@:2}"
+    part 21 kube-controller-manager --kubeconfig "$directory/kubeconfig" --controllers '*,-nodelifecycle' \
+        --service-account-private-key-file "$directory/accounts.key" "${@:2}"
+    part 22 kube-scheduler --kubeconfig "$directory/kubeconfig" "${@:2}"
 }
 
 create_node() {
     local size='{"cpu": "64", "memory": "64Gi", "pods": "500"}'
     kubectl create --filename - <<<'{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node"}}'
     kubectl get node node --output json |
-        sed "s/\"status\": {.*/\"status\": {\"capacity\": $size, \"allocatable\": $size,/" >"$folder/node.json"
-    kubectl replace --raw /api/v1/nodes/node/status --filename "$folder/node.json" >/dev/null
+        sed "s/\"status\": {.*/\"status\": {\"capacity\": $size, \"allocatable\": $size,/" >"$directory/node.json"
+    kubectl replace --raw /api/v1/nodes/node/status --filename "$directory/node.json" >/dev/null
     kubectl taint node node node.kubernetes.io/not-ready- || true
 }
 
 run() {
     make_cluster 1
     for id in 0 1 2; do start "$id"; done
-    "$QUORATE" byzantine-node --behaviour client-liar --config "$folder/cluster/config/replica-3.toml" \
-        >"$folder/log-3" 2>&1 &
+    "$QUORATE" byzantine-node --behaviour client-liar --config "$directory/cluster/config/replica-3.toml" \
+        >"$directory/log-3" 2>&1 &
     pids[3]=$!
     for id in 0 1 2; do await "replica $id serves" 60 ready "$id"; done
     start_gateway
@@ -123,7 +123,7 @@ objects() {
 }
 
 migrate() {
-    local config=$folder/cluster/config/client-0.toml etcd="http://127.0.0.1:$((base_port + 10))" version
+    local config=$directory/cluster/config/client-0.toml etcd="http://127.0.0.1:$((base_port + 10))" version
     make_cluster 1
     start_all
     start_gateway
@@ -135,47 +135,47 @@ migrate() {
     kubectl create deployment web --image none --replicas 20
     await "20 pods are bound" 120 pods_are 20
     "$QUORATE" import --config "$config" --from-etcd "$etcd" --dry-run
-    "$QUORATE" import --config "$config" --from-etcd "$etcd" --follow >"$folder/log-import" 2>&1 &
+    "$QUORATE" import --config "$config" --from-etcd "$etcd" --follow >"$directory/log-import" 2>&1 &
     pids[13]=$!
-    await "the import follows" 120 grep -q "^Following" "$folder/log-import"
+    await "the import follows" 120 grep -q "^Following" "$directory/log-import"
     kubectl scale deployment web --replicas 40
     await "40 pods are bound" 120 pods_are 40
-    objects >"$folder/before"
+    objects >"$directory/before"
     version=$(kubectl get --raw /api/v1/pods | grep -o '"resourceVersion":"[0-9]*"' | sed -n '1s/[^0-9]//gp')
     say "stopping the API server"
     end 20 KILL
     kill -TERM "${pids[13]}"
-    wait "${pids[13]}" || { cat "$folder/log-import" >&2; fail "the import failed"; }
+    wait "${pids[13]}" || { cat "$directory/log-import" >&2; fail "the import failed"; }
     unset 'pids[13]'
-    cat "$folder/log-import"
+    cat "$directory/log-import"
     end 10 KILL
     start_api_server 12
     say "the API server runs on the cluster"
-    objects | diff "$folder/before" - || fail "objects have changed"
-    kubectl get --raw "/api/v1/pods?watch=true&timeoutSeconds=10&resourceVersion=$version" >"$folder/watch"
-    grep -q '"code":410' "$folder/watch" || fail "a watch from etcd's revision must be told to list again"
+    objects | diff "$directory/before" - || fail "objects have changed"
+    kubectl get --raw "/api/v1/pods?watch=true&timeoutSeconds=10&resourceVersion=$version" >"$directory/watch"
+    grep -q '"code":410' "$directory/watch" || fail "a watch from etcd's revision must be told to list again"
     kubectl scale deployment web --replicas 60
     await "60 pods are bound" 180 pods_are 60
-    say "Kubernetes has moved with $(wc -l <"$folder/before") compared objects"
+    say "Kubernetes has moved with $(wc -l <"$directory/before") compared objects"
 }
 
 case $mode in
     run | migrate)
-        [[ -n $given ]] || fail "name the folder with Kubernetes' programs"
+        [[ -n $given ]] || fail "name the directory with Kubernetes' programs"
         provide_quorate
         "$mode"
         ;;
     test)
-        [[ -n $given ]] || fail "name the folder with Kubernetes' source"
+        [[ -n $given ]] || fail "name the directory with Kubernetes' source"
         provide_quorate
         shift 2
         (($# > 0)) || set -- storage/etcd3 storage/cacher registry/generic/registry
         cd "$given"
         replaced=$(go list -f '{{.Dir}}' k8s.io/apiserver/pkg/storage/etcd3/testserver)/test_server.go
         printf '{"Replace": {"%s": "%s"}}' "$replaced" "$root/tests/external/kubernetes/test_server.go" \
-            >"$folder/overlay.json"
+            >"$directory/overlay.json"
         export QUORATE BASE_PORT=$base_port KUBERNETES_SH=$root/tests/external/kubernetes/run.sh
-        go test -vet off -timeout 1h -p 1 -parallel 4 -overlay "$folder/overlay.json" \
+        go test -vet off -timeout 1h -p 1 -parallel 4 -overlay "$directory/overlay.json" \
             "${@/#/k8s.io/apiserver/pkg/}"
         ;;
     gateway)

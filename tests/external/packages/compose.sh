@@ -2,12 +2,12 @@
 . tests/external/packages/common.sh
 
 load_image
-podman system service --time 0 "unix://$folder/podman.sock" >"$folder/log-podman" 2>&1 &
+podman system service --time 0 "unix://$directory/podman.sock" >"$directory/log-podman" 2>&1 &
 pids[0]=$!
-await "podman serves" 30 test -S "$folder/podman.sock"
+await "podman serves" 30 test -S "$directory/podman.sock"
 compose() {
-    DOCKER_HOST=unix://$folder/podman.sock docker-compose --progress quiet \
-        --file "$folder/tarball/share/quorate/compose.yaml" "$@"
+    DOCKER_HOST=unix://$directory/podman.sock docker-compose --progress quiet \
+        --file "$directory/tarball/share/quorate/compose.yaml" "$@"
 }
 
 say "starting the trial"
@@ -26,11 +26,11 @@ await "the console shows the cluster" 60 \
     prints replica-3 curl --silent --header "Authorization: Bearer $token" 127.0.0.1:7300/api/cluster
 
 say "Prometheus finds no alert, and then a stopped replica"
-cp "$folder/tarball/share/quorate/prometheus/alerts.yml" "$folder"
+cp "$directory/tarball/share/quorate/prometheus/alerts.yml" "$directory"
 sed 's/15s/1s/; s/"127.0.0.1:7200"/&, "127.0.0.1:7201", "127.0.0.1:7202", "127.0.0.1:7203"/' \
-    "$folder/tarball/share/quorate/prometheus/prometheus.yml" >"$folder/prometheus.yml"
-prometheus --config.file "$folder/prometheus.yml" --storage.tsdb.path "$folder/tsdb" \
-    --web.listen-address 127.0.0.1:9090 >"$folder/log-prometheus" 2>&1 &
+    "$directory/tarball/share/quorate/prometheus/prometheus.yml" >"$directory/prometheus.yml"
+prometheus --config.file "$directory/prometheus.yml" --storage.tsdb.path "$directory/tsdb" \
+    --web.listen-address 127.0.0.1:9090 >"$directory/log-prometheus" 2>&1 &
 pids[1]=$!
 has_result() {
     curl --fail --silent 127.0.0.1:9090/api/v1/query --data-urlencode "query=$1" | jq --exit-status '.data.result[0]'
@@ -45,13 +45,13 @@ await "its peers notice it" 60 has_result 'count(ALERTS{alertname="QuoratePeerMi
 
 say "each query of the dashboard has a result"
 # shellcheck disable=SC2016
-jq -r '.panels[].targets[]?.expr' "$folder/tarball/share/quorate/grafana/quorate.json" |
-    sed 's/\$instance\|\$gateway/.+/g; s/\$__rate_interval/1m/g' >"$folder/queries"
+jq -r '.panels[].targets[]?.expr' "$directory/tarball/share/quorate/grafana/quorate.json" |
+    sed 's/\$instance\|\$gateway/.+/g; s/\$__rate_interval/1m/g' >"$directory/queries"
 while read -r query; do
     # A healthy cluster need not reject any message.
     [[ $query != *rejected_messages* ]] || query="$query or vector(0)"
     await "$query" 30 has_result "$query"
-done <"$folder/queries"
+done <"$directory/queries"
 
 say "the data outlives the containers"
 compose down

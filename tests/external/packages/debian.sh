@@ -4,11 +4,11 @@
 lintian --fail-on error "$packages"/*.deb
 
 say "booting systemd on a throwaway copy of this host's programs"
-root=$folder/root
+root=$directory/root
 for directory in usr etc var/lib/dpkg; do
-    mkdir -p "$root/$directory" "$folder/upper/$directory" "$folder/staging/$directory"
+    mkdir -p "$root/$directory" "$directory/upper/$directory" "$directory/staging/$directory"
     mount -t overlay overlay "$root/$directory" \
-        -o "lowerdir=/$directory,upperdir=$folder/upper/$directory,workdir=$folder/staging/$directory"
+        -o "lowerdir=/$directory,upperdir=$directory/upper/$directory,workdir=$directory/staging/$directory"
 done
 for link in /bin /sbin /lib /lib64; do [[ ! -L $link ]] || cp -P "$link" "$root"; done
 mkdir -p "$root"/{srv,root,var/log} && mkdir -m 1777 "$root/var/tmp"
@@ -32,15 +32,15 @@ as_quorate "quorate party new acme --address localhost:7100 --dir /etc/quorate" 
 others=(bolt cora dune)
 for id in 1 2 3; do
     party=${others[id - 1]}
-    (cd "$folder" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
-    install -m 644 "$folder/$party.party" "$root/etc/quorate"
+    (cd "$directory" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
+    install -m 644 "$directory/$party.party" "$root/etc/quorate"
 done
 as_quorate "quorate party assemble *.party --name trade --dir out
     quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
 for id in 1 2 3; do
-    party=$folder/${others[id - 1]}
+    party=$directory/${others[id - 1]}
     "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
-    "$QUORATE" node --config "$party/config/replica.toml" >"$folder/log-$id" 2>&1 &
+    "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
     pids[id]=$!
 done
 as_root systemctl enable --now quorate quorate-gateway
@@ -60,11 +60,11 @@ sees quorate-gateway /etc/quorate/keys/client.key
 
 say "the replica keeps cluster.toml current, and restarts after a crash"
 as_root systemctl stop quorate-gateway
-as_party() { "$QUORATE" "${@:2}" --config "$folder/$1/config/client.toml"; }
-as_party dune member move 3 --address localhost:7113 --admin-key "$folder/dune/keys/admin.key" >/dev/null
+as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
+as_party dune member move 3 --address localhost:7113 --admin-key "$directory/dune/keys/admin.key" >/dev/null
 digest=$(as_party dune proposal show dune/1 -o json | jq -r .digest)
 for party in bolt cora; do
-    as_party "$party" proposal approve dune/1 --digest "$digest" --admin-key "$folder/$party/keys/admin.key" >/dev/null
+    as_party "$party" proposal approve dune/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
 await "cluster.toml has the new address" 120 grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml"
 as_root systemctl kill --signal KILL quorate
@@ -78,7 +78,7 @@ as_quorate "quorate client add app.request --fingerprint $fingerprint --allow rw
     --config config/client.toml" >/dev/null
 digest=$(as_party bolt proposal show acme/1 -o json | jq -r .digest)
 for party in bolt cora; do
-    as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$folder/$party/keys/admin.key" >/dev/null
+    as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
 as_quorate "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
 sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/install.md |

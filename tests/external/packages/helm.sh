@@ -5,15 +5,15 @@ say "starting an API server, which keeps its data in another Quorate cluster"
 make_cluster 1
 start_all
 start_gateway
-echo "secret,admin,1,system:masters" >"$folder/tokens"
-openssl genrsa -out "$folder/accounts.key" 2048 2>/dev/null
+echo "secret,admin,1,system:masters" >"$directory/tokens"
+openssl genrsa -out "$directory/accounts.key" 2048 2>/dev/null
 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + 12))" --bind-address 127.0.0.1 \
-    --advertise-address 10.0.0.1 --cert-dir "$folder/certs" --token-auth-file "$folder/tokens" \
+    --advertise-address 10.0.0.1 --cert-dir "$directory/certs" --token-auth-file "$directory/tokens" \
     --service-cluster-ip-range 10.0.0.0/24 --service-account-issuer https://kubernetes.default.svc \
-    --service-account-key-file "$folder/accounts.key" --service-account-signing-key-file "$folder/accounts.key" \
-    --disable-admission-plugins ServiceAccount >"$folder/log-api" 2>&1 &
+    --service-account-key-file "$directory/accounts.key" --service-account-signing-key-file "$directory/accounts.key" \
+    --disable-admission-plugins ServiceAccount >"$directory/log-api" 2>&1 &
 pids[20]=$!
-export KUBECONFIG=$folder/kubeconfig KUBECACHEDIR=$folder/cache
+export KUBECONFIG=$directory/kubeconfig KUBECACHEDIR=$directory/cache
 {
     kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
     kubectl config set-credentials admin --token secret
@@ -22,11 +22,11 @@ export KUBECONFIG=$folder/kubeconfig KUBECACHEDIR=$folder/cache
 } >/dev/null
 
 parties=(acme bolt cora dune)
-mkdir "$folder/parties"
+mkdir "$directory/parties"
 for party in "${parties[@]}"; do
-    (cd "$folder/parties" && "$QUORATE" party new "$party" --address "$party:7100" --dir "$party" >/dev/null)
+    (cd "$directory/parties" && "$QUORATE" party new "$party" --address "$party:7100" --dir "$party" >/dev/null)
 done
-"$QUORATE" party assemble --name trade "$folder"/parties/*.party --dir "$folder/parties/out" >/dev/null
+"$QUORATE" party assemble --name trade "$directory"/parties/*.party --dir "$directory/parties/out" >/dev/null
 load_image
 podman network create --subnet 10.89.0.0/24 pods >/dev/null
 await "the API server serves" 240 kubectl get --raw /readyz
@@ -35,8 +35,8 @@ kubectl label namespace quorate pod-security.kubernetes.io/enforce=restricted
 
 say "installing one release for each party"
 for party in "${parties[@]}"; do
-    own=$folder/parties/$party
-    "$QUORATE" party join "$folder/parties/out/cluster.toml" --dir "$own" >/dev/null
+    own=$directory/parties/$party
+    "$QUORATE" party join "$directory/parties/out/cluster.toml" --dir "$own" >/dev/null
     kubectl create secret generic "$party-keys" --from-file "$own/keys/replica-tls.key" \
         --from-file "$own/keys/client.key" --from-file "$own/keys/client-tls.key"
     options=(--set "image.repository=localhost/quorate,replica.secret=$party-keys"
@@ -62,7 +62,7 @@ admit deployment/billing
 
 # Writes the ConfigMaps and Secrets of a release as a kubelet does: links to files of root and the pod's group.
 write_volumes() {
-    local pod=$folder/pods/$1 name kind object mode key
+    local pod=$directory/pods/$1 name kind object mode key
     mkdir -p "$pod/data"
     chgrp -R 65532 "$pod/data" && chmod -R g+rwX "$pod/data" && chmod g+s "$pod/data"
     kubectl get statefulset "$1" --output 'jsonpath={.spec.template.spec}' >"$pod/spec"
@@ -81,7 +81,7 @@ write_volumes() {
 
 # Starts a container as the StatefulSet describes it: the release, the container, options of podman.
 run_container() {
-    local pod=$folder/pods/$1 arguments
+    local pod=$directory/pods/$1 arguments
     mapfile -t arguments < <(jq -r --arg name "$2" --arg pod "$pod" '
         "--user=\(.securityContext.runAsUser):\(.securityContext.runAsGroup)",
         ((.initContainers + .containers)[] | select(.name == $name)
@@ -107,7 +107,7 @@ start_replica() {
 
 probe() {
     local path
-    path=$(jq -r ".containers[0].$2.httpGet.path" "$folder/pods/$1/spec")
+    path=$(jq -r ".containers[0].$2.httpGet.path" "$directory/pods/$1/spec")
     curl --fail --silent --max-time 5 "${addresses[$1]}:7200$path"
 }
 
@@ -115,14 +115,14 @@ say "first start: each pod waits for its first voting key"
 for party in "${parties[@]}"; do
     prepare "$party"
     await "$party waits" 60 prints Waiting podman logs "$party-prepare"
-    podman exec --interactive "$party-prepare" quorate volume receive first-key <"$folder/parties/$party/keys/replica.key"
+    podman exec --interactive "$party-prepare" quorate volume receive first-key <"$directory/parties/$party/keys/replica.key"
 done
 start_replica acme
 await "a replica without a quorum is alive" 60 probe acme livenessProbe
 ! probe acme readinessProbe || fail "a replica without a quorum is ready"
 for party in bolt cora dune; do start_replica "$party"; done
 for party in "${parties[@]}"; do await "$party is ready" 120 probe "$party" readinessProbe; done
-[[ ! -e $folder/pods/acme/data/keys/replica.key ]] || fail "the first voting key must be deleted"
+[[ ! -e $directory/pods/acme/data/keys/replica.key ]] || fail "the first voting key must be deleted"
 run_container acme gateway --network container:acme-replica
 in_pod() { nsenter --net --target "$(podman inspect --format '{{.State.Pid}}' acme-replica)" "$@"; }
 await "the gateway serves" 60 in_pod etcdctl put acme/greeting hello
@@ -135,7 +135,7 @@ await "dune is ready again" 120 probe dune readinessProbe
 
 say "a new pod with an empty volume waits, until 'recover' is set"
 podman rm --force dune-replica >/dev/null
-rm -r "$folder/pods/dune/data"
+rm -r "$directory/pods/dune/data"
 prepare dune
 await "dune waits" 60 prints Waiting podman logs dune-prepare
 helm upgrade dune "$packages"/*.tgz --reuse-values --set recover=true >/dev/null
@@ -146,18 +146,18 @@ await "all replicas vote" 240 prints '"health":"healthy"' podman exec acme-gatew
 prints hello in_pod etcdctl get acme/greeting
 
 say "with gateway.tlsSecret, the gateway serves other pods, if they have a certificate"
-mkdir "$folder/tls"
+mkdir "$directory/tls"
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority \
-    -keyout "$folder/ca.key" -out "$folder/tls/ca.crt" 2>/dev/null
+    -keyout "$directory/ca.key" -out "$directory/tls/ca.crt" 2>/dev/null
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=gateway -addext "subjectAltName=IP:${addresses[acme]}" \
-    -addext basicConstraints=CA:FALSE -CA "$folder/tls/ca.crt" -CAkey "$folder/ca.key" \
-    -keyout "$folder/tls/tls.key" -out "$folder/tls/tls.crt" 2>/dev/null
-kubectl create secret generic acme-tls --from-file "$folder/tls"
+    -addext basicConstraints=CA:FALSE -CA "$directory/tls/ca.crt" -CAkey "$directory/ca.key" \
+    -keyout "$directory/tls/tls.key" -out "$directory/tls/tls.crt" 2>/dev/null
+kubectl create secret generic acme-tls --from-file "$directory/tls"
 helm upgrade acme "$packages"/*.tgz --reuse-values --set gateway.tlsSecret=acme-tls >/dev/null
 podman rm --force --depend acme-replica >/dev/null
 prepare acme
 start_replica acme
 run_container acme gateway --network container:acme-replica
-get=(etcdctl --endpoints "https://${addresses[acme]}:2379" --cacert "$folder/tls/ca.crt" get acme/greeting)
-await "the gateway serves with TLS" 60 prints hello "${get[@]}" --cert "$folder/tls/tls.crt" --key "$folder/tls/tls.key"
+get=(etcdctl --endpoints "https://${addresses[acme]}:2379" --cacert "$directory/tls/ca.crt" get acme/greeting)
+await "the gateway serves with TLS" 60 prints hello "${get[@]}" --cert "$directory/tls/tls.crt" --key "$directory/tls/tls.key"
 ! "${get[@]}" --command-timeout 1s >/dev/null 2>&1 || fail "the gateway serves a client without a certificate"

@@ -8,16 +8,16 @@ say "each command has a man page"
 commands=$("$QUORATE" -h | sed -n 's/^  \([a-z][a-z-]*\)  .*/\1/p')
 [[ -n $commands ]] || fail "the help lists no commands"
 for command in $commands; do
-    prints "quorate-$command" man --manpath "$folder/tarball/share/man" "quorate-$command"
+    prints "quorate-$command" man --manpath "$directory/tarball/share/man" "quorate-$command"
 done
-prints "-F _quorate" bash -c ". '$folder/tarball/share/bash-completion/completions/quorate' && complete -p quorate"
+prints "-F _quorate" bash -c ". '$directory/tarball/share/bash-completion/completions/quorate' && complete -p quorate"
 
 say "host names resolve without the sources in nsswitch.conf"
-echo "hosts: other" >"$folder/nsswitch.conf"
-echo "127.0.0.1 replica.test" >"$folder/hosts"
-mount --bind "$folder/nsswitch.conf" /etc/nsswitch.conf
-mount --bind "$folder/hosts" /etc/hosts
-"$QUORATE" init --dir "$folder/cluster" --host replica.test --base-port "$base_port" >/dev/null
+echo "hosts: other" >"$directory/nsswitch.conf"
+echo "127.0.0.1 replica.test" >"$directory/hosts"
+mount --bind "$directory/nsswitch.conf" /etc/nsswitch.conf
+mount --bind "$directory/hosts" /etc/hosts
+"$QUORATE" init --dir "$directory/cluster" --host replica.test --base-port "$base_port" >/dev/null
 start_all
 umount /etc/nsswitch.conf
-prints "written" "$QUORATE" put --config "$folder/cluster/config/client-0.toml" greeting hello
+prints "written" "$QUORATE" put --config "$directory/cluster/config/client-0.toml" greeting hello

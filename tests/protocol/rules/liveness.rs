@@ -318,11 +318,11 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     answer_start_query(&mut world, restarted, certificate);
     world.pass(Span::seconds(1));
     assert!(world.is_voting(R3));
-    let question = world
+    let query = world
         .verifier
         .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
-        .expect("a question");
-    world.client_input(ClientId(0), restarted, question);
+        .expect("a query");
+    world.client_input(ClientId(0), restarted, query);
     let is_answered = |(from, _, message): &(ReplicaId, ClientId, ToClient)| {
         *from == restarted && matches!(message, ToClient::ReadAnswer { .. })
     };
@@ -418,11 +418,11 @@ fn status_at_genesis() -> PeerMessage {
 
 fn send_reads(world: &mut World, replicas: &[ReplicaId]) {
     for replica in replicas {
-        let question = world
+        let query = world
             .verifier
             .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
-            .expect("a question");
-        world.client_input(ClientId(1), *replica, question);
+            .expect("a query");
+        world.client_input(ClientId(1), *replica, query);
     }
 }
 

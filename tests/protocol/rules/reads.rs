@@ -76,7 +76,7 @@ fn waiting_reads_are_answered_in_several_steps() {
             }
         }
         let mut answers = vec![answered(&solo.decide(0, 2, &batch))];
-        while solo.replica().memory_usage().questions > 0 {
+        while solo.replica().memory_usage().queries > 0 {
             let due = solo.replica().next_deadline();
             assert!(due <= solo.now, "the next step is due at once");
             answers.push(answered(&solo.tick()));
@@ -99,7 +99,7 @@ fn reads_that_waited_too_long_are_dropped() {
     assert!(waits(&mut solo));
     solo.pass(Span::seconds(1));
     assert_eq!(answered(&solo.decide(0, 1, &batch)), 1);
-    assert_eq!(solo.replica().memory_usage().questions, 0);
+    assert_eq!(solo.replica().memory_usage().queries, 0);
 }
 
 /// K8: a batch that the new-view left out was not decided.
@@ -125,11 +125,11 @@ fn waiting_reads_are_limited_for_each_client() {
     let kept = (0..2_000).take_while(|_| waits(&mut solo)).count();
     assert_eq!(kept, max.min(1_024));
     assert!(is_not_ready(&mut solo));
-    assert_eq!(solo.replica().memory_usage().questions, kept);
+    assert_eq!(solo.replica().memory_usage().queries, kept);
     let other = solo.client(1, ClientMessage::Read(RequestNumber(1), Blob::from(get("a"))));
     assert_eq!(other.reject(), None, "another client has its own limit");
     let mut answers = answered(&solo.decide(0, 1, &batch));
-    while solo.replica().memory_usage().questions > 0 {
+    while solo.replica().memory_usage().queries > 0 {
         answers += answered(&solo.tick());
     }
     assert_eq!(answers, kept + 1);

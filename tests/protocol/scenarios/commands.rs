@@ -18,7 +18,7 @@
 //! | `craft r0 KIND … [as=r1] [stolen=KIND] [foreign] to …` | sends a made-up message, signed by r0 |
 //! | `repeat 5: …` | repeats commands; `$i` is the round |
 //!
-//! Questions: `state`, `order`, `value KEY`, `replies c0 1`, `read c0 get a to …`, `log r0`,
+//! Queries: `state`, `order`, `value KEY`, `replies c0 1`, `read c0 get a to …`, `log r0`,
 //! `queue`, `sent KIND…`, `evidence`, `rejects r0`, `memory r0`, `timeout`, `time`, `agree`.
 
 use crate::invariants;
@@ -340,7 +340,7 @@ impl Scenario {
                 self.world().behaviours.push((replica, Box::new(corrupt)));
             }
             "craft" => self.craft(&words),
-            question => self.question(question, &words),
+            query => self.query(query, &words),
         }
     }
 
@@ -685,9 +685,9 @@ impl Scenario {
             .map(|certificate| (**certificate).clone())
     }
 
-    // Questions.
+    // Queries.
 
-    fn question(&mut self, name: &str, words: &Words) {
+    fn query(&mut self, name: &str, words: &Words) {
         self.report_events();
         let lines = match name {
             "state" => self.of_each(show::state),

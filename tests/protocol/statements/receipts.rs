@@ -376,7 +376,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         r#"type: refused reason: "a cluster must have 4 to 100 replicas""#,
     );
     store.check_bytes(
-        &clients::question(ClientId(1)),
+        &clients::query(ClientId(1)),
         "type: client list from client: 1",
         r#"type: clients first clients: - client: 1 record: name: "" owner: "nobody" keys: none rights: keys:
         - keys: from: "" until excluding: no end read: yes write: yes max rate: none

@@ -212,7 +212,7 @@ pub fn memory(held: &quorate_replica::MemoryUsage) -> String {
         ("missing", held.wanted),
         ("checkpoints", held.checkpoints),
         ("evidence", held.evidence),
-        ("questions", held.questions),
+        ("queries", held.queries),
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0);
     counts.map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")

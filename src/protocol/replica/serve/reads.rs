@@ -45,7 +45,7 @@ const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 /// in a step.
 const PLAIN_READ: Work = Work(16_000);
 
-/// A client's question about the latest state.
+/// A client's query about the latest state.
 pub(crate) enum Query {
     /// A quorum read.
     Read(RequestNumber, Blob),

@@ -117,7 +117,7 @@ impl Transfer {
                 break;
             }
             *open += 1;
-            let (since, bytes) = self.assembly.question(&path, PART_BYTES);
+            let (since, bytes) = self.assembly.query(&path, PART_BYTES);
             self.requested.insert(path.clone(), Request { source, due, bytes });
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             fetches.push((source, Fetch::Part(seq, path, since, bytes)));

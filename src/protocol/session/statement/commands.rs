@@ -21,7 +21,7 @@ pub(super) fn describe(operation: &Blob, result: &Blob) -> Option<(Fields, Field
             (operation, result.as_ref().map(describe_result))
         }
         None => {
-            let from_client = clients::decode_question(operation)?;
+            let from_client = clients::decode_query(operation)?;
             let listed = clients::decode_answer(result).map(|listed| {
                 let listed = listed.iter().map(|(client, record)| fields! { client, record });
                 fields! { type: "clients", first_clients: Value::from_iter(listed) }

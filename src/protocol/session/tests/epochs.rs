@@ -73,7 +73,7 @@ fn epoch_proofs_message(epoch_proofs: &[EpochProof]) -> ToClient {
     ToClient::EpochProofs(epoch_proofs.to_vec().into())
 }
 
-/// Takes the outgoing questions for epoch proofs: the replicas and the latest known epochs.
+/// Takes the outgoing queries for epoch proofs: the replicas and the latest known epochs.
 fn asked_for_epoch_proofs(client: &mut TestClient) -> Vec<(Recipient, u64)> {
     let outgoing = client.session.take_outgoing().into_iter();
     let asked = outgoing.filter_map(|(to, message)| match message {
@@ -99,7 +99,7 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(client.deliver(1, epoch_proofs_message(&epoch_proofs)), Err(Reject::OldCertificate));
     assert_eq!(client.wait_for_deadline(), Span(0), "the receipts are due again");
-    assert_eq!(client.questions().len(), 4);
+    assert_eq!(client.queries().len(), 4);
     for by in [0, 1, 2] {
         assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Ok(()));
     }
@@ -151,7 +151,7 @@ fn receipts_of_two_epochs_do_not_count_together() {
     client.session.take_outgoing();
     assert_eq!(client.deliver(2, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(client.wait_for_deadline(), Span(0));
-    assert_eq!(client.questions(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
+    assert_eq!(client.queries(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
     assert_eq!(client.deliver(3, receipt(&epochs[0], 3)), Err(Reject::OtherEpoch));
     for by in [0, 1, 2] {
         assert_eq!(client.outcomes(), []);
@@ -180,7 +180,7 @@ fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(client.deliver(FIRST, answer.clone()), Err(Reject::OtherEpoch));
     assert_eq!(asked_for_epoch_proofs(&mut client), [(one(FIRST), 0)]);
     assert_eq!(client.deliver(FIRST, epoch_proofs_message(&epoch_proofs)), Ok(()));
-    assert_eq!(asked(&mut client), [FIRST], "the question is repeated");
+    assert_eq!(asked(&mut client), [FIRST], "the query is repeated");
     assert_eq!(client.deliver(FIRST, answer), Ok(()));
     let TicketOutcome::Read(ReadResponse { how: ReadSource::Proved(proved), result }) =
         client.only_outcome().1
@@ -230,7 +230,7 @@ fn forged_epoch_proofs_are_rejected() {
     ];
     for (what, forged, reject) in forgeries {
         assert_eq!(client.deliver(0, epoch_proofs_message(&forged)), Err(reject), "{what}");
-        // Each question allows one answer.
+        // Each query allows one answer.
         assert_eq!(
             client.deliver(0, epoch_proofs_message(&epoch_proofs)),
             Err(Reject::Unrequested)
@@ -255,7 +255,7 @@ fn long_chain_is_requested_in_parts() {
 }
 
 #[test]
-fn unanswered_question_for_epoch_proofs_is_repeated_once_per_interval() {
+fn unanswered_query_for_epoch_proofs_is_repeated_once_per_interval() {
     let (epochs, _) = chain(1);
     let (mut client, _) = TestClient::with_executed_operation();
     for (pause, expected) in [(Span(0), 1), (Span(99), 0), (Span(1), 1), (Span(50), 0)] {

@@ -79,11 +79,11 @@ pub(super) fn read_proved(client: &mut TestClient, key: &str, freshness: Freshne
     client.session.read_proved(client.now, get(key), freshness).expect("a get is provable")
 }
 
-/// Takes the outgoing questions. Returns the replicas that they go to.
+/// Takes the outgoing queries. Returns the replicas that they go to.
 pub(super) fn asked(client: &mut TestClient) -> Vec<u16> {
     let asked = client.session.take_outgoing().into_iter().map(|message| match message {
         (Recipient::One(replica), ClientMessage::Prove(READ, _)) => replica.0,
-        other => panic!("not a question for a proof: {other:?}"),
+        other => panic!("not a query for a proof: {other:?}"),
     });
     asked.collect()
 }

@@ -39,8 +39,8 @@ fn read_accepts_matching_answers_of_quorum() {
 /// RD-9: two of four replicas are enough, unless one of them is silent or lies.
 #[test]
 fn earlier_data_is_read_from_few_replicas() {
-    let question = || ClientMessage::Read(READ, "get".into());
-    let one = |replica| (Recipient::One(ReplicaId(replica)), question());
+    let query = || ClientMessage::Read(READ, "get".into());
+    let one = |replica| (Recipient::One(ReplicaId(replica)), query());
     let read = |client: &mut TestClient| {
         let ticket = client.session.ask(client.now, Query::Past, "get".into());
         assert_eq!(client.session.take_outgoing(), [one(3), one(0)]);

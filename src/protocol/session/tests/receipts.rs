@@ -54,8 +54,8 @@ impl TestClient {
         self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body)))
     }
 
-    /// Takes the outgoing questions for receipts: the recipients and numbers.
-    pub(super) fn questions(&mut self) -> Vec<(Recipient, u64)> {
+    /// Takes the outgoing queries for receipts: the recipients and numbers.
+    pub(super) fn queries(&mut self) -> Vec<(Recipient, u64)> {
         let outgoing = self.session.take_outgoing();
         let asked = outgoing.into_iter().filter_map(|(to, message)| match message {
             ClientMessage::Receipt(_, number) => Some((to, number.0)),
@@ -118,9 +118,9 @@ fn receipts_prove_executed_operations() {
     let mut client = TestClient::new();
     let ticket = client.submit_with_receipts(&["a", "b"]);
     client.deliver_replies(0..3, &executed(1, 9, "a", "first"));
-    assert_eq!(client.questions(), [], "operation 1 has no outcome yet");
+    assert_eq!(client.queries(), [], "operation 1 has no outcome yet");
     client.deliver_replies(0..3, &executed(2, 9, "b", "second"));
-    assert_eq!(client.questions(), [(Recipient::All, 1), (Recipient::All, 2)]);
+    assert_eq!(client.queries(), [(Recipient::All, 1), (Recipient::All, 2)]);
     for by in [3, 1, 0] {
         assert_eq!(client.outcomes(), []);
         assert_eq!(
@@ -196,13 +196,13 @@ fn rejects_false_and_forged_receipts() {
 #[test]
 fn missing_receipts_are_requested_again_with_backoff() {
     let (mut client, _) = TestClient::with_executed_operation();
-    assert_eq!(client.questions(), [(Recipient::All, 1)]);
+    assert_eq!(client.queries(), [(Recipient::All, 1)]);
     assert_eq!(client.deliver_receipt(body(2, 1, 9, "a", "fine")), Ok(()));
     let others = [0, 1, 3].map(|replica| (Recipient::One(ReplicaId(replica)), 1));
     let mut spans = Vec::new();
     for _ in 0..4 {
         spans.push(client.wait_for_deadline().0);
-        assert_eq!(client.questions(), others);
+        assert_eq!(client.queries(), others);
     }
     assert_eq!(spans, [100, 200, 400, 400]);
 }
@@ -213,7 +213,7 @@ fn replica_that_cannot_sign_yet_triggers_one_early_retry() {
     let mut client = TestClient::new();
     client.submit_with_receipts(&["a"]);
     client.deliver_replies(0..2, &executed(1, 9, "a", "fine"));
-    assert_eq!(client.questions(), [(Recipient::All, 1)]);
+    assert_eq!(client.queries(), [(Recipient::All, 1)]);
     let not_ready = |number| ToClient::NotReady(RequestNumber(number));
     assert_eq!(client.deliver(3, not_ready(2)), Err(Reject::Unrequested));
     let others = [0, 1, 2, 3].map(|replica| (Recipient::One(ReplicaId(replica)), 1));
@@ -221,7 +221,7 @@ fn replica_that_cannot_sign_yet_triggers_one_early_retry() {
     for _ in 0..4 {
         assert_eq!(client.deliver(3, not_ready(1)), Ok(()));
         spans.push(client.wait_for_deadline().0);
-        assert_eq!(client.questions(), others);
+        assert_eq!(client.queries(), others);
     }
     assert_eq!(spans, [4, 96, 200, 400]);
 }
@@ -248,7 +248,7 @@ fn outcome_after_deadline_has_no_receipts() {
     client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
     let missing = Err(ReceiptFailure::TooLate);
     assert_eq!(client.only_receipts(), (ticket, vec![done(9, "fine")], missing));
-    assert_eq!(client.questions(), []);
+    assert_eq!(client.queries(), []);
 }
 
 /// CL-12, CL-13

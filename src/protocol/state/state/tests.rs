@@ -399,7 +399,7 @@ proptest! {
 fn transfer(behind: &Tree, ahead: &Tree) -> Result<(), TestCaseError> {
     let mut assembly = TreeDownload::later(ahead.digest(), behind.clone());
     while let Some((path, _)) = assembly.wanted(1).pop() {
-        let (since, bytes) = assembly.question(&path, 1 << 20);
+        let (since, bytes) = assembly.query(&path, 1 << 20);
         let part = ahead.part_since(&path, since, bytes).expect("the path exists");
         assembly.accept(&path, part).expect("a valid part");
         prop_assert!(assembly.assumes_earlier_state(), "the older tree is not an earlier state");

@@ -169,7 +169,7 @@ impl TreeDownload {
     ///
     /// If much of the subtree may be available locally, a small part is requested first, to
     /// compare digests.
-    pub fn question(&self, path: &Path, max_bytes: usize) -> (Option<Seq>, usize) {
+    pub fn query(&self, path: &Path, max_bytes: usize) -> (Option<Seq>, usize) {
         let piece = self.local.get(path).map(|local| &local.piece);
         match (piece, self.earlier) {
             (Some(Piece::Whole(node)), Some(_)) => (Some(node.changed()), max_bytes),

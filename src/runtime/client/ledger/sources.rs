@@ -150,13 +150,13 @@ impl Sources {
 
     /// Reads from a quorum. So the client learns the current members, an outage or its revocation.
     pub(super) async fn check_cluster(&self) -> Result<(), LedgerError> {
-        self.client.read(clients::question(ClientId(u32::MAX))).await?;
+        self.client.read(clients::query(ClientId(u32::MAX))).await?;
         Ok(())
     }
 
     /// Orders a request without an effect. Every write acknowledged before has at most its number.
     pub(super) async fn present(&self) -> Result<Seq, LedgerError> {
-        let done = self.client.submit_one(clients::question(ClientId(u32::MAX))).await;
+        let done = self.client.submit_one(clients::query(ClientId(u32::MAX))).await;
         Ok(done.map_err(Error::of_read)?.seq)
     }
 

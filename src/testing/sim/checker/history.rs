@@ -22,17 +22,17 @@ pub(super) const MAX_ANSWERED: usize = 64;
 
 /// A quorum read of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Question(pub(super) ClientProcess, pub(super) RequestNumber);
+pub(super) struct Query(pub(super) ClientProcess, pub(super) RequestNumber);
 
-impl Question {
-    fn asked(client: ClientProcess, message: &VerifiedClientMessage) -> Option<Question> {
+impl Query {
+    fn asked(client: ClientProcess, message: &VerifiedClientMessage) -> Option<Query> {
         let VerifiedClientMessage::Read(number, _) = message else { return None };
-        Some(Question(client, *number))
+        Some(Query(client, *number))
     }
 
-    pub(super) fn answered(client: ClientProcess, message: &ToClient) -> Option<Question> {
+    pub(super) fn answered(client: ClientProcess, message: &ToClient) -> Option<Query> {
         let ToClient::ReadAnswer { number, .. } = message else { return None };
-        Some(Question(client, *number))
+        Some(Query(client, *number))
     }
 }
 
@@ -234,14 +234,14 @@ impl Checker {
 
     /// Records which number a replica must execute before it answers a read (RD-3).
     ///
-    /// That is the highest decided number for which it had sent a commit when the question came.
-    pub fn record_question(
+    /// That is the highest decided number for which it had sent a commit when the query came.
+    pub fn record_client_query(
         &mut self,
         id: ReplicaId,
         client: ClientProcess,
         message: &VerifiedClientMessage,
     ) {
-        let Some(question) = Question::asked(client, message) else { return };
+        let Some(query) = Query::asked(client, message) else { return };
         if !self.honest.contains(&id) || self.may_lack_data(id) {
             return;
         }
@@ -250,20 +250,20 @@ impl Checker {
         let executed = self.executed.get(&id).copied().unwrap_or_default().0;
         let decided = self.ledger.committed_above(id, executed).filter(is_decided);
         let required = decided.map(|(_, _, _, seq, _)| seq).max().unwrap_or_default();
-        self.read_positions.entry((id, question)).or_default().push(required);
+        self.read_positions.entry((id, query)).or_default().push(required);
     }
 
     /// Checks that an answer is recent enough.
     ///
-    /// A question that was delivered twice may be answered twice, in any order. So the lowest
+    /// A query that was delivered twice may be answered twice, in any order. So the lowest
     /// recorded number applies.
-    pub(super) fn check_read_position(&mut self, id: ReplicaId, executed: u64, question: Question) {
-        let positions = self.read_positions.entry((id, question)).or_default();
+    pub(super) fn check_read_position(&mut self, id: ReplicaId, executed: u64, query: Query) {
+        let positions = self.read_positions.entry((id, query)).or_default();
         let lowest = (0..positions.len()).min_by_key(|index| positions[*index]);
         let required = lowest.map_or(0, |index| positions.swap_remove(index));
         if executed < required && !self.may_lack_data(id) {
             let problem = format!(
-                "{id:?} at s{executed} answered {question:?} before executing decided s{required}"
+                "{id:?} at s{executed} answered {query:?} before executing decided s{required}"
             );
             self.fail(Invariant::Clients, problem);
         }
@@ -334,8 +334,8 @@ impl Checker {
         let told: Vec<u64> = answers.results.iter().filter_map(|result| revision(result)).collect();
         let Some(latest) = answers.latest(told.clone()) else { return };
         self.check_latest_revision(client, number, &answers.results, told, latest);
-        let question = KvOperation::Revision.to_bytes();
-        let at = |seq| revision(&self.replay.query(&question, seq)).unwrap_or_default();
+        let query = KvOperation::Revision.to_bytes();
+        let at = |seq| revision(&self.replay.query(&query, seq)).unwrap_or_default();
         if !(at(known)..=at(self.replay.executed())).contains(&latest) {
             let problem =
                 format!("{client:?} took {latest} for the latest revision after s{known}");

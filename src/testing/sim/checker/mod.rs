@@ -51,7 +51,7 @@ pub use self::risks::Risks;
 use super::history::Event;
 use decisions::Deciders;
 use epochs::{EpochFacts, Epochs};
-use history::{MAX_ANSWERED, Question, Submission};
+use history::{MAX_ANSWERED, Query, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
 use quorate_core::crypto::{Check, PublicKey, Scheme, SigningDomain};
@@ -192,7 +192,7 @@ pub struct Checker {
     /// Highest number that each replica ever executed, also before a data loss.
     highest_executed: BTreeMap<ReplicaId, u64>,
     /// Numbers that a replica must execute before it answers a read (RD-3).
-    read_positions: BTreeMap<(ReplicaId, Question), Vec<u64>>,
+    read_positions: BTreeMap<(ReplicaId, Query), Vec<u64>>,
     inboxes: BTreeMap<ClientProcess, acceptance::Inbox>,
     promises: BTreeMap<ReplicaId, promises::Promises>,
     /// Replicas that answered each starting replica since its latest start.
@@ -436,11 +436,11 @@ impl Checker {
                         let problem = format!("{id:?} sent a result without a voting key");
                         self.fail(Invariant::Clients, problem);
                     }
-                    if let Some(question) = Question::answered(*client, message) {
+                    if let Some(query) = Query::answered(*client, message) {
                         let may_vote = *replica.participation() == Participation::Voting;
                         self.check_may_answer_reads(id, executed, may_vote);
                         self.check_epoch_of_answer(id, epoch.number(), executed);
-                        self.check_read_position(id, executed, question);
+                        self.check_read_position(id, executed, query);
                     }
                 }
             }
@@ -862,8 +862,8 @@ impl Checker {
         let is_serving = may_vote && replica.is_active() && !replica.is_in_transfer();
         let measured = self.measurements.measure(id, instant, is_serving);
         self.check_timers(id, before.executed, executed, measured);
-        if before.held.questions < MAX_ANSWERED {
-            self.check_waiting_reads(id, replica, held.questions);
+        if before.held.queries < MAX_ANSWERED {
+            self.check_waiting_reads(id, replica, held.queries);
         }
         self.check_wait(id, &observation);
         self.check_term(id, &observation);
@@ -932,7 +932,7 @@ impl Checker {
             ("requested batches", held.wanted, 3 * window),
             ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
             ("evidence", held.evidence, 64),
-            ("waiting reads", held.questions, 1_024 * clients),
+            ("waiting reads", held.queries, 1_024 * clients),
         ];
         for (name, count, bound) in bounds {
             if count as u64 > bound {

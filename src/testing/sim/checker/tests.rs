@@ -228,8 +228,8 @@ fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
 /// Replica 0 receives a quorum read, and answers it at this number.
 fn ask_and_answer(checker: &mut Checker, executed: u64) {
     let read = VerifiedClientMessage::Read(RequestNumber(1), Blob::default());
-    checker.record_question(r(0), PROCESS, &read);
-    checker.check_read_position(r(0), executed, Question(PROCESS, RequestNumber(1)));
+    checker.record_client_query(r(0), PROCESS, &read);
+    checker.check_read_position(r(0), executed, Query(PROCESS, RequestNumber(1)));
 }
 
 fn evidence(by: u16, other: Digest) -> Evidence {
@@ -387,9 +387,9 @@ fn reports_nothing_for_correct_behaviour() {
     record_sent(&mut checker, &commit(0, 0, 2, A));
     record_signed(&mut checker, &commit(1, 0, 2, A));
     let read = VerifiedClientMessage::Read(RequestNumber(1), Blob::default());
-    checker.record_question(r(0), PROCESS, &read);
+    checker.record_client_query(r(0), PROCESS, &read);
     record_sent(&mut checker, &commit(1, 0, 2, A));
-    checker.check_read_position(r(0), 1, Question(PROCESS, RequestNumber(1)));
+    checker.check_read_position(r(0), 1, Query(PROCESS, RequestNumber(1)));
     assert_eq!(checker.violation, None);
 }
 

@@ -486,7 +486,7 @@ impl World {
         self.record_arrival(tag);
         match verifier.client(ClientMessage::clone(&message)) {
             Ok(message) => {
-                self.checker.record_question(self.nodes[to].id, from, &message);
+                self.checker.record_client_query(self.nodes[to].id, from, &message);
                 self.input(to, Input::Client { from, message });
             }
             Err(reject) => self.record_notice(to, &Notice::Rejected(None, reject)),

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 const MAX_EXAMPLES: usize = 2;
 
 fn store(target: &str, name: &str, bytes: &[u8]) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
-    fs::create_dir_all(&folder).expect("a writable disk");
-    fs::write(folder.join(name), bytes).expect("a writable disk");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
+    fs::create_dir_all(&directory).expect("a writable disk");
+    fs::write(directory.join(name), bytes).expect("a writable disk");
 }
 
 /// An input of the target `decode`: the number of the decoder, and an encoded value.
@@ -100,9 +100,9 @@ fn main() {
         .collect();
     store("live", "twisted", &[RUN, &changed, RUN].concat());
 
-    let folder = tempfile::tempdir().expect("a folder");
-    let directory = folder.path().join("cluster");
-    let layout = init(&InitOptions { directory, ..InitOptions::default() }).expect("a new folder");
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path().join("cluster");
+    let layout = init(&InitOptions { directory, ..InitOptions::default() }).expect("a new directory");
     let file = |path: &PathBuf| fs::read(path).expect("the file exists");
     // Only settings, without comments.
     let settings = |bytes: Vec<u8>| -> Vec<u8> {

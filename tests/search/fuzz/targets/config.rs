@@ -12,14 +12,14 @@ use std::path::Path;
 use std::sync::OnceLock;
 use tempfile::TempDir;
 
-/// A valid cluster. The fuzzed file is written to its folder.
+/// A valid cluster. The fuzzed file is written to its directory.
 fn cluster() -> &'static (Layout, TempDir) {
     static CLUSTER: OnceLock<(Layout, TempDir)> = OnceLock::new();
     CLUSTER.get_or_init(|| {
-        let folder = tempfile::tempdir().expect("a folder");
-        let directory = folder.path().join("cluster");
+        let root = tempfile::tempdir().expect("a directory");
+        let directory = root.path().join("cluster");
         let layout = init(&InitOptions { directory, ..InitOptions::default() });
-        (layout.expect("a new folder"), folder)
+        (layout.expect("a new directory"), root)
     })
 }
 

@@ -37,7 +37,7 @@ fn valid_log() -> &'static ValidLog {
     static LOG: OnceLock<ValidLog> = OnceLock::new();
     LOG.get_or_init(|| {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let directory = directory.expect("a folder");
+        let directory = directory.expect("a directory");
         let (mut storage, _) = open(directory.path()).expect("a new directory");
         let mut records = Vec::new();
         for number in 0..40u64 {

@@ -18,7 +18,7 @@ pub(super) fn fetch(mut download: TreeDownload, source: &Tree, max_bytes: usize)
 /// Downloads the first missing subtrees, at most `limit`.
 fn fetch_some(download: &mut TreeDownload, source: &Tree, max_bytes: usize, limit: usize) {
     for (path, _) in download.wanted(limit) {
-        let (since, budget) = download.question(&path, max_bytes);
+        let (since, budget) = download.query(&path, max_bytes);
         let part = source.part_since(&path, since, budget).expect("the source has the subtree");
         let bytes = wire::encode(&part);
         let part = wire::decode(&bytes, LIMIT).expect("it was encoded");
