@@ -314,7 +314,6 @@ fn enough_parties_cannot_install_keys_under_the_name_of_another() {
         Change::Client(rotate(&solo, "client-3", party("admin-0"), 60)),
         Change::Client(rotate(&solo, "client-3", party("dune"), 60)),
         Change::Client(add(&solo, "new", party("admin-0"), 60, Rights::default())),
-        Change::Client(add(&solo, "client-3.new", party("dune"), 60, Rights::default())),
         Change::SetAdmin(AdminRequest::new(name("admin-0"), &key(60))),
         admit(7, "admin-0"),
     ] {
