@@ -496,7 +496,7 @@ fn compare_names_the_replicas_that_forked_the_history() {
     );
     let faulty = report["signed_both_histories"].as_array().expect("a list");
     assert_eq!(column(faulty, "/replica"), json!([0, 1]));
-    auditor.text(4, "ledger compare ours theirs --save fork");
+    auditor.text(4, "ledger compare ours theirs --evidence-dir fork");
     for replica in [0, 1] {
         let proof = auditor.json(0, &format!("evidence verify fork/replica-{replica}.evidence"));
         assert_eq!([&proof[0]["proven"]["replica"], &proof[0]["proven"]["epoch"]], [replica, 1]);

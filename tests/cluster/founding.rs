@@ -452,7 +452,7 @@ fn party_that_joins_later_sees_the_founders_and_their_rights() {
     let hosts = Hosts::with_parties();
     hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
     hosts.run("echo", 0, "party new echo --address 127.0.0.1:1 --dir etc");
-    let join = "party join ../mail/out/cluster.toml --replica 4 --client 4 --dir etc";
+    let join = "party join ../mail/out/cluster.toml --replica 4 --client-id 4 --dir etc";
     let output = hosts.run("echo", 0, join);
     let (shown, _) = output.split_once("Wrote the configuration").expect("it has joined");
     assert!(shown.contains("dune: replica 3 at") && shown.contains("\"dune/\""), "{shown}");

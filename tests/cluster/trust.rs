@@ -196,7 +196,7 @@ fn join_and_volume_install_later_epochs_but_no_fork() {
         (&cluster.layout, Chain::of(&cluster), forked_chains(&cluster));
     expect_exit(layout, 0, "party new hugo --address host:1 --dir hugo");
     for (directory, command) in [
-        ("hugo", "party join --replica 9 --client 9"),
+        ("hugo", "party join --replica 9 --client-id 9"),
         ("volume", "volume prepare --recover --cluster"),
     ] {
         let install = |chain: &Chain, code| {

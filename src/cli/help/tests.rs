@@ -72,6 +72,8 @@ fn option_takes_the_same_kind_of_value_in_every_command() {
             kinds.entry(name).or_default().insert(kind);
         }
     }
+    // As in etcdctl, it is a flag in commands that take a key.
+    kinds.remove("prefix");
     kinds.retain(|_, kinds| kinds.len() > 1);
     assert!(kinds.is_empty(), "{kinds:?}");
 }

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// Write a man page for each command
 #[derive(Args)]
+#[command(after_help = "Examples:
+  quorate manual /usr/local/share/man/man1")]
 pub struct Manual {
     /// Existing directory for the pages
     dir: PathBuf,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger compare ours theirs --cluster cluster.toml
-  quorate ledger compare ours theirs --cluster cluster.toml --save fork
+  quorate ledger compare ours theirs --cluster cluster.toml --evidence-dir fork
 
 Exits with 4 if there is a fork or a ledger is invalid, and with 1 if some batches cannot be compared.")]
 pub struct Compare {
@@ -31,7 +31,7 @@ pub struct Compare {
     second: PathBuf,
     /// Write the evidence into this directory, one new file for each replica
     #[arg(long, value_name = "DIR")]
-    save: Option<PathBuf>,
+    evidence_dir: Option<PathBuf>,
     #[command(flatten)]
     offline: OfflineArgs,
 }
@@ -65,14 +65,14 @@ impl Compare {
         for error in &comparison.errors {
             note!("quorate: warning: a ledger is invalid: {error}");
         }
-        if let Some(directory) = &self.save {
+        if let Some(directory) = &self.evidence_dir {
             save(directory, comparison)?;
         }
         let conflicts: Vec<String> = conflicts.iter().map(evidence::describe).collect();
-        let evidence = match (&self.save, conflicts.join("; ")) {
+        let evidence = match (&self.evidence_dir, conflicts.join("; ")) {
             (_, none) if none.is_empty() => "the ledgers have no conflicting signatures".to_owned(),
             (Some(directory), all) => format!("{all}; the evidence is in {}", directory.display()),
-            (None, all) => format!("{all}; save the evidence with --save DIR"),
+            (None, all) => format!("{all}; save the evidence with --evidence-dir DIR"),
         };
         Err(Failure::not_verified(format!(
             "the history has a fork, so more than f replicas are faulty: {evidence}"

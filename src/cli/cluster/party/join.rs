@@ -18,7 +18,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate party join out/cluster.toml --dir /etc/quorate
-  quorate party join cluster.toml --replica 4 --client 5 --dir /etc/quorate")]
+  quorate party join cluster.toml --replica 4 --client-id 5 --dir /etc/quorate")]
 pub struct Join {
     /// The cluster file that 'quorate party assemble' wrote
     cluster: PathBuf,
@@ -35,7 +35,7 @@ pub struct Join {
     #[arg(long, value_name = "N", requires = "client", value_parser = clap::value_parser!(u16).range(0..128))]
     replica: Option<u16>,
     /// To join a running cluster: the ID of this party's first client
-    #[arg(long, value_name = "N", requires = "replica")]
+    #[arg(long = "client-id", value_name = "N", requires = "replica")]
     client: Option<u32>,
 }
 

@@ -263,7 +263,7 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
     Some(match change {
         Change::Admit { replica, .. } => format!("Start {} now.", replica.name.label(replica.id)),
         Change::AddParty { party, replica, .. } => format!(
-            "On the host of {}: {binary} party join cluster.toml --replica {replica} --client {client} --dir DIR",
+            "On the host of {}: {binary} party join cluster.toml --replica {replica} --client-id {client} --dir DIR",
             party.name
         ),
         Change::Remove(replica) => format!(
