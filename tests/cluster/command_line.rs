@@ -561,10 +561,10 @@ fn added_client_revokes_itself_and_no_other() {
     );
     let fingerprint = new.lines().find_map(|line| line.strip_prefix("Fingerprint: "));
     let add = format!(
-        "client add worker.request --admin-key keys/admin-0.key --fingerprint {}",
+        "client add worker worker.request --admin-key keys/admin-0.key --fingerprint {}",
         fingerprint.expect("a line")
     );
-    let unconfirmed = processes.expect(2, "client add worker.request --allow rw:ops/*");
+    let unconfirmed = processes.expect(2, "client add worker worker.request --allow rw:ops/*");
     assert!(unconfirmed.contains("'*' is no wildcard"), "{unconfirmed}");
     let added = processes.expect(0, &format!("{add} --allow rw:ops/"));
     assert!(added.contains("quorate client join worker --id 2 --dir"), "{added}");

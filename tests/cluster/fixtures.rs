@@ -185,7 +185,7 @@ fn replicas_start_from_their_data_directories() {
         assert_eq!(processes.expect(0, "get large"), large_value());
         assert_eq!(processes.expect(0, "get only-in-the-log"), large_value());
         let fingerprint = expected["request-fingerprint"].as_str().expect("text");
-        let add = "client add billing.request --allow r: --admin-key keys/admin-0.key";
+        let add = "client add billing billing.request --allow r: --admin-key keys/admin-0.key";
         processes.expect(0, &format!("{add} --fingerprint {fingerprint}"));
 
         // The archives still have the first batch, and the old ledger can be continued.

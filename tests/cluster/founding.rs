@@ -109,7 +109,7 @@ fn add_client(hosts: &Hosts) {
         "client new billing --owner acme --cluster ../mail/out/cluster.toml --dir one",
     );
     hosts.send("app/billing.request", "mail/billing.request");
-    let add = format!("client add ../mail/billing.request --allow rw:acme/billing/ {KEY}");
+    let add = format!("client add billing ../mail/billing.request --allow rw:acme/billing/ {KEY}");
     assert!(hosts.client("acme", 2, &add).contains("nothing was signed"));
     let add = format!("{add} --fingerprint {}", after(&new, "Fingerprint: "));
     assert!(hosts.client("bolt", 1, &add).contains("only acme can propose it"));
@@ -144,8 +144,12 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
         0,
         "client new billing --owner acme --cluster ../mail/out/cluster.toml --dir two",
     );
-    let rotate = format!("client rotate ../app/billing.request --overlap 0s {KEY}");
+    let rotate = format!("client rotate billing ../app/billing.request --overlap 0s {KEY}");
     hosts.client("acme", 2, &rotate);
+    let other = "client new acme --owner acme --cluster ../mail/out/cluster.toml --dir takeover";
+    let fingerprint = after(&hosts.run("app", 0, other), "Fingerprint: ").to_owned();
+    let takeover = rotate.replace("billing.request", "acme.request");
+    hosts.client("acme", 4, &format!("{takeover} --fingerprint {fingerprint}"));
     let executed = hosts.client(
         "acme",
         0,

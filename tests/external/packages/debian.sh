@@ -74,7 +74,7 @@ await "the replica serves again" 120 is_ready
 say "the gateway runs with a client of its own, as docs/etcd.md and docs/install.md say"
 fingerprint=$(as_quorate "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
     sed -n 's/^Fingerprint: //p')
-as_quorate "quorate client add app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
+as_quorate "quorate client add app app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
     --config config/client.toml" >/dev/null
 digest=$(as_party bolt proposal show acme/1 -o json | jq -r .digest)
 for party in bolt cora; do

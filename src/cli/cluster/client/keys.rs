@@ -46,9 +46,11 @@ pub struct Join {
 
 #[derive(Args)]
 pub struct NewKeys {
-    /// A file from 'quorate client new'; or, with --dir, the name of the client
-    #[arg(value_name = "REQUEST|NAME")]
-    request: PathBuf,
+    /// Name of the client
+    name: Name,
+    /// Its request, from 'quorate client new'
+    #[arg(required_unless_present = "dir", conflicts_with = "dir")]
+    file: Option<PathBuf>,
     /// For a client that runs on this host: create its keys and configuration in this new directory
     #[arg(long, value_name = "DIR", conflicts_with = "fingerprint")]
     dir: Option<PathBuf>,
@@ -83,7 +85,7 @@ Cluster id: {cluster}
 
 Next steps:
   Send the file to {owner}, and tell them the fingerprint over another channel:
-    quorate client add {file} --allow rw:PREFIX --admin-key FILE
+    quorate client add {name} {file} --allow rw:PREFIX --admin-key FILE
   When that is executed:
     quorate client join {name} --id N --dir {dir}
 "
@@ -114,13 +116,22 @@ impl NewKeys {
         change: impl FnOnce(Box<ClientRequest>) -> ClientChange,
     ) -> Result<(), Failure> {
         let cluster = globals.config()?.cluster;
+        let name = self.name;
         let Some(dir) = self.dir else {
-            let request = ClientRequest::load(&self.request, &cluster.id())?;
+            let file = self.file.expect("required without --dir");
+            let request = ClientRequest::load(&file, &cluster.id())?;
+            // The fingerprint proves who wrote the file, but its author may have claimed any name.
+            if request.name != name {
+                return Err(Failure::not_verified(format!(
+                    "nothing was signed: {} has keys for the client {}, not for {name}; ask its author why",
+                    file.display(),
+                    request.name
+                )));
+            }
             let (fingerprint, change) = (request.fingerprint(), change(Box::new(request)));
             self.fingerprint.confirm(&change.to_string(), fingerprint)?;
             return self.proposing.run(globals, |planner| planner.change_client(change));
         };
-        let name: Name = self.request.to_string_lossy().parse().map_err(Failure::usage)?;
         let mut keys = LocalKeys::new(&dir);
         let plan = |planner: Planner<'_>| {
             planner.change_client(change(Box::new(keys.create(&name, &planner)?)))

@@ -33,7 +33,7 @@ pub enum Command {
     New(keys::New),
     /// Propose to add a client; only the owner that its request names can
     #[command(after_help = "Examples:
-  quorate client add billing.request --allow rw:acme/billing/ --max-bytes 1GiB --admin-key keys/admin.key
+  quorate client add billing billing.request --allow rw:acme/billing/ --max-bytes 1GiB --admin-key keys/admin.key
   quorate client add trial --dir trial --allow rw: --admin-key keys/admin-0.key")]
     Add {
         #[command(flatten)]
@@ -49,7 +49,7 @@ pub enum Command {
     ///
     /// Restart the client with its new files within the --overlap period.
     #[command(after_help = "Examples:
-  quorate client rotate billing.request --admin-key keys/admin.key")]
+  quorate client rotate billing billing.request --admin-key keys/admin.key")]
     Rotate {
         /// How long the previous keys stay valid; use 0s if they were compromised
         #[arg(long, value_name = "DURATION", default_value = "1h")]
