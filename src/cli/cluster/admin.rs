@@ -38,6 +38,8 @@ pub enum Command {
   quorate admin add echo.admin --admin-key keys/admin.key")]
     Add(Add),
     /// Propose to replace an administrator with new ones, and to revoke all its clients
+    ///
+    /// Its replica stays a member. 'quorate party replace' replaces both.
     #[command(after_help = "Examples:
   quorate admin replace dune echo.admin --admin-key keys/admin.key")]
     Replace {
@@ -47,6 +49,8 @@ pub enum Command {
         new: Add,
     },
     /// Propose to remove administrators, and to revoke all their clients
+    ///
+    /// Their replicas stay members. 'quorate party remove' removes both.
     #[command(after_help = "Examples:
   quorate admin remove echo --admin-key keys/admin.key")]
     Remove {

@@ -12,6 +12,7 @@ const INTRODUCTION: &str = "# Commands
 <!-- Generated: SNAPSHOTS=overwrite cargo test --lib reference -->
 
 This page has the `--help` of every command. The global options work before and after any command, and are listed only once.
+An option after the command overrides the same option before it.
 See [values](operations.md#values) for the forms of times, sizes and rights, and [JSON output](json.md) for the fields of `-o json`.
 ";
 
