@@ -36,6 +36,10 @@ impl FromStr for Size {
     type Err = SizeError;
 
     fn from_str(text: &str) -> Result<Size, SizeError> {
+        // The unit was probably forgotten.
+        if text.contains('.') && text.ends_with(|last: char| last.is_ascii_digit()) {
+            return Err(SizeError);
+        }
         parse_size::parse_size(text).map(Size).map_err(|_| SizeError)
     }
 }
@@ -51,6 +55,11 @@ mod tests {
                 assert_eq!(size.to_string().parse(), Ok(size));
             }
         }
+    }
+
+    #[test]
+    fn fraction_needs_a_unit() {
+        assert_eq!(["1.5", "1.5KiB"].map(str::parse), [Err(SizeError), Ok(Size(1536))]);
     }
 
     #[test]

@@ -103,7 +103,9 @@ impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Span, SpanError> {
-        humantime::parse_duration(text).map(Span::from).map_err(|_| SpanError)
+        // It panics if the nanoseconds carry into the largest number of seconds.
+        let parsed = crate::panic_guard::catch_panic(|| humantime::parse_duration(text).ok());
+        parsed.ok().flatten().map(Span::from).ok_or(SpanError)
     }
 }
 
@@ -142,6 +144,7 @@ mod tests {
         for text in ["0s", "7us", "500ms", "1.5s", "90s", "2m", "36h", "90d"] {
             assert_eq!(text.parse::<Span>().map(|span| span.to_string()).as_deref(), Ok(text));
         }
+        assert_eq!("18446744073709551615s 1000000000ns".parse::<Span>(), Err(SpanError));
         assert_eq!("5".parse::<Span>(), Err(SpanError));
     }
 }
