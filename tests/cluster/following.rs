@@ -73,6 +73,7 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
     let last = write(&cluster.client(0).await, 3).await;
     let backups = cluster.layout.directory.join("backups");
     fs::create_dir(&backups).expect("a writable disk");
+    block_in_place(|| processes.expect(7, "snapshot save keys/admin-0.key"));
     let saved = block_in_place(|| processes.json("snapshot save backups/good"));
     let files = [backups.join("good")];
     let (audit, gaps) = verify(&cluster, &files[0]);

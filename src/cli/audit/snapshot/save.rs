@@ -15,7 +15,7 @@ use std::sync::Arc;
 ///
 /// The snapshot contains every write that was acknowledged before the command began. It is verified
 /// while it arrives, so a lying replica cannot change it. The client needs the right to read all
-/// keys. An existing FILE is replaced only by a complete snapshot, and never with --from-data.
+/// keys. An earlier snapshot in FILE is replaced only by a complete one, and never with --from-data.
 ///
 /// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
 /// docs/operations.md.

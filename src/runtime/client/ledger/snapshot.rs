@@ -8,7 +8,8 @@ use crate::health::current_epoch;
 use quorate_core::types::{Epoch, Seq, Timestamp};
 use quorate_durable::{Access, PartialFile};
 use quorate_ledger::LedgerRecord;
-use quorate_ledger::format::{Header, Kind, Writer};
+use quorate_ledger::format::{Header, Kind, Reader, Writer};
+use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::Path;
 
@@ -85,7 +86,8 @@ struct SnapshotFile<'a> {
 impl SnapshotFile<'_> {
     /// The file is private, because it has all data of the cluster.
     fn create(path: &Path, header: Header) -> Result<SnapshotFile<'_>, LedgerError> {
-        let file = PartialFile::replacing(path, Access::Private);
+        let file =
+            require_replaceable(path).and_then(|()| PartialFile::replacing(path, Access::Private));
         let writer = file.and_then(|file| Writer::new(BufWriter::new(file), header));
         Ok(SnapshotFile { path, writer: writer.map_err(LedgerError::at(path))? })
     }
@@ -100,4 +102,15 @@ impl SnapshotFile<'_> {
             || -> io::Result<_> { self.writer.finish()?.into_inner()?.commit()?.metadata() };
         Ok(finish().map_err(LedgerError::at(self.path))?.len())
     }
+}
+
+/// A mistyped name must not destroy a key or a part of a ledger.
+fn require_replaceable(path: &Path) -> io::Result<()> {
+    if path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0)
+        && !Reader::new(File::open(path)?).is_ok_and(|old| old.header().kind == Kind::Snapshot)
+    {
+        let problem = "it exists and is not a snapshot; choose another name";
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
+    }
+    Ok(())
 }
