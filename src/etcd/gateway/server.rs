@@ -19,6 +19,7 @@ use hyper_util::server::conn::auto;
 use quorate_client::internal::{current_epoch, wrong_answers};
 use quorate_net::host::is_allowed_host;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
+use rustix::process::{Resource, getrlimit};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -40,7 +41,10 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
 /// Many applications may share a gateway, and each watch over HTTP/1 takes a connection.
-const LIMITS: HttpLimits = HttpLimits { connections: 1 << 14, ..HttpLimits::DEFAULT };
+const MAX_CONNECTIONS: u64 = 1 << 14;
+
+/// File descriptors that are left for everything else, such as the connections to the replicas.
+const OTHER_FILES: u64 = 128;
 
 /// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -169,12 +173,19 @@ struct VersionPage {
     storage: &'static str,
 }
 
+/// Without a free descriptor, a new connection could not evict a silent one.
+fn limits() -> HttpLimits {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let connections = (files - OTHER_FILES.min(files / 2)).min(MAX_CONNECTIONS) as usize;
+    HttpLimits { connections, ..HttpLimits::DEFAULT }
+}
+
 impl Gateway {
     /// Serves clients until the future is dropped. Without TLS, the listener must be on loopback.
     pub async fn serve(&self, listener: TcpListener, security: Security) -> Result<(), ServeError> {
         security.require_for(listener.local_addr()?)?;
         let serve_connection = |stream, trust| self.box_connection(stream, trust, security.clone());
-        http_listener::serve(listener, LIMITS, serve_connection).await;
+        http_listener::serve(listener, limits(), serve_connection).await;
         Ok(())
     }
 
