@@ -9,8 +9,12 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::TcpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+
+/// After this time, a stopped node assumes that another server has taken its address.
+const MAX_INHERITED_TIME: Duration = Duration::from_secs(2);
 
 /// A running node. Dropping it stops the node without waiting for the result; [`Node::stop`]
 /// waits.
@@ -89,7 +93,22 @@ impl Node {
         };
         self.tasks.shutdown().await;
         self.closed.as_mut().await;
+        for address in [self.address, self.admin] {
+            let _ = tokio::time::timeout(MAX_INHERITED_TIME, wait_until_free(address)).await;
+        }
         result
+    }
+}
+
+/// A child that another thread is starting holds copies of all sockets until its `exec`.
+async fn wait_until_free(address: SocketAddr) {
+    let bind = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
+    };
+    while bind().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
