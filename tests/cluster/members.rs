@@ -260,7 +260,7 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     within("a change", watch.next()).await.expect("allowed");
     let revoke = async {
         let (name, owner) =
-            (Name::numbered("client", 0_u64).into(), Owner::Party(Name::numbered("admin", 0_u64)));
+            (Name::numbered("client", 0_u64), Owner::Party(Name::numbered("admin", 0_u64)));
         admin.change(Change::Client(ClientChange::Revoke { name, owner })).await;
         writer.put(b"key", b"secret").await.expect("written");
     };

@@ -314,7 +314,7 @@ impl Gateway {
             "/health" | "/livez" | "/readyz" => {
                 let reason = self.health_problem(&uri).await;
                 let is_healthy = reason.is_empty();
-                let health = HealthPage { health: is_healthy.to_string(), reason: &reason };
+                let health = HealthPage { health: is_healthy.to_string(), reason };
                 let status =
                     if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
                 (status, "application/json", json::to_text(&health))

@@ -138,11 +138,7 @@ pub fn administer(solo: &mut Solo, change: Change) -> Result<Applied, CommandRef
 /// Replaces the rights of a first client.
 pub fn set_rights(solo: &Solo, client: u32, to: Rights) -> Change {
     let from = solo.replica().state().client(ClientId(client)).expect("a client").rights.clone();
-    Change::Client(ClientChange::SetRights {
-        name: Name::numbered("client", client).into(),
-        from,
-        to,
-    })
+    Change::Client(ClientChange::SetRights { name: Name::numbered("client", client), from, to })
 }
 
 pub fn revoke(client: &str, owner: Owner) -> ClientChange {

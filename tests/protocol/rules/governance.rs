@@ -283,7 +283,7 @@ fn proposal_that_misstates_anything_is_not_executed() {
         Change::SetParameters { from: to, to },
         Change::Remove(replica(2, "dune")),
         Change::Client(ClientChange::SetRights {
-            name: name("client-3").into(),
+            name: name("client-3"),
             from: none.clone(),
             to: none,
         }),

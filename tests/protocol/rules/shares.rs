@@ -69,7 +69,7 @@ fn backlog_of_a_client_causes_no_view_change() {
 
 fn world_with_guest(to: Rights) -> World {
     let mut world = World::new(4);
-    let (name, from) = (Name::numbered("client", GUEST).into(), Rights::default());
+    let (name, from) = (Name::numbered("client", GUEST), Rights::default());
     let change = Change::Client(ClientChange::SetRights { name, from, to });
     let command = approved(&world, 1, world.now_at(R0).wall, change).to_operation();
     world.submit(&world.request(0, 1, 0, &[&command]), R0);

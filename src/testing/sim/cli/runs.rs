@@ -6,6 +6,7 @@ use quorate_sim as sim;
 use quorate_sim::search::Search;
 use quorate_sim::{Coverage, Options, Report};
 use std::cell::RefCell;
+use std::io::Write;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,7 +84,7 @@ pub fn capture_panics() {
         let earlier = PANIC.replace(panic.to_string());
         // A panic while another one unwinds ends the process.
         if !earlier.is_empty() {
-            eprintln!("{earlier}\n{panic}");
+            note!("{earlier}\n{panic}");
         }
     }));
 }

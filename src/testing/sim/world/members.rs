@@ -92,7 +92,7 @@ fn first_admins() -> Admins {
 }
 
 fn first_client(id: ClientId) -> Name {
-    Name::numbered("client", id.0).into()
+    Name::numbered("client", id.0)
 }
 
 fn owner_of_clients() -> Owner {
@@ -306,7 +306,7 @@ impl World {
         let from = self.checker.client_record(id).map(|it| it.rights.clone()).unwrap_or_default();
         match edit {
             ClientEdit::Add => {
-                let name = Name::numbered("new", index as u64).into();
+                let name = Name::numbered("new", index as u64);
                 ClientChange::Add {
                     request: self.client_request(name, owner, key),
                     rights: Rights::default(),
