@@ -35,7 +35,7 @@ function rules({ threshold, admins }) {
     h('div.row', admins.map((name) => h('span.chip', name))));
 }
 
-function votes({ approved_by: approvals, withdrawals, needed }, admins) {
+function votes({ approved_by: approvals, withdrawals, approvals: needed }, admins) {
   const vote = (name) => {
     if (withdrawals.includes(name)) return pill('warn', 'voted to withdraw');
     return approvals.includes(name) ? pill('good', 'approved') : h('span.muted', 'no vote');
