@@ -1,8 +1,7 @@
 //! Cheap signatures for simulations.
 //!
 //! A modelled signature is a keyed checksum. The public key suffices to forge one, but simulated
-//! byzantine replicas only use their own [`ModelSigner`]. Nodes cannot use this scheme: the type of
-//! their verifier names the real one.
+//! byzantine replicas only use their own [`ModelSigner`]. Production builds omit this module.
 
 use crate::crypto::{
     Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer, SignerFactory, ed25519_signer,

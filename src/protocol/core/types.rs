@@ -83,6 +83,22 @@ number!(
     ProcessId(u128), "~"
 );
 
+/// A member that may connect: a replica or a client.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
+pub enum Principal {
+    Replica(ReplicaId),
+    Client(ClientId),
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Principal::Replica(id) => write!(out, "replica {id}"),
+            Principal::Client(id) => write!(out, "client {id}"),
+        }
+    }
+}
+
 /// One process of a client. Replicas address their responses to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientProcess {

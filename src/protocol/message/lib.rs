@@ -35,7 +35,7 @@ pub mod version;
 mod vote;
 
 pub use admins::Admins;
-pub use batch::{Batch, Item};
+pub use batch::{Batch, Item, ItemKey};
 pub use bodies::{
     Author, Body, Checkpoint, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS, NewView,
     NextKey, PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,

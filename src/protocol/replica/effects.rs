@@ -18,9 +18,9 @@ use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
 };
 use quorate_message::{
-    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, LedgerRecord,
-    NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed, ToClient,
-    UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
+    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, ItemKey,
+    LedgerRecord, NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed,
+    ToClient, UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
 };
 use quorate_state::Tree;
 use std::sync::Arc;
@@ -179,6 +179,8 @@ pub enum Notice {
     Worked(ClientId, Span),
     /// A batch was decided in this view.
     Decided(Seq, Digest, View),
+    /// A batch has reached its cap of work, and skips its requests from this one on (NC-9).
+    Skipped(Seq, ItemKey),
     /// A batch was executed.
     Executed(Seq, Digest),
     /// A batch set the agreed time back by this much (TM-6).
@@ -403,10 +405,11 @@ impl Effects {
         self.answer_bytes
     }
 
-    /// Computes the deferred answers and adds them to the messages.
-    pub fn make_deferred_answers(&mut self) {
-        let Outputs { messages, answers, .. } = self.outputs();
-        messages.extend(answers.drain(..).flat_map(DeferredAnswer::make));
+    /// Computes the deferred answers, so that [`Effects::messages`] shows them. They still leave as answers.
+    #[cfg(feature = "testing")]
+    pub fn preview_answers(&mut self) {
+        let answers = &mut self.outputs().answers;
+        *answers = answers.drain(..).map(DeferredAnswer::made_early).collect();
     }
 
     pub fn into_parts(self) -> Parts {
@@ -432,10 +435,11 @@ impl Effects {
         &self.parts.records
     }
 
-    /// Returns all messages for inspection only, without deferred answers.
+    /// Returns all messages for inspection only.
     #[cfg(feature = "testing")]
     pub fn messages(&self) -> impl Iterator<Item = &Outgoing> {
-        self.parts.immediate.iter().chain(&self.parts.after_sync.outputs.messages)
+        let Outputs { messages, answers, .. } = &self.parts.after_sync.outputs;
+        self.parts.immediate.iter().chain(messages).chain(answers.iter().flat_map(|it| &it.made))
     }
 
     /// Appends a record to the log. If a compaction replaces the log, a record without a number

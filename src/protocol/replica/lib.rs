@@ -196,7 +196,7 @@ impl Replica {
         std::mem::take(&mut self.out)
     }
 
-    /// Handles one input, and does the signature checks and deferred answers at once.
+    /// Handles one input, and does the signature checks immediately.
     pub fn handle_synchronously<S: Scheme>(
         &mut self,
         now: Now,
@@ -207,7 +207,6 @@ impl Replica {
         loop {
             let checks = effects.take_checks();
             if checks.is_empty() {
-                effects.make_deferred_answers();
                 return effects;
             }
             for checked in verifier.check_all(checks) {

@@ -4,14 +4,14 @@
 //! handshakes, an address is refused for a while.
 
 use crate::admission::{Permit, rate_limit_time};
-use crate::directory::{Directory, Principal};
+use crate::directory::Directory;
 use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
 use crate::frame::{FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse};
 use crate::refusal::Refusal;
 use crate::verifier::refusal_of;
 use bytes::Bytes;
-use quorate_core::types::{ProcessId, RateLimit, Span};
+use quorate_core::types::{Principal, ProcessId, RateLimit, Span};
 use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

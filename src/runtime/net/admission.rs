@@ -1,10 +1,9 @@
 //! Limits the number and the rate of incoming connections.
 
-use crate::directory::Principal;
 use crate::limits::Limits;
 use crate::refusal::Refusal;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{self, RateLimit, Span};
+use quorate_core::types::{self, Principal, RateLimit, Span};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;

@@ -2,37 +2,19 @@
 //!
 //! Every key comes from the genesis, a verified epoch proof or the agreed state (EP-9). A cluster file adds only addresses.
 
-use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::name::Name;
 use quorate_core::sync::RwLock;
-use quorate_core::types::{ClientId, Committee, ReplicaId, Timestamp};
+use quorate_core::types::{ClientId, Committee, Principal, ReplicaId, Timestamp};
 use quorate_core::wire;
 use quorate_message::Parameters;
 use quorate_message::genesis::{BadGenesis, VerifiedGenesis};
 use quorate_message::{ActiveEpoch, Contact, Member, Reject};
 use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// A member that may connect: a replica or a client.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
-pub enum Principal {
-    Replica(ReplicaId),
-    Client(ClientId),
-}
-
-impl fmt::Display for Principal {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Principal::Replica(id) => write!(out, "replica {id}"),
-            Principal::Client(id) => write!(out, "client {id}"),
-        }
-    }
-}
 
 /// Address and TLS key of a listed replica.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! The local end of all connections, and outgoing connections.
 
 use crate::admission::Admission;
-use crate::directory::{Directory, Principal};
+use crate::directory::Directory;
 use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, sanitize};
 use crate::identity::Identity;
@@ -11,7 +11,7 @@ use crate::tls::{Materials, PROTOCOL};
 use crate::verifier::{decode_key, refusal_of};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ProcessId, ReplicaId};
+use quorate_core::types::{ClientId, Principal, ProcessId, ReplicaId};
 use quorate_core::wire;
 use rustls::ServerConfig;
 use rustls::pki_types::ServerName;

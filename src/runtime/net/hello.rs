@@ -1,11 +1,11 @@
 //! The first message of each side. It names the cluster, so that peers with different cluster files
 //! learn which parts differ.
 
-use crate::directory::{Directory, Principal};
+use crate::directory::Directory;
 use crate::refusal::Refusal;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey};
-use quorate_core::types::{Digest, ProcessId};
+use quorate_core::types::{Digest, Principal, ProcessId};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::version;
 

@@ -1,7 +1,7 @@
 //! The local TLS key, which handshakes present as a raw public key (RFC 7250).
 
-use crate::directory::Principal;
 use quorate_core::crypto::{PublicKey, SecretKey};
+use quorate_core::types::Principal;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use std::fmt;

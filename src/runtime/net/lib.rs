@@ -16,7 +16,6 @@
 //! | [`refusal`] | reasons to refuse a connection |
 //! | [`peer_connection`] | a permanent connection to one replica |
 //! | [`PeerConnections`] | the connections to all replicas |
-//! | [`outbox`] | the queue of frames to send |
 //! | [`http_listener`], [`host`] | connection limits and host names of the HTTP servers |
 //! | [`alarm`] | a timer for deadlines that move often |
 //!
@@ -34,8 +33,6 @@ pub mod hello;
 pub mod host;
 pub mod http_listener;
 pub mod identity;
-pub mod limits;
-pub mod outbox;
 pub mod peer_connection;
 mod peer_connections;
 
@@ -50,13 +47,13 @@ mod tests;
 
 pub use acceptor::Acceptor;
 pub use alarm::Alarm;
-pub use directory::{Directory, Listed, Principal};
+pub use directory::{Directory, Listed};
 pub use disconnection::{DisconnectCause, Disconnection};
 pub use endpoint::{Connection, DialError, Endpoint};
 pub use frame::{FrameError, FrameReader, FrameWriter};
 pub use identity::Identity;
-pub use limits::Limits;
-pub use outbox::{Outbox, Room};
 pub use peer_connection::{ConnectionState, PeerConnection, Received};
 pub use peer_connections::PeerConnections;
+pub use quorate_core::types::Principal;
+pub use quorate_link::{Limits, Outbox, Room, limits};
 pub use refusal::Refusal;

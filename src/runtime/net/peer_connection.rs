@@ -2,25 +2,16 @@
 //!
 //! Frames to send wait in an outbox, even while the peer is unreachable. They are not interpreted.
 
-use super::outbox::{Outbox, Room};
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
-use quorate_core::types::ReplicaId;
+use quorate_core::types::{ReplicaId, Span};
+use quorate_link::{Backoff, Outbox, Room};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-
-/// Initial pause before the next attempt to connect. It doubles after each failure.
-const MIN_PAUSE: Duration = Duration::from_millis(50);
-
-/// Maximum pause before the next attempt to connect.
-const MAX_PAUSE: Duration = Duration::from_secs(2);
-
-/// Connections that lasted this long reset the pause.
-const STABLE_CONNECTION: Duration = Duration::from_secs(2);
 
 /// Maximum bytes of received frames per connection that are not processed yet; one larger frame is
 /// allowed.
@@ -54,7 +45,7 @@ pub enum ConnectionState {
 /// A permanent connection to one replica.
 pub struct PeerConnection {
     to: ReplicaId,
-    outbox: Outbox,
+    outbox: Arc<Outbox>,
     state: Mutex<ConnectionState>,
     /// Whether this connection or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
@@ -66,7 +57,7 @@ impl PeerConnection {
     pub fn new(to: ReplicaId, was_connected: Arc<AtomicBool>) -> PeerConnection {
         PeerConnection {
             to,
-            outbox: Outbox::new(Room::DISCONNECTED),
+            outbox: Arc::new(Outbox::new(Room::DISCONNECTED)),
             state: Mutex::new(ConnectionState::Dialing),
             was_connected,
             capacity: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
@@ -79,7 +70,7 @@ impl PeerConnection {
     }
 
     /// The queue of frames to send.
-    pub fn outbox(&self) -> &Outbox {
+    pub fn outbox(&self) -> &Arc<Outbox> {
         &self.outbox
     }
 
@@ -97,8 +88,9 @@ impl PeerConnection {
     ///
     /// Without `received`, any frame from the replica ends the connection.
     pub async fn run(&self, endpoint: &Endpoint, received: Option<mpsc::Sender<Received>>) -> ! {
-        let mut pause = MIN_PAUSE;
+        let mut backoff = Backoff::default();
         loop {
+            let mut lasted = Span::ZERO;
             match endpoint.dial(self.to).await {
                 Ok(connection) => {
                     let start = Instant::now();
@@ -112,14 +104,12 @@ impl PeerConnection {
                             format!("the connection ended: {reason}"),
                         )),
                     );
-                    if start.elapsed() >= STABLE_CONNECTION {
-                        pause = MIN_PAUSE;
-                    }
+                    lasted = start.elapsed().into();
                 }
                 Err(error) => self.report_disconnected(endpoint, state_after(&error)),
             }
-            tokio::time::sleep(jittered(pause)).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            let pause = backoff.next_pause(lasted, getrandom::u64().unwrap_or(0));
+            tokio::time::sleep(pause.into()).await;
         }
     }
 
@@ -223,12 +213,6 @@ pub fn state_after(error: &DialError) -> ConnectionState {
             _ => ConnectionState::Refused(reason),
         },
     }
-}
-
-/// A random time between half the pause and all of it, so that nodes do not connect simultaneously.
-fn jittered(pause: Duration) -> Duration {
-    let random = getrandom::u32().unwrap_or(u32::MAX);
-    pause / 2 + pause.mul_f64(f64::from(random) / f64::from(u32::MAX) / 2.0)
 }
 
 #[cfg(test)]

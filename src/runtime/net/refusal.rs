@@ -1,8 +1,8 @@
 //! Reasons to refuse a connection, as text for logs and as a label for metrics.
 
-use crate::directory::Principal;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
+use quorate_core::types::Principal;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -2,8 +2,9 @@
 //!
 //! Session resumption is disabled, since it would skip the check of the peer's key.
 
-use crate::directory::{Directory, Principal};
+use crate::directory::Directory;
 use crate::verifier::Verifier;
+use quorate_core::types::Principal;
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;

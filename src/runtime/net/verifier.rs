@@ -3,10 +3,11 @@
 //!
 //! rustls passes a raw public key as a `CertificateDer`, and refuses peers that offer only X.509.
 
-use crate::directory::{Directory, Principal};
+use crate::directory::Directory;
 use crate::identity::KEY_PREFIX;
 use crate::refusal::Refusal;
 use quorate_core::crypto::PublicKey;
+use quorate_core::types::Principal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{aws_lc_rs, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};

@@ -17,13 +17,12 @@
 use super::Published;
 use super::admin_listener;
 use super::metrics::{Metrics, PeerTraffic, Traffic};
-use super::outboxes::Outboxes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
-use quorate_message::ActiveEpoch;
-use quorate_net::ConnectionState;
+use quorate_driver::Server;
 use quorate_net::host::is_allowed_host;
 use quorate_net::http_listener::HttpLimits;
+use quorate_net::{ConnectionState, PeerConnections};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,10 +42,9 @@ pub(super) struct Sources {
     pub(super) metrics: Arc<Metrics>,
     /// The data directory.
     pub(super) data: std::path::PathBuf,
-    pub(super) outboxes: Arc<Outboxes>,
-    pub(super) inbox_depth: Box<dyn Fn() -> super::inbox::Depth + Send + Sync>,
+    pub(super) server: Arc<Server>,
+    pub(super) peers: Arc<PeerConnections>,
     pub(super) refused: Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync>,
-    pub(super) epoch: Box<dyn Fn() -> Arc<ActiveEpoch> + Send + Sync>,
 }
 
 /// Serves requests until the node stops. `allowed_hosts` are accepted as host names, besides IP
@@ -94,7 +92,8 @@ impl Sources {
             "/livez" => text(StatusCode::OK, "alive\n"),
             "/readyz" => self.readyz(uri.query().is_some_and(|query| query.starts_with("verbose"))),
             "/metrics" => {
-                let (status, epoch) = (self.published.status(), (self.epoch)());
+                let (status, epoch) =
+                    (self.published.status(), Arc::clone(self.server.verifier().epoch()));
                 self.metrics.measure_host(&self.data);
                 let metrics = self.metrics.scrape(&status, &epoch, &self.traffic());
                 let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -107,7 +106,7 @@ impl Sources {
     }
 
     fn readyz(&self, is_verbose: bool) -> Response<String> {
-        let (status, epoch) = (self.published.status(), (self.epoch)());
+        let (status, epoch) = (self.published.status(), Arc::clone(self.server.verifier().epoch()));
         let reasons = status.not_ready_reasons(epoch.committee().quorum());
         let (code, mut body) = if reasons.is_empty() {
             (StatusCode::OK, "ready\n".to_owned())
@@ -126,17 +125,17 @@ impl Sources {
     }
 
     fn traffic(&self) -> Traffic {
-        let peers = self.outboxes.peers().all().into_iter().map(|peer| PeerTraffic {
+        let peers = self.peers.all().into_iter().map(|peer| PeerTraffic {
             peer: peer.to(),
             is_connected: peer.state() == ConnectionState::Connected,
             outbox_bytes: peer.outbox().depth().1,
             dropped: peer.outbox().dropped(),
         });
         Traffic {
-            inbox: (self.inbox_depth)(),
-            clients: self.outboxes.connected_clients(),
+            inbox: self.server.inbox_depth(),
+            clients: self.server.outboxes().connected_clients(),
             peers: peers.collect(),
-            sent_bytes: self.outboxes.sent_bytes(),
+            sent_bytes: self.server.outboxes().sent_bytes(),
             refused: (self.refused)().into_iter().collect(),
         }
     }

@@ -1,27 +1,16 @@
-//! Incoming connections. One task for each connection reads messages, checks everything but their
-//! signatures, and puts them into the inbox.
+//! Incoming connections. One task for each passes its frames to the [`Server`].
 //!
-//! The event loop checks the signatures of all waiting messages together. Large messages, and those
-//! with many signatures, are checked here, on other threads. Each message is charged to its
-//! sender's budget first; a sender over its budget must wait ([`super::budget`]).
-//!
-//! The connection decides how a message is decoded: as a replica's, or as a client's. A message
-//! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
-//! only counted. A new connection of a replica, or of a process of a client, replaces the earlier one.
+//! A new connection of a replica, or of a process of a client, replaces the earlier one.
 
 use super::Published;
-use super::budget::{Budgets, cost_of_message, cost_of_reading, cost_of_signatures};
-use super::current_verifier::CurrentVerifier;
-use super::event::Event;
-use super::inbox::{Closed, Inbox, Source, Weight};
 use super::metrics::Metrics;
-use super::outboxes::Outboxes;
 use super::recorder::{Cursor, Recorder};
 use super::report;
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ClientProcess, ReplicaId, Span};
-use quorate_message::{PeerMessage, Reject, UnverifiedMessage};
+use quorate_core::types::{ClientId, ClientProcess, ReplicaId};
+use quorate_driver::{ReceiveError, Server};
+use quorate_message::Reject;
 use quorate_net::client_query::ClientQuery;
 use quorate_net::refusal::Counters;
 use quorate_net::status::ClientsStatus;
@@ -30,27 +19,15 @@ use quorate_net::{
 };
 use quorate_replica::Remote;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::task::{AbortHandle, JoinSet};
-
-/// Maximum bytes of a message that this thread decodes. Other threads decode larger ones.
-const MAX_INLINE_BYTES: usize = 64 << 10;
-
-/// Maximum signatures of a message that the event loop checks. More would make its steps too long.
-const MAX_INLINE_SIGNATURES: usize = 32;
-
-/// Estimated cost of answering a peer's query in the event loop, which may search a whole
-/// window.
-const QUERY_COST: Span = Span::microseconds(100);
 
 /// The parts of the node that connections use.
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
     pub(super) directory: Arc<Directory>,
-    pub(super) verifier: Arc<CurrentVerifier>,
-    pub(super) inbox: Arc<Inbox<Event>>,
-    pub(super) outboxes: Arc<Outboxes>,
-    pub(super) budgets: Arc<Budgets>,
+    pub(super) server: Arc<Server>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) published: Arc<Published>,
     pub(super) recorder: Arc<Recorder>,
@@ -65,18 +42,14 @@ enum CloseReason {
     ClosedByPeer,
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("it sent an invalid message: it runs another version, or is byzantine")]
-    Malformed,
-    #[error("it sent a bad signature: its keys are mixed up, or it is byzantine")]
-    BadSignature,
+    #[error(transparent)]
+    Receive(#[from] ReceiveError),
     #[error("writing failed: {0}")]
     Write(#[from] std::io::Error),
     #[error("a newer connection replaced it, or its client reads too slowly")]
     Replaced,
     #[error("the replica or client was removed, or has another key")]
     Removed,
-    #[error("this node stops")]
-    Shutdown,
 }
 
 impl CloseReason {
@@ -85,19 +58,13 @@ impl CloseReason {
         match self {
             CloseReason::ClosedByPeer => "closed_by_peer",
             CloseReason::Frame(_) => "read_error",
-            CloseReason::Malformed => "malformed",
-            CloseReason::BadSignature => "bad_signature",
+            CloseReason::Receive(ReceiveError::Malformed) => "malformed",
+            CloseReason::Receive(ReceiveError::BadSignature) => "bad_signature",
             CloseReason::Write(_) => "write_error",
             CloseReason::Replaced => "replaced",
             CloseReason::Removed => "removed",
-            CloseReason::Shutdown => "shutdown",
+            CloseReason::Receive(ReceiveError::Shutdown) => "shutdown",
         }
-    }
-}
-
-impl From<Closed> for CloseReason {
-    fn from(_: Closed) -> CloseReason {
-        CloseReason::Shutdown
     }
 }
 
@@ -123,264 +90,112 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
 }
 
 async fn serve(connection: Connection, context: ConnectionContext) {
-    let Connection { principal, process, tls_key, address, mut reader, writer } = connection;
+    let Connection { principal, process, tls_key, address, reader, writer } = connection;
     tracing::debug!(%principal, %address, "accepted a connection");
-    let mut bad_signatures = context.budgets.bad_signatures(principal);
+    let mut incoming = Incoming { context: &context, principal, tls_key, reader };
     let serving = async {
+        let first = incoming.next_frame().await?;
         match principal {
-            Principal::Replica(id) => context.serve_peer(id, tls_key, &mut reader).await,
+            Principal::Replica(id) => incoming.receive_all(Remote::Replica(id), first).await,
             Principal::Client(client) => {
-                let from = ClientProcess { client, process };
-                context.serve_client(from, tls_key, &mut reader, writer).await
+                incoming.serve_client(ClientProcess { client, process }, first, writer).await
             }
         }
     };
-    let Err(reason) = tokio::select! {
-        result = serving => result,
-        _ = bad_signatures.changed() => Err(CloseReason::BadSignature),
-    };
+    let reason = context.server.supervise(principal, serving).await;
     tracing::debug!(%principal, %address, %reason, "closed a connection");
     context.metrics.count_closed_connection(reason.name());
-    if matches!(reason, CloseReason::Malformed) {
-        context.metrics.count_rejected(principal.into(), Reject::Malformed);
-    }
-    if matches!(reason, CloseReason::Malformed | CloseReason::BadSignature)
+    if let CloseReason::Receive(ReceiveError::Malformed | ReceiveError::BadSignature) = reason
         && let Some(suppressed) = context.violations.count(reason.name())
     {
         let principal = context.directory.label(principal);
         tracing::warn!(%principal, %address, suppressed, "closed a connection: {reason}");
     }
-    if let Principal::Replica(id) = principal {
-        // This fails only if the node stops.
-        let _ =
-            context.inbox.put(principal.into(), Event::Disconnected(id), Weight::default()).await;
-    }
 }
 
-/// A type without values: connections are served until an error ends them.
-enum Never {}
+/// Connections are served until an error ends them.
+type Served = Result<Infallible, CloseReason>;
 
-impl ConnectionContext {
-    async fn serve_peer(
-        &self,
-        id: ReplicaId,
-        tls_key: PublicKey,
-        reader: &mut FrameReader,
-    ) -> Result<Never, CloseReason> {
-        let source = Source::Peer(id);
-        loop {
-            let frame = self.next_frame(source, reader).await?;
-            // Later, another replica may have the same number.
-            if self.directory.key_of(id) != Some(tls_key) {
-                return Err(CloseReason::Removed);
-            }
-            if PeerMessage::is_relay(&frame) {
-                self.on_relayed_request(id, frame).await?;
-                continue;
-            }
-            match self.check(source, Remote::Replica(id), frame).await {
-                Ok((event, weight)) => self.inbox.put(source, event, weight).await?,
-                Err(reject) => self.on_rejected(source, reject)?,
-            }
-        }
-    }
+/// The reading half of a connection.
+struct Incoming<'a> {
+    context: &'a ConnectionContext,
+    principal: Principal,
+    tls_key: PublicKey,
+    reader: FrameReader,
+}
 
-    /// Handles a request that a peer relays, or drops it if the peer has relayed too many. While
-    /// the request waits, this peer and others relay it again.
-    async fn on_relayed_request(&self, from: ReplicaId, frame: Bytes) -> Result<(), CloseReason> {
-        self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
-        let source = Source::Relayed(from);
-        let is_accepted = self.budgets.excess(source).is_zero()
-            && match self.check(source, Remote::Replica(from), frame).await {
-                Ok((event, weight)) => self.inbox.try_put(source, event, weight)?,
-                Err(reject) => return self.on_rejected(source, reject),
-            };
-        if !is_accepted {
-            self.metrics.dropped_relayed_requests.inc();
-        }
-        Ok(())
-    }
-
+impl Incoming<'_> {
     async fn serve_client(
-        &self,
+        &mut self,
         from: ClientProcess,
-        tls_key: PublicKey,
-        reader: &mut FrameReader,
-        writer: FrameWriter,
-    ) -> Result<Never, CloseReason> {
-        let id = from.client;
-        let first = self.next_client_frame(id, tls_key, reader).await?;
-        if let Some(query) = ClientQuery::decode(&first) {
-            return self.answer_queries(id, tls_key, query, reader, writer).await;
-        }
-        let (outbox, replaced) = self.outboxes.open(from);
-        let open = OpenOutbox { id: from, outbox, outboxes: &self.outboxes };
-        tokio::select! {
-            result = self.read_client(from, tls_key, first, reader) => result,
-            result = write(&open.outbox, writer) => result,
-            _ = replaced => Err(CloseReason::Replaced),
-        }
-    }
-
-    /// Answers a client's queries, one after another.
-    async fn answer_queries(
-        &self,
-        id: ClientId,
-        tls_key: PublicKey,
-        first: ClientQuery,
-        reader: &mut FrameReader,
-        mut writer: FrameWriter,
-    ) -> Result<Never, CloseReason> {
-        let (source, mut query, mut cursor) = (Source::Client(id), first, Cursor::default());
-        loop {
-            let (published, recorder) = (Arc::clone(&self.published), Arc::clone(&self.recorder));
-            let clients = self.directory.client_name_and_count(id);
-            let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
-            let work = move || {
-                let answer = report::answer(query, &published, clients, &recorder, &mut cursor);
-                (answer, cursor)
-            };
-            let (answer, advanced) = self.run_long_work(source, work).await;
-            cursor = advanced;
-            self.budgets.charge(source, cost_of_message(answer.len()));
-            writer.write(&[answer]).await?;
-            let next = self.next_client_frame(id, tls_key, reader).await?;
-            query = ClientQuery::decode(&next).ok_or(CloseReason::Malformed)?;
-        }
-    }
-
-    async fn read_client(
-        &self,
-        from: ClientProcess,
-        tls_key: PublicKey,
         first: Bytes,
-        reader: &mut FrameReader,
-    ) -> Result<Never, CloseReason> {
-        let (source, mut frame) = (Source::Client(from.client), first);
-        loop {
-            match self.check(source, Remote::Client(from), frame).await {
-                Ok((event, weight)) => self.inbox.put(source, event, weight).await?,
-                Err(reject) => self.on_rejected(source, reject)?,
-            }
-            frame = self.next_client_frame(from.client, tls_key, reader).await?;
+        writer: FrameWriter,
+    ) -> Served {
+        if ClientQuery::decode(&first).is_some() {
+            return self.answer_queries(from.client, first, writer).await;
+        }
+        let mut open = self.context.server.outboxes().open(from);
+        tokio::select! {
+            result = self.receive_all(Remote::Client(from), first) => result,
+            result = write_all(&open.outbox, writer) => result,
+            _ = &mut open.ended => Err(CloseReason::Replaced),
         }
     }
 
-    /// Reads the next frame of a client, unless it was revoked or has other keys.
-    async fn next_client_frame(
-        &self,
+    async fn receive_all(&mut self, from: Remote, mut frame: Bytes) -> Served {
+        loop {
+            self.context.server.receive(from, frame).await?;
+            frame = self.next_frame().await?;
+        }
+    }
+
+    /// Answers a client's queries about the node, one after another.
+    async fn answer_queries(
+        &mut self,
         id: ClientId,
-        tls_key: PublicKey,
-        reader: &mut FrameReader,
-    ) -> Result<Bytes, CloseReason> {
-        let frame = self.next_frame(Source::Client(id), reader).await?;
-        self.budgets.wait_for_forwarding(id).await;
-        let is_present = self.directory.principal_of(&tls_key) == Some(Principal::Client(id));
-        is_present.then_some(frame).ok_or(CloseReason::Removed)
+        mut frame: Bytes,
+        mut writer: FrameWriter,
+    ) -> Served {
+        let ConnectionContext { directory, server, metrics, published, recorder, .. } =
+            self.context;
+        let mut cursor = Cursor::default();
+        while let Some(query) = ClientQuery::decode(&frame) {
+            let (published, recorder) = (Arc::clone(published), Arc::clone(recorder));
+            let clients = directory.client_name_and_count(id);
+            let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
+            let compute = move || {
+                (report::answer(query, &published, clients, &recorder, &mut cursor), cursor)
+            };
+            let answer;
+            (answer, cursor) = server.respond(id, compute).await;
+            writer.write(&[answer]).await?;
+            frame = self.next_frame().await?;
+        }
+        metrics.count_rejected(self.principal.into(), Reject::Malformed);
+        Err(ReceiveError::Malformed.into())
     }
 
     /// Reads the next frame, and waits until its sender is within its budget.
-    async fn next_frame(
-        &self,
-        from: Source,
-        reader: &mut FrameReader,
-    ) -> Result<Bytes, CloseReason> {
-        let frame = read(reader).await?;
-        self.budgets.charge(from, Span(reader.reads_of_last() as u64));
-        self.budgets.wait_within_budget(from).await;
-        Ok(frame)
-    }
-
-    /// Counts a rejected message. An invalid message or a bad signature ends the connection.
-    fn on_rejected(&self, from: Source, reject: Reject) -> Result<(), CloseReason> {
-        if reject == Reject::Malformed {
-            return Err(CloseReason::Malformed);
-        }
-        self.metrics.count_rejected(from.principal().into(), reject);
-        if reject == Reject::BadSignature { Err(CloseReason::BadSignature) } else { Ok(()) }
-    }
-
-    /// Decodes a message, checks it and charges its sender. The signatures of a small message are
-    /// left to the event loop, which checks them together with others.
-    async fn check(
-        &self,
-        from: Source,
-        sender: Remote,
-        frame: Bytes,
-    ) -> Result<(Event, Weight), Reject> {
-        let (bytes, principal) = (frame.len(), from.principal());
-        self.budgets.charge(from, cost_of_message(bytes));
-        let verifier = self.verifier.get();
-        let decode = move || match principal {
-            Principal::Replica(_) => verifier.decode_peer(&frame),
-            Principal::Client(_) => verifier.decode_client(&frame),
+    async fn next_frame(&mut self) -> Result<Bytes, CloseReason> {
+        let ConnectionContext { directory, server, .. } = self.context;
+        // Buffered frames need no I/O, which would let other tasks run.
+        tokio::task::consume_budget().await;
+        let frame = match self.reader.buffered()? {
+            Some(frame) => frame,
+            None => self.reader.next().await?.ok_or(CloseReason::ClosedByPeer)?,
         };
-        let message: UnverifiedMessage = if bytes <= MAX_INLINE_BYTES {
-            tokio::task::consume_budget().await;
-            decode()?
-        } else {
-            self.run_long_work(from, decode).await?
+        server.admit(self.principal, self.reader.reads_of_last()).await;
+        // A client may have been revoked, and another replica may have the same number now.
+        let is_listed = match self.principal {
+            Principal::Replica(id) => directory.key_of(id) == Some(self.tls_key),
+            Principal::Client(_) => directory.principal_of(&self.tls_key) == Some(self.principal),
         };
-        if bytes <= MAX_INLINE_BYTES && message.signatures() <= MAX_INLINE_SIGNATURES {
-            let query = if message.is_query() { QUERY_COST } else { Span::ZERO };
-            let work = cost_of_signatures(message.signatures()).plus(query);
-            self.budgets.charge(from, work);
-            let work = cost_of_message(0).plus(work);
-            return Ok((Event::Unverified(sender, message), Weight { bytes, work }));
-        }
-        let (verifier, budgets) = (self.verifier.get(), Arc::clone(&self.budgets));
-        let verify = move || {
-            let (_, verdict) = verifier.verify_messages(vec![((), message)]).remove(0);
-            // The budget is charged here, because the connection may be closed already.
-            if verdict.is_err() {
-                budgets.punish_bad_signature(principal);
-            }
-            verdict
-        };
-        let verified = self.run_long_work(from, verify).await?;
-        Ok((Event::Verified(sender, verified), Weight { bytes, work: cost_of_message(0) }))
-    }
-
-    /// Runs work on another thread and charges the sender for it. At most one piece of work runs
-    /// for each sender, even if the sender reconnects.
-    async fn run_long_work<T: Send + 'static>(
-        &self,
-        from: Source,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> T {
-        let budgets = Arc::clone(&self.budgets);
-        let permit = budgets.long_work_permit(from).await;
-        let work = move || {
-            let result = budgets.measure(from, work);
-            drop(permit);
-            result
-        };
-        tokio::task::spawn_blocking(work).await.expect("the work neither panics nor is aborted")
+        is_listed.then_some(frame).ok_or(CloseReason::Removed)
     }
 }
 
-async fn read(reader: &mut FrameReader) -> Result<Bytes, CloseReason> {
-    match reader.buffered()? {
-        Some(frame) => Ok(frame),
-        None => reader.next().await?.ok_or(CloseReason::ClosedByPeer),
-    }
-}
-
-async fn write(outbox: &Outbox, mut writer: FrameWriter) -> Result<Never, CloseReason> {
+async fn write_all(outbox: &Outbox, mut writer: FrameWriter) -> Served {
     loop {
         writer.write(&outbox.take().await).await?;
-    }
-}
-
-/// Closes a client's outbox when the connection ends.
-struct OpenOutbox<'a> {
-    id: ClientProcess,
-    outbox: Arc<Outbox>,
-    outboxes: &'a Outboxes,
-}
-
-impl Drop for OpenOutbox<'_> {
-    fn drop(&mut self) {
-        self.outboxes.close(self.id, &self.outbox);
     }
 }

@@ -1,6 +1,7 @@
 //! Why a node cannot start or has stopped.
 
 use quorate_core::types::Epoch;
+use quorate_driver::StopError;
 use quorate_message::version;
 use quorate_net as net;
 use quorate_replica::StartError;
@@ -102,4 +103,15 @@ pub enum NodeError {
     /// A bug in the program.
     #[error("internal error: please report it with the log above")]
     Bug,
+}
+
+impl From<StopError> for NodeError {
+    fn from(error: StopError) -> NodeError {
+        match error {
+            StopError::Storage(error) => NodeError::Storage(error),
+            StopError::RolledBack => NodeError::RolledBack,
+            StopError::Removed(epoch) => NodeError::Removed(epoch),
+            StopError::Version(version) => NodeError::Version(version),
+        }
+    }
 }

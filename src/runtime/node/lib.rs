@@ -38,12 +38,9 @@
 // | module | purpose |
 // | --- | --- |
 // | `builder`, `start`, `running` | assembles a node, and runs its thread |
-// | `event_loop` | owns the replica and its storage, and handles all events |
-// | `event`, `inbox` | waiting events, in a bounded queue for each source |
-// | `connections` | reads and checks the messages of replicas and clients |
-// | `budget` | limits the CPU time that each sender may cause |
-// | `check_worker`, `answer_worker` | threads for work that would block the event loop |
-// | `outboxes` | encodes and queues outgoing messages |
+// | `host` | runs the event loop of `quorate-driver`, and observes it |
+// | `platform` | clocks and threads for the driver |
+// | `connections` | passes the frames of replicas and clients to the driver |
 // | `interceptor` | an extension point: sees and may change all messages |
 // | `admin`, `admin_listener` | HTTP interface for operators |
 // | `report`, `metrics`, `causes` | data for operators |
@@ -51,34 +48,27 @@
 // | `monitor` | derives metrics and log lines from the events |
 // | `progress` | measures how far each peer is behind |
 // | `recorder` | records protocol steps while a console asks for them |
-// | `current_verifier` | verifies messages of the current epoch |
 // | `file_limit` | keeps connections from using up the file descriptors |
 // | `first_key` | the file of the first voting key |
 // | `clock` | monotonic clock and wall clock |
 
 mod admin;
 mod admin_listener;
-mod answer_worker;
-mod budget;
 mod builder;
 mod causes;
-mod check_worker;
 mod clock;
 mod config;
 mod config_warnings;
 mod connections;
-mod current_verifier;
 mod error;
-mod event;
-mod event_loop;
 mod file_limit;
 mod first_key;
-mod inbox;
+mod host;
 mod incidents;
 mod interceptor;
 mod metrics;
 mod monitor;
-mod outboxes;
+mod platform;
 mod progress;
 mod recorder;
 mod report;

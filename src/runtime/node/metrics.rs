@@ -5,7 +5,6 @@
 //! mirror the replica's state are set at each scrape, from the latest [`Status`].
 
 use super::causes::{describe_reject, describe_view_change};
-use super::inbox::Depth;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -13,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
+use quorate_driver::Depth;
 use quorate_message::{ActiveEpoch, Reject};
 use quorate_net::status::{RunState, Status};
 use quorate_net::{Directory, Principal};

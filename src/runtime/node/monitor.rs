@@ -194,6 +194,9 @@ impl Monitor {
     pub(super) fn on_notice(&mut self, now: Instant, notice: &Notice, epoch: &ActiveEpoch) {
         match notice {
             Notice::Worked(..) => {}
+            Notice::Skipped(seq, _) => {
+                tracing::debug!(seq = seq.0, "a batch reached its cap of work")
+            }
             Notice::TimeSetBack(step) => tracing::warn!(
                 step_ms = milliseconds(*step),
                 "set the agreed time back, because wrong clocks had moved it into the future: check \

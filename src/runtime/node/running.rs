@@ -1,10 +1,10 @@
 //! A running node, and what its event loop publishes.
 
 use crate::NodeError;
-use crate::event::Event;
-use crate::inbox::Inbox;
 use quorate_core::sync::Mutex;
+use quorate_driver::Server;
 use quorate_net::status::{EvidenceRecord, Status};
+use quorate_replica::Input;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct Node {
     pub(crate) address: SocketAddr,
     pub(crate) admin: SocketAddr,
     pub(crate) published: Arc<Published>,
-    pub(crate) inbox: Arc<Inbox<Event>>,
+    pub(crate) server: Arc<Server>,
     /// Receives the result of the event loop. None after it was received.
     pub(crate) ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
     pub(crate) tasks: JoinSet<()>,
@@ -76,7 +76,7 @@ impl Node {
     /// Lets another replica take over if this one is the primary, so that [`Node::stop`] does not pause
     /// writes. Waits for at most one view-change timeout. From now on, this replica declines its turns.
     pub async fn hand_over(&self) {
-        self.inbox.put_urgent(Event::HandOver);
+        self.server.put_input(Input::HandOver);
         let timeout = Duration::from_millis(self.status().view_change_timeout_ms);
         let has_successor = |status: &Status| status.active && !status.is_primary();
         // Without a quorum, no replica can take over.
@@ -86,7 +86,7 @@ impl Node {
     /// Stops the node in order. It handles the messages that have arrived, writes its log and
     /// passes the answers to the connections. Then its addresses are free.
     pub async fn stop(mut self) -> Result<(), NodeError> {
-        self.inbox.close();
+        self.server.close();
         let result = match self.ended.take() {
             Some(ended) => ended.await.unwrap_or(Err(NodeError::Bug)),
             None => Ok(()),
@@ -114,7 +114,7 @@ async fn wait_until_free(address: SocketAddr) {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.inbox.close();
+        self.server.close();
     }
 }
 

@@ -1,33 +1,28 @@
 //! Assembles a node, and runs its event loop on a thread of its own.
 
-use super::answer_worker::AnswerWorker;
-use super::budget::Budgets;
 use super::builder::ConnectionRuntime;
-use super::check_worker::CheckWorker;
 use super::clock::Clock;
 use super::connections::{self, ConnectionContext};
-use super::current_verifier::CurrentVerifier;
-use super::event::Event;
-use super::event_loop::{EventLoop, require_version};
 use super::file_limit::fit_connections;
 use super::first_key::FirstKey;
-use super::inbox::Inbox;
+use super::host::NodeHost;
 use super::incidents::Incidents;
 use super::metrics::Metrics;
 use super::monitor::Monitor;
-use super::outboxes::Outboxes;
+use super::platform::{System, start_worker};
 use super::recorder::Recorder;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
 use quorate_config::{FileFollower, base_file};
-use quorate_core::crypto::{ClusterId, PublicKey, VotingSecret, ed25519_signer};
+use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
+use quorate_driver::{Host, Limits, Server, require_version};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, Replica, StartOptions};
 use quorate_storage as storage;
-use quorate_storage::{Archive, Storage};
+use quorate_storage::{OnSaved, Storage};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,7 +47,8 @@ pub(super) struct CallerResources {
 /// A node before its event loop runs.
 struct AssembledNode {
     handle: Node,
-    event_loop: EventLoop,
+    host: NodeHost,
+    replica: Replica,
     first_effects: Effects,
     result: oneshot::Sender<Result<(), NodeError>>,
 }
@@ -71,8 +67,8 @@ pub(super) fn run(
     // If the caller is gone, sending fails and drops the handle. That stops the node.
     match assembled {
         Err(error) => drop(started.send(Err(error))),
-        Ok((runtime, AssembledNode { handle, event_loop, first_effects, result })) => {
-            let running = runtime.spawn(event_loop.run(first_effects));
+        Ok((runtime, AssembledNode { handle, host, replica, first_effects, result })) => {
+            let running = runtime.spawn(host.run(replica, first_effects));
             drop(started.send(Ok(handle)));
             let ended = runtime.block_on(running);
             drop(result.send(ended.unwrap_or(Err(NodeError::Bug))));
@@ -102,23 +98,25 @@ async fn assemble(
     let admin = caller.admin.local_addr();
     let admin = admin.map_err(|error| NodeError::Listen { address: config.admin, error })?;
 
-    let inbox = Arc::new(Inbox::new());
-    let segment_bytes = config.storage.segment_bytes;
-    let storage_options = storage::Options { segment_bytes, ..storage::Options::default() };
+    let clock = Clock::start().ahead_by(options.clock_ahead);
+    let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
+    let platform = Arc::new(System { clock, metrics: Arc::clone(&metrics) });
+    let server =
+        Server::new(platform, &Ed25519, Limits::DEFAULT, ActiveEpoch::first(Arc::clone(&genesis)));
+    let (segment_bytes, ledger_bytes) = (config.storage.segment_bytes, config.storage.ledger_bytes);
+    let storage_options = storage::Options { segment_bytes, ledger_bytes, ..Default::default() };
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
-    let (storage, found) = open_storage(directory, Arc::clone(&inbox))?;
+    let (storage, found) = open_storage(directory, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.records, keys.first.is_some(), options.recover)?;
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it, the file
     // only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
-    let verifier = Arc::new(CurrentVerifier::new(ActiveEpoch::first(Arc::clone(&genesis))));
     let mut disk =
         DiskContents::verify(genesis, found.records, found.epoch_proofs, found.states, |epoch| {
-            verifier.follow(epoch);
-            Verifier::clone(&verifier.get())
+            Verifier::for_epoch(Arc::clone(epoch), Ed25519)
         })?;
     require_version(std::cmp::max_by_key(disk.epoch(), &proven, |epoch| epoch.number()))?;
     if let Some(origin) = disk.wanted_base()
@@ -126,7 +124,6 @@ async fn assemble(
     {
         disk.set_base(base);
     }
-    let clock = Clock::start().ahead_by(options.clock_ahead);
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
     let identity = keys.permanent.public();
@@ -141,12 +138,9 @@ async fn assemble(
         nonce: Nonce(nonce),
     };
     let (replica, first_effects) = Replica::start(clock.now(), origin, disk)?;
-    verifier.follow(replica.epoch());
+    server.follow_epoch(replica.epoch());
     options.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
 
-    let outboxes = Arc::new(Outboxes::default());
-    let budgets = Arc::new(Budgets::new(clock, replica.epoch()));
-    let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
     let primary = replica.epoch().committee().primary(replica.view()).0;
     let cluster = cluster.0.to_string();
     let status = report::status_of(&replica, cluster.clone(), primary, clock.now());
@@ -154,22 +148,19 @@ async fn assemble(
         .map_err(|error| NodeError::Incidents(config.data.clone(), error))?;
     let published = Arc::new(Published::new(cluster, status, incidents.evidence(&replica)));
     let recorder = Arc::new(Recorder::new(clock));
-    let check_worker =
-        CheckWorker::start(format!("checks {id}"), Arc::clone(&verifier), Arc::clone(&inbox));
-    let answer_worker = AnswerWorker::start(
-        format!("answers {id}"),
-        Arc::clone(&options.interceptor),
-        Arc::clone(&outboxes),
-        Arc::clone(&budgets),
-    );
-    let archive = Archive::open(&config.data, config.storage.ledger_bytes).map_err(thread_error)?;
-    let mut event_loop = EventLoop {
-        replica,
-        archive,
+    let mut tasks = JoinSet::new();
+    let (checker, responder) = (Arc::clone(&server), Arc::clone(&server));
+    let interceptor = Arc::clone(&options.interceptor);
+    let checks = async move { checker.run_checks().await };
+    let answers =
+        async move { responder.run_answers(|it, send| interceptor.on_send(it, send)).await };
+    tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, &caller.runtime);
+    tasks.spawn_on(start_worker(format!("answers {id}"), answers)?, &caller.runtime);
+    let mut host = NodeHost {
+        server: Arc::clone(&server),
         storage,
         interceptor: options.interceptor,
-        outboxes: Arc::clone(&outboxes),
-        inbox: Arc::clone(&inbox),
+        peers: Arc::default(),
         alarm: Alarm::default(),
         clock,
         metrics: Arc::clone(&metrics),
@@ -178,48 +169,40 @@ async fn assemble(
         recorder: Arc::clone(&recorder),
         incidents,
         publish_due: Instant(0),
-        check_worker: check_worker.map_err(thread_error)?,
-        answer_worker: answer_worker.map_err(thread_error)?,
-        budgets: Arc::clone(&budgets),
+        handled_at: Instant(0),
         checkpoint_write_error: None,
-        verifier: Arc::clone(&verifier),
-        first_key,
+        is_disk_full: false,
+        first_key: Some(first_key),
+        epoch: replica.epoch().number(),
         cluster_file: FileFollower::new(&config.cluster_path, proven),
-        data: config.data.clone(),
+        is_cluster_file_stale: true,
         identity,
         endpoint: endpoint.clone(),
-        followed: None,
         followed_clients: None,
         first_barrier: Seq(u64::MAX),
     };
-    event_loop.follow_members();
-    event_loop.follow_clients();
+    host.on_members(&replica);
+    host.follow_clients(&replica);
 
     // A new replica learns its name when it joins.
-    let name = verifier.get().epoch().member(id).map(|member| member.name.to_string());
+    let name = replica.epoch().member(id).map(|member| member.name.to_string());
 
-    let mut tasks = JoinSet::new();
     let context = ConnectionContext {
         violations: Arc::new(Counters::default()),
         directory: Arc::clone(endpoint.directory()),
-        verifier: Arc::clone(&verifier),
-        inbox: Arc::clone(&inbox),
-        outboxes: Arc::clone(&outboxes),
-        budgets,
+        server: Arc::clone(&server),
         metrics: Arc::clone(&metrics),
         published: Arc::clone(&published),
         recorder,
     };
     tasks.spawn_on(connections::accept(acceptor, context), &io_runtime);
-    let measured = Arc::clone(&inbox);
     let sources = admin::Sources {
         published: Arc::clone(&published),
         metrics,
         data: config.data,
-        outboxes,
-        inbox_depth: Box::new(move || measured.depth()),
+        server: Arc::clone(&server),
+        peers: Arc::clone(&host.peers),
         refused: Box::new(move || endpoint.refusals()),
-        epoch: Box::new(move || Arc::clone(verifier.get().epoch())),
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());
@@ -228,8 +211,8 @@ async fn assemble(
     tracing::info!(replica = id.0, name, %address, %admin, "started");
     let (result, ended) = oneshot::channel();
     let ended = Some(ended);
-    let handle = Node { address, admin, published, inbox, ended, tasks, closed };
-    Ok(AssembledNode { handle, event_loop, first_effects, result })
+    let handle = Node { address, admin, published, server, ended, tasks, closed };
+    Ok(AssembledNode { handle, host, replica, first_effects, result })
 }
 
 /// Fails if the replica was removed before the latest epoch. No peer would tell it any more (EP-13).
@@ -283,11 +266,10 @@ fn random_bytes() -> [u8; 32] {
 
 fn open_storage(
     directory: DataDirectory,
-    inbox: Arc<Inbox<Event>>,
+    on_saved: OnSaved,
 ) -> Result<(Storage, storage::Found), NodeError> {
     let DataDirectory { id, cluster, data, options } = directory;
     let identity = storage::Identity { cluster, replica: id };
-    let on_saved = move |saved| inbox.put_urgent(Event::StateSaved(saved));
     let opened = Storage::open(&data, identity, options, on_saved);
     let (storage, found) = opened.map_err(|error| {
         if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::config::ReplicaConfig;
-use crate::event::Event;
 use crate::interceptor::Interceptor;
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::crypto::SecretKey;
@@ -11,13 +10,12 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
-    ActiveEpoch, Batch, Commit, Item, LedgerResponse, PeerMessage, PrePrepare, Prepare, Received,
-    Request, Signed, StartAnswer,
+    Batch, Commit, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare, Request, Signed,
+    StartAnswer,
 };
-use quorate_replica::{ArchiveRange, Outgoing, Remote};
+use quorate_replica::{Input, Outgoing};
 use quorate_storage::Archive;
 use std::path::Path;
-use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Creates the files of a cluster, and returns the configurations of its replicas.
@@ -42,11 +40,11 @@ async fn node_fails_when_one_of_its_tasks_ends() {
 /// certificate, the next view may decide another batch.
 #[tokio::test]
 async fn archive_has_no_commit_that_the_log_lacks() {
-    assert!(matches!(decide_in_one_step(|_| ()).await, LedgerResponse::Records(_)));
+    assert_eq!(decide_in_one_step(|_| ()).await.len(), 1);
     let break_log = |data: &Path| {
         std::fs::rename(data.join("log"), data.join("elsewhere")).expect("the log exists");
     };
-    assert!(matches!(decide_in_one_step(break_log).await, LedgerResponse::Gone));
+    assert_eq!(decide_in_one_step(break_log).await, []);
 }
 
 /// Passes a node's messages to the test instead of its peers.
@@ -62,7 +60,7 @@ impl Interceptor for Tap {
 
 /// Makes replica 1 commit, decide and execute a batch in one step, for which its log needs a new
 /// segment. Returns what its archive has afterwards.
-async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> LedgerResponse {
+async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord> {
     let directory = tempfile::tempdir().expect("a directory");
     let mut configs = init_cluster(directory.path());
     let peers = [0, 3].map(|index| {
@@ -74,15 +72,12 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> LedgerResponse {
     // The proposal may be old when a slow machine handles it (NC-6).
     config.settings.view_change_timeout = config.settings.max_view_change_timeout;
     let (data, cluster) = (config.data.clone(), config.directory.cluster());
-    let epoch = ActiveEpoch::first(Arc::clone(config.directory.genesis()));
-    let verifier = current_verifier::CurrentVerifier::new(epoch).get();
     let (tap, mut sent) = mpsc::unbounded_channel();
     let builder = NodeBuilder::from_config(config).expect("the keys are good");
-    let node = builder.interceptor(Tap(tap)).start().await.expect("it starts");
+    let mut node = builder.interceptor(Tap(tap)).start().await.expect("it starts");
     let deliver = |from: ReplicaId, message| {
-        let message = Box::new(verifier.peer(message).expect("a valid message"));
-        let received = Received::Peer(Epoch::FIRST, message);
-        node.inbox.put_urgent(Event::Verified(Remote::Replica(from), received));
+        let message = Box::new(node.server.verifier().peer(message).expect("a valid message"));
+        node.server.put_input(Input::Peer { from, epoch: Epoch::FIRST, message });
     };
 
     let (view, seq) = (View::FIRST, Seq(1));
@@ -117,9 +112,11 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> LedgerResponse {
     }
     let prepare = Prepare { view, seq, digest, by: *backup };
     deliver(*backup, PeerMessage::Prepare(Signed::sign(prepare, &cluster, backup_key)));
-    // The channel closes if the node fails.
-    while sent.recv().await.is_some_and(|message| !matches!(message, PeerMessage::Commit(_))) {}
+    let committed = async { while !matches!(sent.recv().await, Some(PeerMessage::Commit(_))) {} };
+    tokio::select! {
+        () = committed => {}
+        _ = node.ended() => {}
+    }
     let _ = node.stop().await;
-    let range = ArchiveRange { after: Seq::GENESIS, last: seq, certified: seq, bytes: 1 };
-    Archive::open(&data, u64::MAX).expect("a thread").reader().read(range)
+    Archive::inspect(&data)
 }

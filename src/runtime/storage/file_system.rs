@@ -1,4 +1,4 @@
-//! File operations that the log and the states need.
+//! File operations that the storage needs.
 //!
 //! A node uses the real file system. The simulator has its own, which loses data,
 //! fails and fills up as a seed decides.
@@ -30,6 +30,8 @@ pub trait FileSystem: Send + Sync {
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
     /// Makes the names of a directory's entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
+    /// Bytes that can still be written to the file system of a directory.
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64>;
     /// Fills a buffer with random bytes.
     fn randomize(&self, bytes: &mut [u8]);
 }
@@ -46,6 +48,8 @@ pub trait Handle: Debug + Send + Sync {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes all written data durable.
     fn sync(&self) -> io::Result<()>;
+    /// Advises the system to drop the file from its cache.
+    fn uncache(&self) {}
 }
 
 /// The file system of the operating system.
@@ -95,6 +99,11 @@ impl FileSystem for OsFileSystem {
         File::open(path)?.sync_all()
     }
 
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
+        let disk = rustix::fs::statvfs(directory)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     fn randomize(&self, bytes: &mut [u8]) {
         getrandom::fill(bytes).expect("the operating system has random bytes");
     }
@@ -119,5 +128,10 @@ impl Handle for File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self) {
+        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
     }
 }

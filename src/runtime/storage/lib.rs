@@ -26,7 +26,7 @@
 //! | `states`, `state_writer` | the states, and the thread that writes them |
 //! | `backlog` | the bounded queue of that thread |
 //! | `store` | the database file that holds the states |
-//! | `file_system` | the file operations that log and states need |
+//! | `file_system` | the file operations that all stores need |
 //! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
 
 mod archive;
@@ -55,6 +55,7 @@ mod tests;
 pub use archive::{Archive, ArchiveReader};
 pub use chain::has_epoch_ended;
 pub use error::StorageError;
+pub use state_writer::OnSaved;
 
 use chain::Chain;
 use file_system::{FileSystem, OsFileSystem};
@@ -66,11 +67,11 @@ use quorate_message::EpochProof;
 use quorate_replica::Durable;
 use quorate_replica::{Compaction, Record, Save};
 use quorate_state::Tree;
-use state_writer::{OnSaved, StateWriter};
-use states::{Job, States};
+use state_writer::{StateStore, StateWriter};
+use states::{Job, Loaded, States};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -96,8 +97,9 @@ pub struct Options {
     pub frame_bytes: usize,
     /// Maximum bytes of the state database's cache.
     pub cache_bytes: usize,
-    /// Whether background threads write states and allocate segments. If not, the caller writes
-    /// states by [`Storage::work`], and waits for new segments.
+    /// Bytes that the archive keeps, approximately. 0 disables it.
+    pub ledger_bytes: u64,
+    /// Whether each [`Worker`] has a thread. If not, the caller runs them by [`Storage::work`].
     pub has_threads: bool,
 }
 
@@ -107,9 +109,22 @@ impl Default for Options {
             segment_bytes: 16 << 20,
             frame_bytes: 64 << 20,
             cache_bytes: 8 << 20,
+            ledger_bytes: u64::MAX,
             has_threads: true,
         }
     }
+}
+
+/// Does file operations in the background.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Worker {
+    States,
+    Archive,
+    Preallocation,
+}
+
+impl Worker {
+    pub const ALL: [Worker; 3] = [Worker::States, Worker::Archive, Worker::Preallocation];
 }
 
 /// Content of a data directory at start.
@@ -137,7 +152,10 @@ pub struct Storage {
     log: Log,
     state_writer: StateWriter,
     chain: Chain,
-    /// Only for a directory of the real file system.
+    archive: Archive,
+    files: Arc<dyn FileSystem>,
+    directory: PathBuf,
+    /// Only for a directory of the real file system. It is released last.
     _lock: Option<Lock>,
 }
 
@@ -158,10 +176,6 @@ impl Storage {
         ensure_directory(&OsFileSystem, directory)?;
         lock::require_private(directory)?;
         let lock = Lock::take(directory)?;
-        let rolled_back = directory.join(ROLLED_BACK);
-        if rolled_back.exists() {
-            return Err(StorageError::RolledBack { path: directory.to_owned() });
-        }
         let files = Arc::new(OsFileSystem);
         let opened = Storage::open_on(files, directory, identity, options, Box::new(on_saved));
         let (storage, found) = opened?;
@@ -176,15 +190,31 @@ impl Storage {
         options: Options,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
+        let cache_bytes = options.cache_bytes;
+        Storage::open_with(files.clone(), directory, identity, options, on_saved, |path, stable| {
+            let (states, loaded) = States::open(files, path, identity, cache_bytes, stable)?;
+            Ok((Box::new(states), loaded))
+        })
+    }
+
+    fn open_with(
+        files: Arc<dyn FileSystem>,
+        directory: &Path,
+        identity: Identity,
+        options: Options,
+        on_saved: OnSaved,
+        open_states: impl FnOnce(&Path, Seq) -> Result<(Box<dyn StateStore>, Loaded), StorageError>,
+    ) -> Result<(Storage, Found), StorageError> {
         let began = Instant::now();
         ensure_directory(&*files, directory)?;
+        if exists(&*files, &directory.join(ROLLED_BACK))? {
+            return Err(StorageError::RolledBack { path: directory.to_owned() });
+        }
         let states_path = directory.join(STATES);
         let log_directory = directory.join("log");
         check_log_exists(&*files, &states_path, &log_directory)?;
         let (log, replayed) = Log::open(files.clone(), &log_directory, identity, &options)?;
-        let (stable, cache_bytes) = (replayed.below, options.cache_bytes);
-        let opened = States::open(files.clone(), &states_path, identity, cache_bytes, stable);
-        let (states, loaded) = opened?;
+        let (states, loaded) = open_states(&states_path, replayed.below)?;
         let (chain, epoch_proofs) =
             Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
         let named = files.sync_directory(directory);
@@ -200,7 +230,9 @@ impl Storage {
             took: began.elapsed(),
         };
         let state_writer = StateWriter::new(states, on_saved, options.has_threads);
-        Ok((Storage { log, state_writer, chain, _lock: None }, found))
+        let archive = Archive::open(files.clone(), directory, &options);
+        let directory = directory.to_owned();
+        Ok((Storage { log, state_writer, chain, archive, files, directory, _lock: None }, found))
     }
 
     /// Queues a compaction and then records for the next [`Storage::sync`].
@@ -244,9 +276,34 @@ impl Storage {
         self.state_writer.push(Job::Save(save));
     }
 
-    /// Writes some queued states, if no thread does. Returns whether any are left.
-    pub fn work(&mut self) -> bool {
-        self.state_writer.work()
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Marks the directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
+    pub fn mark_rolled_back(&self) -> Result<(), StorageError> {
+        let path = self.directory.join(ROLLED_BACK);
+        let marked =
+            self.files.create(&path).and_then(|_| self.files.sync_directory(&self.directory));
+        marked.map_err(|error| StorageError::from_io("creating", &path, error))
+    }
+
+    /// Whether the thread of a worker would be awake.
+    pub fn has_work(&self, worker: Worker) -> bool {
+        match worker {
+            Worker::States => self.state_writer.has_work(),
+            Worker::Archive => self.archive.has_work(),
+            Worker::Preallocation => self.log.preallocator.has_work(),
+        }
+    }
+
+    /// Does the next piece of work of a worker without a thread.
+    pub fn work(&mut self, worker: Worker) {
+        match worker {
+            Worker::States => self.state_writer.work(),
+            Worker::Archive => self.archive.work(),
+            Worker::Preallocation => self.log.preallocator.work(),
+        }
     }
 
     /// Number of states that are queued for writing.
@@ -332,20 +389,13 @@ fn cannot_sync(error: &io::Error) -> bool {
 /// Refuses states without a log: the log is created first.
 fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result<(), StorageError> {
     let manifest = log.join("manifest");
-    let exists = |path: &Path| {
-        let found = files.exists(path);
-        found.map_err(|error| StorageError::fatal("checking for", path, error))
-    };
-    if exists(states)? && !exists(&manifest)? {
+    if exists(files, states)? && !exists(files, &manifest)? {
         let why = format!("{} exists, and was created after it", states.display());
         return Err(StorageError::Missing { path: manifest, why });
     }
     Ok(())
 }
 
-/// Marks a data directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
-pub fn mark_rolled_back(directory: &Path) -> Result<(), StorageError> {
-    let path = directory.join(ROLLED_BACK);
-    let marked = OsFileSystem.create(&path).and_then(|_| OsFileSystem.sync_directory(directory));
-    marked.map_err(|error| StorageError::from_io("creating", &path, error))
+fn exists(files: &dyn FileSystem, path: &Path) -> Result<bool, StorageError> {
+    files.exists(path).map_err(|error| StorageError::fatal("checking for", path, error))
 }

@@ -45,7 +45,7 @@ pub struct Log {
     unsynced: Unsynced,
     compacted: Compacted,
     manifest: Manifest,
-    preallocator: Preallocator,
+    pub(super) preallocator: Preallocator,
     synced: Synced,
     /// The error that stopped the log.
     failure: Option<String>,

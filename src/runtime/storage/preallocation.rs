@@ -25,8 +25,8 @@ pub(super) struct Preallocator {
     path: PathBuf,
     /// Bytes of the preallocated segment, if it exists.
     ready: Option<u64>,
-    /// Whether the thread is creating a segment.
-    is_requested: bool,
+    /// Bytes of the segment that is being created in the background.
+    requested: Option<u64>,
     allocator: Option<Allocator>,
 }
 
@@ -40,7 +40,7 @@ struct Allocator {
 }
 
 impl Preallocator {
-    /// Without a thread, [`prepare`](Preallocator::prepare) creates the segment itself.
+    /// Without a thread, [`work`](Preallocator::work) creates the segment.
     pub(super) fn new(
         files: Arc<dyn FileSystem>,
         directory: &Path,
@@ -48,18 +48,29 @@ impl Preallocator {
     ) -> Preallocator {
         let path = directory.join("spare");
         let allocator = has_thread.then(|| Allocator::new(files.clone(), path.clone()));
-        Preallocator { files, path, ready: None, is_requested: false, allocator }
+        Preallocator { files, path, ready: None, requested: None, allocator }
     }
 
     /// Starts creating a preallocated segment, unless there is one.
     pub(super) fn prepare(&mut self, bytes: u64) {
-        if self.ready.is_some() || self.is_requested {
-            return;
+        if self.ready.is_none() && self.requested.is_none() {
+            self.requested = Some(bytes);
+            // Without its thread, the segment is created when it is needed.
+            self.allocator.iter().for_each(|allocator| _ = allocator.requests.send(bytes));
         }
-        match &self.allocator {
-            Some(allocator) => self.is_requested = allocator.requests.send(bytes).is_ok(),
-            None => self.ready = create(&*self.files, &self.path, bytes).ok(),
-        }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.requested.is_some()
+    }
+
+    /// Creates the requested segment, or waits until the thread has.
+    pub(super) fn work(&mut self) {
+        let Some(bytes) = self.requested.take() else { return };
+        self.ready = match &self.allocator {
+            Some(allocator) => allocator.finish().and_then(Result::ok),
+            None => create(&*self.files, &self.path, bytes).ok(),
+        };
     }
 
     /// Returns the path of a preallocated segment with at least this many bytes.
@@ -67,12 +78,7 @@ impl Preallocator {
     /// Creates one if necessary. Further calls return the same file until
     /// [`mark_used`](Preallocator::mark_used).
     pub(super) fn provide(&mut self, bytes: u64) -> Result<&Path, StorageError> {
-        if self.is_requested {
-            self.is_requested = false;
-            // If the thread failed, the segment is created below.
-            let made = self.allocator.as_ref().and_then(Allocator::finish);
-            self.ready = made.and_then(Result::ok);
-        }
+        self.work();
         if self.ready.is_none_or(|ready| ready < bytes) {
             self.ready = None;
             let made = create(&*self.files, &self.path, bytes);

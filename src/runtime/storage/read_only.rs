@@ -81,6 +81,10 @@ impl FileSystem for ReadOnly {
         Ok(())
     }
 
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
+        OsFileSystem.free_bytes(directory)
+    }
+
     fn randomize(&self, bytes: &mut [u8]) {
         OsFileSystem.randomize(bytes);
     }

@@ -9,8 +9,13 @@
 //!
 //! A process can end after any operation: see [`SimulatedFiles::end_after`].
 
-use crate::StorageError;
+mod states;
+
+pub use states::StatesInMemory;
+
+use crate::chain::EPOCH_PROOFS;
 use crate::file_system::{FileSystem, Handle};
+use crate::{ROLLED_BACK, STATES, StorageError};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,6 +161,19 @@ impl SimulatedFiles {
         self.machine.lock().operations_left = Some(operations);
     }
 
+    /// Whether the process has ended.
+    pub fn has_ended(&self) -> bool {
+        self.running().is_err()
+    }
+
+    /// Runs the work of one thread until the operation after this many. Other threads can then take
+    /// their own last steps, as if they had run at the same time.
+    pub fn interrupt_after<T>(&self, operations: u64, work: impl FnOnce() -> T) -> T {
+        self.machine.lock().process = self.process;
+        self.end_after(operations);
+        work()
+    }
+
     /// Simulates a power failure. `kept` is the share of unsynced sectors and names that remain,
     /// per thousand.
     pub fn lose_power(&self, kept: u64) {
@@ -271,7 +289,7 @@ impl SimulatedFiles {
 pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), StorageError> {
     let move_all = || {
         let mut data = Vec::new();
-        for name in ["log", "states.redb", crate::chain::EPOCH_PROOFS] {
+        for name in ["log", STATES, EPOCH_PROOFS, crate::archive::DIRECTORY, ROLLED_BACK] {
             if files.exists(&directory.join(name))? {
                 data.push(name);
             }
@@ -630,6 +648,10 @@ impl FileSystem for SimulatedFiles {
             }
         }
         synced.map(drop)
+    }
+
+    fn free_bytes(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.operate()?.free.map_or(u64::MAX, |pages| (pages * PAGE_BYTES) as u64))
     }
 
     fn randomize(&self, bytes: &mut [u8]) {

@@ -36,6 +36,22 @@ const MAX_JOBS: usize = 64;
 /// Reports that a state can be restored from disk, or an error.
 pub type OnSaved = Box<dyn Fn(Result<(Seq, Digest), StorageError>) + Send>;
 
+/// Where states are written: [`States`], except in simulations.
+pub(super) trait StateStore: Send {
+    fn carry_out(&mut self, jobs: &[Job], pause: &mut dyn FnMut()) -> Result<(), StorageError>;
+    fn reopen(&mut self) -> Result<(), StorageError>;
+}
+
+impl StateStore for States {
+    fn carry_out(&mut self, jobs: &[Job], pause: &mut dyn FnMut()) -> Result<(), StorageError> {
+        States::carry_out(self, jobs, pause)
+    }
+
+    fn reopen(&mut self) -> Result<(), StorageError> {
+        States::reopen(self)
+    }
+}
+
 /// The queue of jobs, and the thread that does them.
 pub(super) struct StateWriter {
     queue: Arc<Queue>,
@@ -68,33 +84,29 @@ struct QueueState {
 }
 
 impl StateWriter {
-    pub(super) fn new(states: States, on_saved: OnSaved, has_thread: bool) -> StateWriter {
+    pub(super) fn new(
+        states: Box<dyn StateStore>,
+        on_saved: OnSaved,
+        has_thread: bool,
+    ) -> StateWriter {
         let queue = Arc::new(Queue::default());
-        let mut writer = Writer {
-            states,
-            on_saved,
-            is_full: false,
-            has_reported: false,
-            reopened_in: Duration::ZERO,
-        };
+        let mut writer = Writer { states, on_saved, is_full: false, has_reported: false };
         if !has_thread {
             return StateWriter { queue, worker: Worker::Caller(Box::new(writer)) };
         }
         let shared = Arc::clone(&queue);
-        let thread = std::thread::spawn(move || {
-            writer.run(&shared);
-            shared.shut_down();
-        });
+        let thread = std::thread::spawn(move || writer.run(&shared));
         StateWriter { queue, worker: Worker::Thread(Some(thread)) }
     }
 
-    /// Does some queued jobs, if no thread does. Returns whether any are left.
-    pub(super) fn work(&mut self) -> bool {
-        if let Worker::Caller(writer) = &mut self.worker
-            && !writer.work(&self.queue)
-        {
-            self.queue.shut_down();
+    /// Does some queued jobs, if no thread does.
+    pub(super) fn work(&mut self) {
+        if let Worker::Caller(writer) = &mut self.worker {
+            writer.work(&self.queue, false);
         }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
         !self.queue.state.lock().backlog.is_empty()
     }
 
@@ -112,11 +124,10 @@ impl StateWriter {
 impl Drop for StateWriter {
     fn drop(&mut self) {
         self.queue.finish();
-        if let Worker::Thread(thread) = &mut self.worker
-            && let Some(thread) = thread.take()
-        {
+        match &mut self.worker {
             // A panic of the thread was already printed.
-            let _ = thread.join();
+            Worker::Thread(thread) => drop(thread.take().map(JoinHandle::join)),
+            Worker::Caller(writer) => writer.run(&self.queue),
         }
     }
 }
@@ -157,17 +168,15 @@ impl Queue {
         state.backlog.clear();
     }
 
-    /// Waits for jobs and takes them. Returns none if the queue is closed and empty.
-    fn take(&self) -> Vec<Job> {
+    /// Waits for jobs. Returns false if the queue is closed and empty.
+    fn wait_for_jobs(&self) -> bool {
         let waiting = |state: &mut QueueState| state.backlog.is_empty() && !state.is_closed;
-        let state = self.changed.wait_while(self.state.lock(), waiting);
-        ignore_poison(state).backlog.take(MAX_JOBS)
+        !ignore_poison(self.changed.wait_while(self.state.lock(), waiting)).backlog.is_empty()
     }
 
-    /// Returns jobs to the queue and waits for a retry. Returns whether the queue is still open.
-    fn wait_for_room(&self, jobs: Vec<Job>, pause: Duration) -> bool {
-        let mut state = self.state.lock();
-        state.backlog.put_back(jobs);
+    /// Returns whether the queue is still open.
+    fn wait_for_retry(&self, pause: Duration) -> bool {
+        let state = self.state.lock();
         let waited = self.changed.wait_timeout_while(state, pause, |state| !state.is_closed);
         !ignore_poison(waited).0.is_closed
     }
@@ -219,120 +228,53 @@ impl<'a> Throttle<'a> {
 
 /// Does the jobs, and reports their results.
 struct Writer {
-    states: States,
+    states: Box<dyn StateStore>,
     on_saved: OnSaved,
     /// Whether the disk was full at the last attempt.
     is_full: bool,
     /// Whether a failed write was reported. The next successful write is then reported, too.
     has_reported: bool,
-    /// How long it last took to open the database again.
-    reopened_in: Duration,
-}
-
-/// The result of some jobs.
-enum Outcome {
-    Done,
-    /// The disk is full. These jobs are still to be done.
-    Full(Vec<Job>),
-    /// No more jobs can be done.
-    Failed,
 }
 
 impl Writer {
     /// Does jobs until the queue is closed and empty.
     fn run(&mut self, queue: &Queue) {
-        loop {
-            let jobs = queue.take();
-            if jobs.is_empty() {
-                break;
-            }
-            let mut throttle = Throttle::new(queue, &jobs);
-            match self.carry_out(jobs, &mut || throttle.pause_if_due()) {
-                Outcome::Done => {}
-                Outcome::Full(jobs) => {
-                    // At shutdown, unwritten states may be lost: the replica has not voted for
-                    // them.
-                    if !self.wait_for_room(queue, jobs) {
-                        return;
-                    }
-                }
-                Outcome::Failed => return,
+        while queue.wait_for_jobs() {
+            let began = Instant::now();
+            self.work(queue, true);
+            let pause = RETRY_INTERVAL.max(began.elapsed() * RETRY_FACTOR);
+            // At shutdown, unwritten states may be lost: the replica has not voted for them.
+            if self.is_full && !queue.wait_for_retry(pause) {
+                return;
             }
         }
     }
 
-    /// Does a few jobs without pauses. Returns whether more can be done.
-    fn work(&mut self, queue: &Queue) -> bool {
-        let opened = if self.is_full { self.reopen() } else { Outcome::Done };
-        let outcome = match opened {
-            Outcome::Done => {
-                let jobs = queue.state.lock().backlog.take(MAX_JOBS);
-                self.carry_out(jobs, &mut || ())
-            }
-            Outcome::Full(_) | Outcome::Failed => opened,
-        };
-        match outcome {
-            Outcome::Done => true,
-            Outcome::Full(jobs) => {
-                queue.state.lock().backlog.put_back(jobs);
-                true
-            }
-            Outcome::Failed => false,
-        }
-    }
-
-    fn carry_out(&mut self, jobs: Vec<Job>, pause: &mut dyn FnMut()) -> Outcome {
-        match self.states.carry_out(&jobs, pause) {
+    /// Does some jobs in one transaction. On a full disk, they stay in the queue.
+    fn work(&mut self, queue: &Queue, may_pause: bool) {
+        let jobs = queue.state.lock().backlog.take(MAX_JOBS);
+        let mut throttle = (may_pause && !self.is_full).then(|| Throttle::new(queue, &jobs));
+        let mut pause = || throttle.iter_mut().for_each(Throttle::pause_if_due);
+        let opened = if self.is_full { self.states.reopen() } else { Ok(()) };
+        let mut saved = jobs.iter().filter_map(|job| match job {
+            Job::Save(save) => Some((save.seq, save.digest)),
+            Job::Forget(_) => None,
+        });
+        match opened.and_then(|()| self.states.carry_out(&jobs, &mut pause)) {
             Ok(()) => {
                 (self.is_full, self.has_reported) = (false, false);
-                let saved = jobs.iter().filter_map(|job| match job {
-                    Job::Save(save) => Some((save.seq, save.digest)),
-                    Job::Forget(_) => None,
-                });
                 saved.for_each(|saved| (self.on_saved)(Ok(saved)));
-                Outcome::Done
             }
             Err(error) if error.is_full() => {
                 self.is_full = true;
-                let saves = jobs.iter().any(|job| matches!(job, Job::Save(_)));
-                if saves && !std::mem::replace(&mut self.has_reported, true) {
+                if saved.next().is_some() && !std::mem::replace(&mut self.has_reported, true) {
                     (self.on_saved)(Err(error));
                 }
-                Outcome::Full(jobs)
+                queue.state.lock().backlog.put_back(jobs);
             }
             Err(error) => {
                 (self.on_saved)(Err(error));
-                Outcome::Failed
-            }
-        }
-    }
-
-    /// Waits until the disk has room. Returns whether the jobs are still needed.
-    fn wait_for_room(&mut self, queue: &Queue, mut jobs: Vec<Job>) -> bool {
-        loop {
-            let pause = RETRY_INTERVAL.max(self.reopened_in * RETRY_FACTOR);
-            if !queue.wait_for_room(std::mem::take(&mut jobs), pause) {
-                return false;
-            }
-            let began = Instant::now();
-            let outcome = self.reopen();
-            self.reopened_in = began.elapsed();
-            match outcome {
-                Outcome::Done => return true,
-                Outcome::Full(_) => {}
-                Outcome::Failed => return false,
-            }
-        }
-    }
-
-    /// Opens the database again after the disk was full. It may still be full.
-    fn reopen(&mut self) -> Outcome {
-        match self.states.reopen() {
-            Ok(()) => Outcome::Done,
-            Err(error) if error.is_full() => Outcome::Full(Vec::new()),
-            Err(error) => {
-                (self.on_saved)(Err(error));
-                Outcome::Failed
+                queue.shut_down();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Simulates whole clusters with random faults. One seed decides a run and replays it.
 //!
-//! Replicas, service and client sessions are the production code. Network, disks and clocks are
-//! simulated.
+//! Replicas with their driver and storage, the service and client sessions are the production code.
+//! Network, file systems, threads and clocks are simulated.
 //!
 //! Faults happen in the first part of a run. Then everything heals except byzantine replicas. From
 //! then on, clients must be answered within a limit, and correct replicas must reach the same
@@ -10,6 +10,7 @@
 pub mod checker;
 pub mod clock;
 pub mod disk;
+mod executor;
 pub mod history;
 pub mod plan;
 pub mod recording;
@@ -39,6 +40,8 @@ pub struct Options {
     pub record: Option<recording::Keep>,
     /// Breaks an assumption on purpose, to test the checker.
     pub control: Option<Control>,
+    /// Replaces all faults by one large put on links of this many Mbit/s, with the default settings.
+    pub link_mbits: Option<u64>,
     /// Whether to run a directed schedule.
     pub directed: bool,
     /// Seeds of the changes to the directed schedule, in order.

@@ -3,25 +3,21 @@
 //! Unlike [`world::World`], this keeps no copies of messages, which would count as allocations.
 
 use crate::counters::{Counter, CountingScheme, CountingSigner};
+use crate::node::Node;
 use bytes::Bytes;
 use quorate_core::types::{
-    ClientId, ClientProcess, Instant, Nonce, ProcessId, ReplicaId, Seq, Span, Timestamp,
+    ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span, Timestamp,
 };
 use quorate_core::wire;
 use quorate_kv::KeyValue;
-use quorate_message::{Received, VerifiedGenesis, Verifier};
-use quorate_replica::{
-    DiskContents, Durable, Effects, Input, Now, Outgoing, Participation, Remote, Replica,
-    StartOptions, To,
-};
+use quorate_replica::{Now, Participation, Remote};
 use quorate_session::{Recipient, Session, Setup, TicketOutcome};
-use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::Arc;
 
 const REPLICAS: u16 = 4;
 
-const CLIENT: ClientProcess = ClientProcess { client: ClientId(0), process: ProcessId(1) };
+pub const CLIENT: ClientProcess = ClientProcess { client: ClientId(0), process: ProcessId(1) };
 
 /// The delay of a message. So short that no periodic message falls into a load.
 const STEP: Span = Span::microseconds(100);
@@ -31,13 +27,13 @@ const MAX_STEPS: usize = 10_000;
 
 /// The frames that were sent in this step.
 #[derive(Default)]
-struct Network {
+pub struct Network {
     to_replicas: [Vec<(Remote, Bytes)>; REPLICAS as usize],
     to_client: Vec<(ReplicaId, Bytes)>,
 }
 
 impl Network {
-    fn send_to_replica(&mut self, from: Remote, to: ReplicaId, frame: &Bytes) {
+    pub fn send_to_replica(&mut self, from: Remote, to: ReplicaId, frame: &Bytes) {
         let (messages, bytes) = match from {
             Remote::Replica(_) => (Counter::PeerMessages, Counter::PeerBytes),
             Remote::Client(_) => (Counter::MessagesFromClient, Counter::BytesFromClient),
@@ -47,124 +43,15 @@ impl Network {
         self.to_replicas[usize::from(to.0)].push((from, frame.clone()));
     }
 
-    fn send_to_client(&mut self, from: ReplicaId, frame: Bytes) {
+    pub fn send_to_client(&mut self, from: ReplicaId, frame: Bytes) {
         Counter::MessagesToClient.add(1);
         Counter::BytesToClient.add(frame.len());
         self.to_client.push((from, frame));
     }
 }
 
-fn replica_ids() -> impl Iterator<Item = ReplicaId> {
+pub fn replica_ids() -> impl Iterator<Item = ReplicaId> {
     (0..REPLICAS).map(ReplicaId)
-}
-
-/// Drives a replica as the event loop of `quorate-node` does.
-struct Node {
-    replica: Replica,
-    verifier: Verifier<CountingScheme>,
-    /// What the disk reports in the next step.
-    from_disk: Vec<Input>,
-    /// The encoded records since the last sync.
-    unsynced: Vec<u8>,
-}
-
-impl Node {
-    fn start(id: ReplicaId, genesis: &Arc<VerifiedGenesis>, now: Now, out: &mut Network) -> Node {
-        let verifier = |epoch: &_| Verifier::for_epoch(Arc::clone(epoch), CountingScheme);
-        let disk =
-            DiskContents::verify(Arc::clone(genesis), vec![], vec![], BTreeMap::new(), verifier);
-        let options = StartOptions {
-            id,
-            settings: Default::default(),
-            identity: CountingSigner::from_seed(&world::replica_key(id.0).seed()),
-            create_signer: CountingSigner::from_seed,
-            first_secret: Some(world::voting_secret(id, 0)),
-            random: Box::new(|| world::RANDOM),
-            service: Arc::new(KeyValue),
-            nonce: Nonce(id.0.into()),
-        };
-        let (replica, effects) =
-            Replica::start(now, options, disk.expect("an empty disk")).expect("a first start");
-        let verifier = verifier(replica.epoch());
-        let mut node = Node { replica, verifier, from_disk: Vec::new(), unsynced: Vec::new() };
-        node.carry_out(now, effects, out);
-        node
-    }
-
-    fn step(&mut self, now: Now, frames: Vec<(Remote, Bytes)>, out: &mut Network) {
-        let mut inputs = take(&mut self.from_disk);
-        inputs.extend(self.verify(frames));
-        let mut effects = Effects::default();
-        for input in inputs {
-            effects.merge(self.replica.handle(now, input));
-        }
-        if self.replica.next_deadline() <= now.instant {
-            effects.merge(self.replica.handle(now, Input::Tick));
-        }
-        self.carry_out(now, effects, out);
-    }
-
-    fn verify(&self, frames: Vec<(Remote, Bytes)>) -> impl Iterator<Item = Input> + use<> {
-        let decode = |(from, frame): (Remote, Bytes)| {
-            let message = match from {
-                Remote::Replica(_) => self.verifier.decode_peer(&frame),
-                Remote::Client(_) => self.verifier.decode_client(&frame),
-            };
-            (from, message.expect("a valid message"))
-        };
-        let verdicts = self.verifier.verify_messages(frames.into_iter().map(decode).collect());
-        verdicts.into_iter().map(|(from, verdict)| {
-            match (from, verdict.expect("valid signatures")) {
-                (Remote::Replica(from), Received::Peer(epoch, message)) => {
-                    Input::Peer { from, epoch, message }
-                }
-                (Remote::Client(from), Received::Client(message)) => {
-                    Input::Client { from, message }
-                }
-                _ => unreachable!("frames are decoded by the kind of their sender"),
-            }
-        })
-    }
-
-    fn carry_out(&mut self, now: Now, mut effects: Effects, out: &mut Network) {
-        while let checks = effects.take_checks()
-            && !checks.is_empty()
-        {
-            for checked in self.verifier.check_all(checks) {
-                effects.merge(self.replica.handle(now, Input::BatchChecked(checked)));
-            }
-        }
-        effects.make_deferred_answers();
-        let mut parts = effects.into_parts();
-        let head = parts.compaction.iter().flat_map(|compaction| &compaction.head);
-        let before = self.unsynced.len();
-        head.chain(&parts.records).for_each(|it| wire::encode_into(it, &mut self.unsynced));
-        Counter::LogBytes.add(self.unsynced.len() - before);
-        let outputs = parts.after_sync.try_release().unwrap_or_else(|| {
-            Counter::Syncs.add(usize::from(!self.unsynced.is_empty()));
-            self.unsynced.clear();
-            parts.after_sync.release(&Durable::after_sync())
-        });
-        Counter::LedgerBytes.add(outputs.archive.iter().map(wire::size).sum());
-        parts.immediate.into_iter().chain(outputs.messages).for_each(|it| self.send(it, out));
-        self.from_disk.extend(outputs.saves.iter().map(|save| Input::Saved(save.seq, save.digest)));
-    }
-
-    fn send(&mut self, outgoing: Outgoing, out: &mut Network) {
-        let own = self.replica.id();
-        match outgoing {
-            Outgoing::Peer(to, epoch, message) => {
-                let frame = message.to_frame(epoch).into();
-                let is_recipient =
-                    |id: &ReplicaId| to == To::Peer(*id) || to == To::Everyone && *id != own;
-                for id in replica_ids().filter(is_recipient) {
-                    out.send_to_replica(Remote::Replica(own), id, &frame);
-                }
-            }
-            Outgoing::Client(_, message) => out.send_to_client(own, wire::encode(&message).into()),
-            Outgoing::Reserved(view, up_to) => self.from_disk.push(Input::Reserved(view, up_to)),
-        }
-    }
 }
 
 pub struct Cluster {
@@ -217,7 +104,7 @@ impl Cluster {
         self.step_until("silence", |Cluster { nodes, network, .. }| {
             network.to_client.is_empty()
                 && network.to_replicas.iter().all(Vec::is_empty)
-                && nodes.iter().all(|node| node.from_disk.is_empty())
+                && nodes.iter().all(Node::is_idle)
         });
         outcome.expect("awaited above").1
     }

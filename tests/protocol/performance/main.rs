@@ -8,6 +8,7 @@
 mod cluster;
 mod counters;
 mod loads;
+mod node;
 
 use counters::{COUNTERS, Counter};
 use loads::LOADS;

@@ -3,13 +3,15 @@
 use super::cluster::{Cluster, RANDOM, replica_key, voting_secret};
 use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
+use quorate_driver::{Outlet, Stage, Step};
 use quorate_kv::KeyValue;
-use quorate_message::{Author, EpochProof};
+use quorate_message::{Author, EpochProof, LedgerRecord, LedgerResponse};
 use quorate_replica::{
-    Compaction, DiskContents, Durable, Effects, Input, Notice, Now, Outgoing, Participation,
-    Record, Replica, Save, Settings, StartError, StartOptions,
+    ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Effects, Input, Notice, Now,
+    Outgoing, Participation, Record, Replica, Save, Settings, StartError, StartOptions,
 };
 use quorate_state::{RawService, Tree};
+use quorate_storage::StorageError;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -202,32 +204,16 @@ impl Node {
         self.apply(effects)
     }
 
-    fn apply(&mut self, mut effects: Effects) -> Out {
-        effects.make_deferred_answers();
-        let parts = effects.into_parts();
-        let outputs = parts.after_sync.release(&Durable::after_sync());
+    /// Carries out effects as a node does.
+    pub fn apply(&mut self, effects: Effects) -> Out {
         let epoch = Arc::clone(self.replica().epoch());
         if epoch.number() != self.epoch.number() {
             self.cluster = self.cluster.in_epoch(&epoch);
         }
-        self.disk.epoch_proofs.extend(parts.epoch_proofs.iter().cloned());
-        let compaction = parts.compaction.as_ref();
-        if let Some(compaction) =
-            compaction.filter(|compaction| compaction.begins_epoch || !self.keeps_whole_log)
-        {
-            self.disk.compact(compaction);
-        }
-        self.disk.log.extend(parts.records.iter().cloned());
-        self.held_saves.extend(outputs.saves.iter().cloned());
-        let mut out = Out {
-            records: parts.records,
-            immediate: parts.immediate,
-            after_sync: outputs.messages,
-            saves: outputs.saves,
-            compaction: parts.compaction,
-            notices: outputs.notices,
-            epoch_proofs: parts.epoch_proofs,
-        };
+        let mut recorder = Recorder { node: self, out: Out::default(), is_synced: false };
+        let mut step = Step::new(effects);
+        while step.advance(&mut recorder).expect("memory does not fail") != Stage::Released {}
+        let mut out = recorder.out;
         if !self.holds_saves {
             out.extend(self.write_states());
         }
@@ -249,5 +235,76 @@ impl Node {
         drop(self.disk.states.split_off(&save.seq));
         self.disk.states.insert(save.seq, save.tree);
         self.input(Input::Saved(save.seq, save.digest))
+    }
+}
+
+/// Writes to a node's disk, and collects everything that a step does.
+struct Recorder<'a> {
+    node: &'a mut Node,
+    out: Out,
+    is_synced: bool,
+}
+
+impl Outlet for Recorder<'_> {
+    fn disk(&mut self) -> &mut dyn quorate_driver::Disk {
+        self
+    }
+
+    fn send(&mut self, outgoing: Outgoing) {
+        let Out { immediate, after_sync, .. } = &mut self.out;
+        if self.is_synced { after_sync } else { immediate }.push(outgoing);
+    }
+
+    fn answer(&mut self, answer: DeferredAnswer) {
+        answer.make().into_iter().for_each(|outgoing| self.send(outgoing));
+    }
+
+    fn report(&mut self, _: &[Record], notices: &[Notice]) {
+        self.out.notices.extend_from_slice(notices);
+    }
+}
+
+/// The archive is disabled.
+impl quorate_driver::Disk for Recorder<'_> {
+    fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
+        let proof = Arc::new(proof.clone());
+        self.node.disk.epoch_proofs.insert(epoch, Arc::clone(&proof));
+        self.out.epoch_proofs.push((epoch, proof));
+        Ok(())
+    }
+
+    fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        if let Some(compaction) = &compaction
+            && (compaction.begins_epoch || !self.node.keeps_whole_log)
+        {
+            self.node.disk.compact(compaction);
+        }
+        self.node.disk.log.extend_from_slice(records);
+        (self.out.compaction, self.out.records) = (compaction, records.to_vec());
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<Durable, StorageError> {
+        self.is_synced = true;
+        Ok(Durable::after_sync())
+    }
+
+    fn save(&mut self, save: Save) {
+        self.node.held_saves.push(save.clone());
+        self.out.saves.push(save);
+    }
+
+    fn append_to_archive(&mut self, _: Vec<LedgerRecord>, _: bool) {}
+
+    fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        read.answer(|_| LedgerResponse::Gone)
+    }
+
+    fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
+        Ok(())
     }
 }

@@ -222,7 +222,10 @@ pub fn memory(held: &quorate_replica::MemoryUsage) -> String {
 pub fn notice(notice: &Notice) -> Option<String> {
     Some(match notice {
         Notice::Rejected(..) | Notice::Decided(..) | Notice::Executed(..) => return None,
-        Notice::Worked(..) | Notice::TimeSetBack(_) | Notice::StartAnswers(..) => {
+        Notice::Worked(..)
+        | Notice::Skipped(..)
+        | Notice::TimeSetBack(_)
+        | Notice::StartAnswers(..) => {
             return None;
         }
         Notice::Stable(seq, _) => format!("stable at {seq}"),

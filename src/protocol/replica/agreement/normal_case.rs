@@ -8,6 +8,7 @@ use crate::observation::observe;
 use crate::sync::fetches::Missing;
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_execution::ItemOutcome;
 use quorate_message::{
     Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
     Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
@@ -408,6 +409,9 @@ impl Replica {
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.work_since_tick = self.work_since_tick.plus(executed.work);
+        if let Some(first) = executed.items.iter().find(|it| it.outcome == ItemOutcome::Skipped) {
+            self.out.notice(Notice::Skipped(seq, first.key));
+        }
         self.out.notice(Notice::Executed(seq, digest));
         self.out.archive(LedgerRecord::Decided(CommitCertificate::clone(certificate), batch));
         self.mempool.on_executed(&executed, observe!(self));

@@ -14,6 +14,8 @@ use std::fmt;
 pub struct DeferredAnswer {
     to: Remote,
     make: Box<dyn FnOnce() -> (Work, Vec<Outgoing>) + Send>,
+    /// The messages, if a simulation has computed them early.
+    pub(crate) made: Vec<Outgoing>,
 }
 
 impl DeferredAnswer {
@@ -34,7 +36,7 @@ impl DeferredAnswer {
             let outgoing = |message| Outgoing::Client(client, message);
             (work, messages.into_iter().map(outgoing).collect())
         };
-        DeferredAnswer { to: Remote::Client(client), make: Box::new(make) }
+        DeferredAnswer { to: Remote::Client(client), make: Box::new(make), made: Vec::new() }
     }
 
     /// Creates an answer to a replica in this epoch.
@@ -47,7 +49,7 @@ impl DeferredAnswer {
             let outgoing = |message| Outgoing::Peer(To::Peer(replica), epoch, Box::new(message));
             (Work(0), make().into_iter().map(outgoing).collect())
         };
-        DeferredAnswer { to: Remote::Replica(replica), make: Box::new(make) }
+        DeferredAnswer { to: Remote::Replica(replica), make: Box::new(make), made: Vec::new() }
     }
 
     pub fn to(&self) -> Remote {
@@ -61,7 +63,15 @@ impl DeferredAnswer {
 
     /// Computes the messages to send, and returns them with their counted work.
     pub fn make_counted(self) -> (Work, Vec<Outgoing>) {
-        (self.make)()
+        let (work, mut messages) = (self.make)();
+        messages.extend(self.made);
+        (work, messages)
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn made_early(self) -> DeferredAnswer {
+        let (to, (work, made)) = (self.to, self.make_counted());
+        DeferredAnswer { to, make: Box::new(move || (work, Vec::new())), made }
     }
 }
 

@@ -8,19 +8,21 @@ mod segment;
 mod tests;
 mod writer;
 
+use super::Options;
+use super::file_system::FileSystem;
+use super::read_only::ReadOnly;
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::Seq;
 use quorate_core::wire;
 use quorate_message::{LedgerRecord, LedgerResponse};
 use quorate_replica::ArchiveRange;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar};
 use std::thread::JoinHandle;
 use writer::Writer;
 
-const DIRECTORY: &str = "ledger";
+pub(super) const DIRECTORY: &str = "ledger";
 
 /// Maximum bytes that wait for the disk. Further records are dropped.
 const MAX_QUEUED_BYTES: usize = 128 << 20;
@@ -32,7 +34,13 @@ const WRITE_BYTES: usize = 4 << 20;
 pub struct Archive {
     shared: Arc<Shared>,
     /// None if the archive is disabled.
-    thread: Option<JoinHandle<()>>,
+    worker: Option<Worker>,
+}
+
+enum Worker {
+    Thread(JoinHandle<()>),
+    /// The caller of [`Archive::work`].
+    Caller(Writer),
 }
 
 /// Reads an archive on any thread.
@@ -40,6 +48,7 @@ pub struct Archive {
 pub struct ArchiveReader(Arc<Shared>);
 
 struct Shared {
+    files: Arc<dyn FileSystem>,
     directory: PathBuf,
     state: Mutex<State>,
     due: Condvar,
@@ -62,27 +71,45 @@ struct State {
 }
 
 impl Archive {
-    /// Opens the archive in a data directory that this process has locked. It keeps about `max_bytes`.
-    pub fn open(data: &Path, max_bytes: u64) -> io::Result<Archive> {
+    /// Opens the archive in a data directory that this process has locked.
+    pub(super) fn open(files: Arc<dyn FileSystem>, data: &Path, options: &Options) -> Archive {
         let (state, due) = (Mutex::new(State::default()), Condvar::new());
-        let shared = Arc::new(Shared { directory: data.join(DIRECTORY), state, due });
-        let writer = Writer::open(Arc::clone(&shared), max_bytes);
-        let thread = std::thread::Builder::new().name("archive".to_owned());
-        let thread = (max_bytes > 0).then(|| thread.spawn(move || writer.run())).transpose()?;
-        Ok(Archive { shared, thread })
+        let shared = Arc::new(Shared { files, directory: data.join(DIRECTORY), state, due });
+        let writer = Writer::open(Arc::clone(&shared), options.ledger_bytes);
+        let worker = (options.ledger_bytes > 0).then(|| {
+            if options.has_threads {
+                Worker::Thread(std::thread::spawn(move || writer.run()))
+            } else {
+                Worker::Caller(writer)
+            }
+        });
+        Archive { shared, worker }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.shared.state.lock().is_due
+    }
+
+    /// Writes the queue if it is due, and if no thread does.
+    pub(super) fn work(&mut self) {
+        if self.has_work()
+            && let Some(Worker::Caller(writer)) = &mut self.worker
+        {
+            writer.write_queue();
+        }
     }
 
     /// Reads all records from the data directory of a stopped replica, without changing it.
     pub fn inspect(data: &Path) -> Vec<LedgerRecord> {
         let directory = data.join(DIRECTORY);
-        let segments = segment::list(&directory).into_keys();
-        segments.flat_map(|first| segment::records(&directory, first)).collect()
+        let segments = segment::list(&ReadOnly, &directory).into_keys();
+        segments.flat_map(|first| segment::records(&ReadOnly, &directory, first)).collect()
     }
 
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon
     /// be deleted. So is its certificate: without it, a damaged log would make the state useless (RS-1).
     pub fn append(&self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        if self.thread.is_none() || records.is_empty() && !is_checkpoint {
+        if self.worker.is_none() || records.is_empty() && !is_checkpoint {
             return;
         }
         let has_certificate = records.iter().any(|it| matches!(it, LedgerRecord::Checkpoint(_)));
@@ -103,8 +130,12 @@ impl Drop for Archive {
     fn drop(&mut self) {
         self.shared.state.lock().is_closed = true;
         self.shared.due.notify_one();
-        // A panic of the thread has been printed.
-        let _ = self.thread.take().map(JoinHandle::join);
+        match self.worker.take() {
+            // A panic of the thread has been printed.
+            Some(Worker::Thread(thread)) => drop(thread.join()),
+            Some(Worker::Caller(writer)) => writer.run(),
+            None => {}
+        }
     }
 }
 
@@ -127,15 +158,17 @@ impl State {
 }
 
 impl Shared {
-    /// Waits until the queue is due, and takes it. None once the archive is closed and written.
-    fn take_queue(&self) -> Option<Vec<LedgerRecord>> {
+    /// Waits until the queue is due. Returns false once the archive is closed and written.
+    fn wait_until_due(&self) -> bool {
+        let waiting = |state: &mut State| !state.is_due && !state.is_closed;
+        let state = ignore_poison(self.due.wait_while(self.state.lock(), waiting));
+        !(state.is_closed && state.queue.is_empty())
+    }
+
+    fn take_queue(&self) -> Vec<LedgerRecord> {
         let mut state = self.state.lock();
-        while !state.is_due && !state.is_closed {
-            state = ignore_poison(self.due.wait(state));
-        }
         (state.is_due, state.queued_bytes) = (false, 0);
-        Some(std::mem::take(&mut state.queue))
-            .filter(|queue| !(state.is_closed && queue.is_empty()))
+        std::mem::take(&mut state.queue)
     }
 }
 
@@ -151,9 +184,9 @@ impl ArchiveReader {
         }
         let segment = state.segments.range(..=first).next_back().map(|(start, _)| *start);
         drop(state);
+        let path = segment.map(|start| segment::path(&self.0.directory, start));
         let records =
-            segment.map(|start| segment::read(&segment::path(&self.0.directory, start), range));
-        let records = records.unwrap_or_default();
+            path.map_or_else(Vec::new, |path| segment::read(&*self.0.files, &path, range));
         if records.iter().any(|record| matches!(record, LedgerRecord::Decided(..))) {
             LedgerResponse::Records(records.into())
         } else {

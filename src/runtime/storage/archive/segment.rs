@@ -6,17 +6,19 @@
 //!
 //! Unlike in a ledger, checksums are not chained. So a reader can skip frames.
 
+use crate::file_system::{FileSystem, Handle};
 use quorate_core::types::Seq;
 use quorate_core::wire;
 use quorate_message::LedgerRecord;
 use quorate_replica::ArchiveRange;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".batches";
 const HEADER_BYTES: usize = 17;
+
+/// Minimum bytes of a read, so that skipping small frames takes few system calls.
+const READ_BYTES: u64 = 8 << 10;
 
 /// Whether the record is a batch, its number, its length and its checksum.
 type Header = (bool, Seq, u32, u32);
@@ -31,10 +33,9 @@ fn first_of(name: &str) -> Option<Seq> {
 }
 
 /// The size of each segment, by its first batch.
-pub(super) fn list(directory: &Path) -> BTreeMap<Seq, u64> {
-    let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    let segments = files.filter_map(|file| {
-        Some((first_of(file.file_name().to_str()?)?, file.metadata().ok()?.len()))
+pub(super) fn list(files: &dyn FileSystem, directory: &Path) -> BTreeMap<Seq, u64> {
+    let segments = files.names(directory).into_iter().flatten().filter_map(|name| {
+        Some((first_of(&name)?, files.open(&directory.join(name)).ok()?.length().ok()?))
     });
     segments.collect()
 }
@@ -51,23 +52,29 @@ pub(super) fn encode(record: &LedgerRecord, is_batch: bool, seq: Seq, frame: &mu
 }
 
 /// Reads the records of a range, up to the end of the file or the first damage.
-pub(super) fn read(path: &Path, range: ArchiveRange) -> Vec<LedgerRecord> {
+pub(super) fn read(files: &dyn FileSystem, path: &Path, range: ArchiveRange) -> Vec<LedgerRecord> {
     let mut records = Vec::new();
-    read_into(path, range, &mut records);
+    read_into(files, path, range, &mut records);
     records
 }
 
-fn read_into(path: &Path, range: ArchiveRange, records: &mut Vec<LedgerRecord>) -> Option<()> {
-    let mut file = BufReader::new(File::open(path).ok()?);
-    let (mut reached, mut bytes) = (range.after, 0);
+fn read_into(
+    files: &dyn FileSystem,
+    path: &Path,
+    range: ArchiveRange,
+    records: &mut Vec<LedgerRecord>,
+) -> Option<()> {
+    let file = files.open(path).ok()?;
+    let mut file = BufferedFile { length: file.length().ok()?, file, start: 0, buffer: Vec::new() };
+    let (mut reached, mut bytes, mut next) = (range.after, 0, 0);
     loop {
-        let mut header = [0; HEADER_BYTES];
-        file.read_exact(&mut header).ok()?;
-        let (is_batch, seq, length, checksum): Header = wire::decode(&header, HEADER_BYTES).ok()?;
+        let body = next + HEADER_BYTES as u64;
+        let header = file.read(next, body)?;
+        let (is_batch, seq, length, checksum): Header = wire::decode(header, HEADER_BYTES).ok()?;
+        next = body + u64::from(length);
         let is_wanted =
             if is_batch { seq > reached } else { range.certified < seq && seq <= reached };
         if !is_wanted {
-            file.seek_relative(length.into()).ok()?;
             continue;
         }
         if is_batch {
@@ -76,23 +83,46 @@ fn read_into(path: &Path, range: ArchiveRange, records: &mut Vec<LedgerRecord>) 
             }
             reached = seq;
         }
-        let mut body = Vec::with_capacity(range.bytes.min(length as usize).min(1 << 20));
-        bytes += file.by_ref().take(length.into()).read_to_end(&mut body).ok()?;
-        let is_intact = crc32fast::hash(&body) == checksum;
-        records.push(is_intact.then(|| wire::decode(&body, wire::MAX_BYTES).ok()).flatten()?);
+        let body = file.read(body, next)?;
+        bytes += body.len();
+        let is_intact = crc32fast::hash(body) == checksum;
+        records.push(is_intact.then(|| wire::decode(body, wire::MAX_BYTES).ok()).flatten()?);
+    }
+}
+
+/// A file that is read in ascending order.
+struct BufferedFile {
+    file: Box<dyn Handle>,
+    length: u64,
+    /// The offset of the buffer.
+    start: u64,
+    buffer: Vec<u8>,
+}
+
+impl BufferedFile {
+    fn read(&mut self, from: u64, to: u64) -> Option<&[u8]> {
+        if to > self.length {
+            return None;
+        }
+        if to > self.start + self.buffer.len() as u64 {
+            let end = to.max(from + READ_BYTES).min(self.length);
+            (self.start, self.buffer) = (from, vec![0; (end - from) as usize]);
+            self.file.read_at(from, &mut self.buffer).ok()?;
+        }
+        self.buffer.get((from - self.start) as usize..(to - self.start) as usize)
     }
 }
 
 /// The records of the segment that begins with `first`, up to the first damage.
-pub(super) fn records(directory: &Path, first: Seq) -> Vec<LedgerRecord> {
+pub(super) fn records(files: &dyn FileSystem, directory: &Path, first: Seq) -> Vec<LedgerRecord> {
     let (after, last) = (Seq(first.0.saturating_sub(1)), Seq(u64::MAX));
     let range = ArchiveRange { after, last, certified: Seq::GENESIS, bytes: usize::MAX };
-    read(&path(directory, first), range)
+    read(files, &path(directory, first), range)
 }
 
 /// The last intact batch of the segment that begins with `first`.
-pub(super) fn last_batch(directory: &Path, first: Seq) -> Seq {
-    let records = records(directory, first);
+pub(super) fn last_batch(files: &dyn FileSystem, directory: &Path, first: Seq) -> Seq {
+    let records = records(files, directory, first);
     let batches = records.iter().filter(|record| matches!(record, LedgerRecord::Decided(..)));
     Seq(first.0.saturating_sub(1)).plus(batches.count() as u64)
 }

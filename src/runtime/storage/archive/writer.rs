@@ -1,11 +1,10 @@
 //! The thread that writes the archive, and deletes its oldest segments.
 
 use super::{Shared, segment};
+use crate::file_system::Handle;
 use quorate_core::types::Seq;
 use quorate_message::LedgerRecord;
-use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 /// Bytes after which the next segment begins. A read may skim a whole segment.
@@ -25,19 +24,36 @@ pub(super) struct Writer {
 }
 
 struct OpenSegment {
-    file: BufWriter<File>,
+    file: BufWriter<Appender>,
     first: Seq,
     last: Seq,
     bytes: u64,
+}
+
+struct Appender {
+    file: Box<dyn Handle>,
+    length: u64,
+}
+
+impl Write for Appender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_at(self.length, bytes)?;
+        self.length += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Writer {
     /// Lists the segments, and deletes those above the limit. They are never continued: their end may be torn.
     pub(super) fn open(shared: Arc<Shared>, max_bytes: u64) -> Writer {
         let mut state = shared.state.lock();
-        state.segments = segment::list(&shared.directory);
+        state.segments = segment::list(&*shared.files, &shared.directory);
         if let Some(first) = state.segments.keys().next_back().copied() {
-            state.written = segment::last_batch(&shared.directory, first);
+            state.written = segment::last_batch(&*shared.files, &shared.directory, first);
             state.queued = state.written;
         }
         drop(state);
@@ -47,22 +63,27 @@ impl Writer {
     }
 
     pub(super) fn run(mut self) {
-        while let Some(records) = self.shared.take_queue() {
-            let result = self.write(&records);
-            if result.is_err() {
-                self.open = None;
-            }
-            let last = records.iter().rev().find_map(|record| match record {
-                LedgerRecord::Decided(certificate, _) => Some(certificate.seq()),
-                _ => None,
-            });
-            let mut state = self.shared.state.lock();
-            state.written = last.unwrap_or(state.written);
-            let dropped = std::mem::take(&mut state.dropped);
-            drop(state);
-            let slow = || io::Error::other("the disk is too slow");
-            self.report(result.and_then(|()| if dropped == 0 { Ok(()) } else { Err(slow()) }));
+        while self.shared.wait_until_due() {
+            self.write_queue();
         }
+    }
+
+    pub(super) fn write_queue(&mut self) {
+        let records = self.shared.take_queue();
+        let result = self.write(&records);
+        if result.is_err() {
+            self.open = None;
+        }
+        let last = records.iter().rev().find_map(|record| match record {
+            LedgerRecord::Decided(certificate, _) => Some(certificate.seq()),
+            _ => None,
+        });
+        let mut state = self.shared.state.lock();
+        state.written = last.unwrap_or(state.written);
+        let dropped = std::mem::take(&mut state.dropped);
+        drop(state);
+        let slow = || io::Error::other("the disk is too slow");
+        self.report(result.and_then(|()| if dropped == 0 { Ok(()) } else { Err(slow()) }));
     }
 
     fn report(&mut self, result: io::Result<()>) {
@@ -103,10 +124,10 @@ impl Writer {
         let Some(open) = &mut self.open else { return Ok(()) };
         self.shared.state.lock().segments.insert(open.first, open.bytes);
         open.file.flush()?;
-        open.file.get_ref().sync_data()?;
-        // The archive is rarely read, and would displace other cached files. Failure is harmless.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fadvise(open.file.get_ref(), 0, None, rustix::fs::Advice::DontNeed);
+        let file = &open.file.get_ref().file;
+        file.sync()?;
+        // The archive is rarely read, and would displace other cached files.
+        file.uncache();
         Ok(())
     }
 
@@ -122,15 +143,18 @@ impl Writer {
         }
         self.sync()?;
         self.open = None;
-        if !self.shared.directory.is_dir() {
-            DirBuilder::new().mode(0o700).create(&self.shared.directory)?;
+        let Shared { files, directory, .. } = &*self.shared;
+        if !files.exists(directory)? {
+            files.create_directory(directory)?;
         }
-        while self.bytes() + segment_bytes > self.max_bytes || self.free_bytes()? < MIN_FREE_BYTES {
+        while self.bytes() + segment_bytes > self.max_bytes
+            || files.free_bytes(directory)? < MIN_FREE_BYTES
+        {
             self.delete_oldest()?;
         }
-        let file = File::create(segment::path(&self.shared.directory, seq))?;
+        let file = Appender { file: files.create(&segment::path(directory, seq))?, length: 0 };
         self.shared.state.lock().segments.insert(seq, 0);
-        File::open(&self.shared.directory)?.sync_all()?;
+        files.sync_directory(directory)?;
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         self.open = Some(OpenSegment { file, first: seq, last: seq, bytes: 0 });
         Ok(())
@@ -140,15 +164,10 @@ impl Writer {
         self.shared.state.lock().segments.values().sum()
     }
 
-    fn free_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.shared.directory)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-    }
-
     fn delete_oldest(&self) -> io::Result<()> {
         let oldest = self.shared.state.lock().segments.pop_first();
         let (first, _) = oldest.ok_or_else(|| io::Error::other("less than 256 MiB are free"))?;
-        match fs::remove_file(segment::path(&self.shared.directory, first)) {
+        match self.shared.files.remove(&segment::path(&self.shared.directory, first)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

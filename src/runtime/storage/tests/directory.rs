@@ -125,8 +125,7 @@ fn log_is_used_without_lost_states() {
 #[test]
 fn directory_that_was_rolled_back_stays_refused() {
     let directory = directory();
-    drop(open(directory.path()));
-    crate::mark_rolled_back(directory.path()).expect("the disk works");
+    open(directory.path()).0.mark_rolled_back().expect("the disk works");
     assert!(matches!(refusal(directory.path()), StorageError::RolledBack { .. }));
     assert!(directory.path().join("log/manifest").exists());
 }

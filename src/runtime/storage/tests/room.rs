@@ -16,7 +16,10 @@ type Reports = Receiver<Result<(Seq, Digest), StorageError>>;
 fn state_writer(files: &SimulatedFiles, has_thread: bool) -> (StateWriter, Reports) {
     let (tell, reports) = mpsc::channel();
     let on_saved = Box::new(move |saved| drop(tell.send(saved)));
-    (StateWriter::new(open(files).expect("a new database"), on_saved, has_thread), reports)
+    (
+        StateWriter::new(Box::new(open(files).expect("a new database")), on_saved, has_thread),
+        reports,
+    )
 }
 
 fn save(seq: u64) -> (Job, Digest) {
@@ -35,13 +38,15 @@ fn full_disk_delays_saving_of_states() {
     let (job, digest) = save(10);
     state_writer.push(job);
     for _ in 0..3 {
-        assert!(state_writer.work(), "the state is still queued");
+        state_writer.work();
+        assert!(state_writer.has_work(), "the state is still queued");
     }
     let first = reports.recv().expect("a report");
     assert!(first.as_ref().is_err_and(StorageError::is_full), "{first:?}");
     assert!(reports.try_recv().is_err(), "the error is reported once");
     files.set_free(None, false);
-    assert!(!state_writer.work());
+    state_writer.work();
+    assert!(!state_writer.has_work());
     assert_eq!(reports.recv().expect("a report").expect("there is room"), (Seq(10), digest));
 }
 

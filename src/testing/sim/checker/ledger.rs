@@ -160,6 +160,10 @@ impl Ledger {
         self.signed.get(content).is_some_and(|voters| voters.contains(&by))
     }
 
+    pub fn has_sent(&self, vote: &Vote) -> bool {
+        self.sent.get(&(vote.by, vote.epoch, vote.kind, vote.view, vote.seq)) == Some(&vote.digest)
+    }
+
     /// Returns the replicas that signed this vote.
     pub fn signers(&self, content: &VoteContent) -> BTreeSet<ReplicaId> {
         self.signed.get(content).cloned().unwrap_or_default()

@@ -5,7 +5,7 @@
 //!
 //! | file | checks |
 //! | --- | --- |
-//! | `mod` | batches, states, evidence and limits; which replicas are held to the rules |
+//! | `mod` | batches, states and evidence; which replicas are held to the rules |
 //! | `ledger` | records all signed votes, and finds conflicting ones |
 //! | `certificates` | certificates and new-views have enough valid votes |
 //! | `signatures` | verifies all signatures in accepted messages again |
@@ -13,6 +13,8 @@
 //! | `epochs` | epochs begin and end by the rules; a rolled-back disk is noticed |
 //! | `members` | computes the members and parameters of each epoch |
 //! | `disk` | data is on disk before a vote that depends on it is sent |
+//! | `exposure` | the same for every other output; exposed commits certify one batch |
+//! | `memory` | the replica, its queues and its results stay within their limits |
 //! | `promises` | no later record or compaction takes that data back |
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | complaints, terms, and the end of views |
@@ -30,9 +32,11 @@ mod clients;
 mod decisions;
 mod disk;
 mod epochs;
+mod exposure;
 mod history;
 mod ledger;
 mod members;
+mod memory;
 mod primaries;
 mod promises;
 mod replay;
@@ -54,7 +58,7 @@ use epochs::{EpochFacts, Epochs};
 use history::{MAX_ANSWERED, Query, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
-use quorate_core::crypto::{Check, PublicKey, Scheme, SigningDomain};
+use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, SigningDomain};
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp,
 };
@@ -169,6 +173,10 @@ pub struct Checker {
     /// epoch begins.
     exempted: BTreeMap<ReplicaId, Option<Epoch>>,
     ledger: Ledger,
+    /// Votes that each process has signed, and that are in none of its outputs yet.
+    unexposed: BTreeMap<ReplicaId, BTreeMap<Vote, Signature>>,
+    /// For each epoch and number, the commits that `f` replicas could complete to a certificate.
+    certifiable: BTreeMap<(Epoch, u64), Vec<Vote>>,
     epochs: Epochs,
     primaries: PrimaryChecks,
     /// Latest vote reservation of each replica: view and highest number.
@@ -246,6 +254,8 @@ impl Checker {
             repaired: BTreeMap::new(),
             exempted: BTreeMap::new(),
             ledger: Ledger::default(),
+            unexposed: BTreeMap::new(),
+            certifiable: BTreeMap::new(),
             epochs: Epochs::default(),
             primaries: PrimaryChecks::default(),
             reserved: BTreeMap::new(),
@@ -330,6 +340,7 @@ impl Checker {
     pub fn exempt(&mut self, id: ReplicaId) {
         self.exempted.insert(id, None);
         self.promises.remove(&id);
+        self.unexposed.remove(&id);
         self.shown_evidence.remove(&id);
     }
 
@@ -369,6 +380,7 @@ impl Checker {
     pub fn record_restart(&mut self, id: ReplicaId, executed: Seq, epoch: &ActiveEpoch) {
         self.observations.remove(&id);
         self.start_answers.remove(&id);
+        self.unexposed.remove(&id);
         self.ledger.record_restart(id);
         self.measurements.forget(id);
         self.primaries.forget(id);
@@ -477,6 +489,7 @@ impl Checker {
                     self.measurements.record_report(id, &report.body);
                 }
             }
+            self.record_unexposed(id, *epoch, message);
             let present = self.epoch_of(id);
             for vote in votes_in(*epoch, message) {
                 if vote.by == id {
@@ -563,22 +576,7 @@ impl Checker {
         votes.retain(|vote| vote.by == from && self.is_accountable(from, epoch));
         let on_disk = (!votes.is_empty()).then(on_disk);
         for (vote, on_disk) in votes.iter().zip(on_disk.iter().cycle()) {
-            self.record_epoch_of_sent(vote);
-            let outcome = self.ledger.record_sent(vote);
-            let is_new = *outcome.as_ref().unwrap_or(&true);
-            self.require(Invariant::Honesty, outcome.map(drop));
-            if is_new {
-                self.promises.entry(from).or_default().votes.push(*vote);
-            }
-            self.require(Invariant::Durability, on_disk.check_durable(vote, is_new));
-            let Parameters { checkpoint_interval, window, .. } =
-                self.configuration(epoch).parameters;
-            // A replica that begins to vote may settle a window in the step in which it records its votes.
-            let log = on_disk.check_truncated(checkpoint_interval, 2 * window);
-            self.require(Invariant::Bounds, log.map_err(|why| format!("{from:?}: {why}")));
-            if matches!(vote.kind, VoteKind::Propose | VoteKind::Prepare) {
-                self.check_batch(from, epoch, vote.digest);
-            }
+            self.check_exposed(vote, on_disk);
         }
         match message {
             PeerMessage::ViewChange(view_change) if !votes.is_empty() => {
@@ -602,6 +600,30 @@ impl Checker {
         }
     }
 
+    /// Checks a vote in an output of its signer.
+    fn check_exposed(&mut self, vote: &Vote, on_disk: &OnDisk<'_>) {
+        let Vote { by: from, epoch, .. } = *vote;
+        self.unexposed.entry(from).or_default().remove(vote);
+        self.record_epoch_of_sent(vote);
+        let outcome = self.ledger.record_sent(vote);
+        let is_new = *outcome.as_ref().unwrap_or(&true);
+        self.require(Invariant::Honesty, outcome.map(drop));
+        if is_new {
+            self.promises.entry(from).or_default().votes.push(*vote);
+            if vote.kind == VoteKind::Commit {
+                self.check_assembled(vote);
+            }
+        }
+        self.require(Invariant::Durability, on_disk.check_durable(vote, is_new));
+        let Parameters { checkpoint_interval, window, .. } = self.configuration(epoch).parameters;
+        // A replica that begins to vote may settle a window in the step in which it records its votes.
+        let log = on_disk.check_truncated(checkpoint_interval, 2 * window);
+        self.require(Invariant::Bounds, log.map_err(|why| format!("{from:?}: {why}")));
+        if matches!(vote.kind, VoteKind::Propose | VoteKind::Prepare) {
+            self.check_batch(from, epoch, vote.digest);
+        }
+    }
+
     /// A client after the agreed history so far, as an operator would look it up.
     pub fn client_record(&self, client: ClientId) -> Option<&quorate_state::ClientRecord> {
         self.replay.client(client)
@@ -613,6 +635,7 @@ impl Checker {
                 self.record_decision_in_view(id, view.0, *seq, *digest);
                 self.check_commit_quorum(id, view.0, seq.0, *digest);
             }
+            Notice::Skipped(seq, first) => self.replay.skip_from(*seq, *first),
             Notice::Executed(seq, digest) => {
                 self.record_decision(id, *seq, *digest);
                 self.check_execution(id, *seq, *digest);
@@ -910,36 +933,6 @@ impl Checker {
         }
         self.check_bounds(id, &now);
         before
-    }
-
-    fn check_bounds(&mut self, id: ReplicaId, now: &Observation) {
-        let held = &now.held;
-        let guarded = if now.may_vote { held.signed_votes } else { 0 };
-        let configuration = self.configuration(self.epoch_of(id));
-        let Parameters { checkpoint_interval, window, client_window, .. } =
-            configuration.parameters;
-        let n = configuration.members.len() as u64;
-        let clients = self.cluster.clients.len() as u64;
-        let checkpoints = window / checkpoint_interval + 3;
-        let bounds = [
-            ("slots", held.slots, window),
-            ("prepared certificates", held.prepared, window),
-            ("decided entries", held.decided, window),
-            ("batches", held.batches, 3 * window),
-            ("entries of the vote guard", guarded, 4 * window + 2),
-            ("view-changes", held.view_changes, n),
-            ("waiting requests", held.waiting, 2 * 4 * client_window * clients + 2 * n),
-            ("requested batches", held.wanted, 3 * window),
-            ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
-            ("evidence", held.evidence, 64),
-            ("waiting reads", held.queries, 1_024 * clients),
-        ];
-        for (name, count, bound) in bounds {
-            if count as u64 > bound {
-                let problem = format!("{id:?} holds {count} {name}; the limit is {bound}");
-                self.fail(Invariant::Bounds, problem);
-            }
-        }
     }
 
     /// Reports that a client was not answered, or replicas did not settle, in time.

@@ -12,7 +12,7 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
-    Batch, Command, Configuration, Genesis, Item, Parameters, Request, TimerReport,
+    Batch, Command, Configuration, Genesis, Item, ItemKey, Parameters, Request, TimerReport,
 };
 use quorate_state::SessionSummary;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,12 @@ pub struct Replay {
     future_times: BTreeMap<(Epoch, ReplicaId), u64>,
     /// The numbers of the batches that have set the agreed time back.
     pub(super) corrections: Vec<u64>,
+    /// The first skipped request of each batch that has reached its cap of work.
+    skipped: BTreeMap<Seq, ItemKey>,
 }
+
+/// No simulated load reaches the cap of a batch with fewer operations.
+const MIN_OPERATIONS_BEFORE_SKIP: usize = 1_000;
 
 impl Replay {
     /// Starts a model with an empty history.
@@ -68,7 +73,13 @@ impl Replay {
 
     /// Returns a model of the same cluster with an empty history.
     pub fn begun_anew(&self) -> Replay {
-        Replay::from(self.members.begun_anew(), self.summaries[0].clone())
+        let empty = Replay::from(self.members.begun_anew(), self.summaries[0].clone());
+        Replay { skipped: self.skipped.clone(), ..empty }
+    }
+
+    /// The model counts no work, so the first replica tells it where a batch stops (NC-9).
+    pub fn skip_from(&mut self, seq: Seq, first: ItemKey) {
+        self.skipped.entry(seq).or_insert(first);
     }
 
     fn from(members: Members, summary: StateSummary) -> Replay {
@@ -88,6 +99,7 @@ impl Replay {
             events: Coverage::default(),
             future_times: BTreeMap::new(),
             corrections: Vec::new(),
+            skipped: BTreeMap::new(),
         }
     }
 
@@ -107,9 +119,16 @@ impl Replay {
         let time = self.summaries[self.summaries.len() - 1].time;
         let proposed = batch.map_or(time, Batch::time);
         let mut time = time.max(proposed);
+        let (mut operations, mut is_skipping) = (0, false);
         for item in batch.into_iter().flat_map(Batch::items) {
+            is_skipping |= operations >= MIN_OPERATIONS_BEFORE_SKIP
+                && self.skipped.get(&Seq(self.executed)) == Some(&item.key());
             match item {
-                Item::Request(request) => self.request(&request.body, time),
+                Item::Request(_) if is_skipping => {}
+                Item::Request(request) => {
+                    operations += request.body.operations.len();
+                    self.request(&request.body, time);
+                }
                 Item::NextKey(next) => self.members.announce(&next.body, time.0),
                 Item::TimerReport(_) => {}
             }

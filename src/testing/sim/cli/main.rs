@@ -82,6 +82,10 @@ struct Simulate {
     /// Violate an assumption of the protocol, to check that the simulator detects it
     #[arg(long, value_enum, value_name = "ASSUMPTION")]
     control: Option<ViolatedAssumption>,
+    /// Instead of faults: default settings, links of this many Mbit/s, and one put of 1 MB
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    #[arg(conflicts_with_all = ["search", "schedule", "behaviour", "control"])]
+    link_mbits: Option<u64>,
     /// Print every event of the run
     #[arg(long, requires = "single")]
     trace: bool,
@@ -143,7 +147,10 @@ impl Simulate {
         let sum = self.run_simulations();
         let shrunk = sum.failure.as_ref().filter(|_| self.shrink);
         let shrunk = shrunk.and_then(|failure| self.shrink(failure));
-        let is_random = self.behaviour.is_none() && self.control.is_none() && self.search.is_none();
+        let is_random = self.link_mbits.is_none()
+            && self.behaviour.is_none()
+            && self.control.is_none()
+            && self.search.is_none();
         let is_complete = is_random && sum.failure.is_none() && sum.runs >= expected::ENOUGH_SEEDS;
         let missing = if is_complete { expected::missing(&sum.coverage) } else { vec![] };
         self.print(&sum, shrunk.as_ref(), &missing);
@@ -212,6 +219,7 @@ impl Simulate {
             replicas: self.replicas,
             behaviour: self.behaviour.clone(),
             trace: self.trace,
+            link_mbits: self.link_mbits,
             control: self.control.map(|assumption| match assumption {
                 ViolatedAssumption::Equivocators => Control::Equivocators,
                 ViolatedAssumption::LyingDisks => Control::LyingDisks,

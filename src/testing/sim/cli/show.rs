@@ -9,7 +9,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// Groups of the coverage, by the prefix of their names.
-const GROUPS: [(&str, &str); 8] = [
+const GROUPS: [(&str, &str); 9] = [
     ("run ", "runs with"),
     ("behaviour ", "byzantine behaviours"),
     ("hostile client ", "hostile clients"),
@@ -17,6 +17,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("event ", "events"),
     ("shown ", "messages with"),
     ("reject ", "rejected by correct replicas"),
+    ("bytes ", "bytes between replicas"),
     ("", "clients"),
 ];
 

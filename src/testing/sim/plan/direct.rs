@@ -47,7 +47,7 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     plan.twins = None;
     plan.faults.clear();
     plan.large_values = false;
-    plan.max_merge_delay = Span(0);
+    plan.max_step_delay = Span(0);
     plan.network = GOOD_NETWORK;
     plan.healed_network = GOOD_NETWORK;
     plan.parameters.checkpoint_interval = one_of(random, &[2, 4, 4, 8]);

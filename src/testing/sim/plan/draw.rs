@@ -10,6 +10,8 @@ use quorate_byzantine::behaviours;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_driver::Limits;
+use quorate_link::Room;
 use quorate_message::Parameters;
 use quorate_replica::Settings;
 use quorate_state::REPLY_OVERHEAD;
@@ -58,7 +60,13 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         large_values: random.in_thousand(300),
         has_lock: random.in_thousand(300),
         skips_key_wait: options.directed || options.seed % 8 != 3,
-        max_merge_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
+        limits: Limits::DEFAULT,
+        peer_outbox: Room::PEER,
+        tcp: None,
+        has_party: random.in_thousand(400),
+        sends_bad_signatures: random.in_thousand(150),
+        starves_threads: random.in_thousand(500),
+        max_step_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
         byzantine_behaviours: Vec::new(),
         keeps_faulty_primaries: keeps_faulty_primaries(options.seed),
         behaviour_period: Span::milliseconds(random.between(100, 1_500)),
@@ -170,7 +178,7 @@ fn share_keys(random: &mut Random, plan: &mut Plan) {
     }
 }
 
-fn one_of<T: Copy + Default>(random: &mut Random, from: &[T]) -> T {
+pub(super) fn one_of<T: Copy + Default>(random: &mut Random, from: &[T]) -> T {
     random.pick(from).copied().unwrap_or_default()
 }
 

@@ -69,6 +69,8 @@ pub enum Fault {
     HoldMessages(Span),
     /// Delivers this many earlier messages again.
     Replay(u64),
+    /// Resets most connections of a replica.
+    ResetConnections(ReplicaId),
     /// Restores all connections.
     HealNetwork,
 
@@ -83,6 +85,8 @@ pub enum Fault {
     ClientRestarts(ClientId),
     /// Makes a client give up its open requests.
     ClientGivesUp(ClientId),
+    /// A correct client writes a value of this many bytes.
+    LargePut(usize),
 }
 
 impl Fault {
@@ -119,6 +123,7 @@ impl Fault {
             | Fault::FailSync(id)
             | Fault::FillDisk(id, _)
             | Fault::SlowDisk(id)
+            | Fault::ResetConnections(id)
             | Fault::ClockJump(id, _)
             | Fault::WallRate(id, _)
             | Fault::ClockRate(id, _) => vec![*id],
@@ -135,6 +140,7 @@ impl Fault {
             | Fault::HoldMessages(_)
             | Fault::Replay(_)
             | Fault::HealNetwork
+            | Fault::LargePut(_)
             | Fault::ClientRestarts(_)
             | Fault::ClientGivesUp(_) => vec![],
         }
@@ -171,9 +177,12 @@ pub enum CrashPoint {
     WritingState,
     /// After a state is written, before the replica knows of it.
     StateWritten,
+    /// Within one of the next file operations, of any thread.
+    FileOperation,
 }
 
-pub const CRASH_POINTS: [CrashPoint; 8] = [
+pub const CRASH_POINTS: [CrashPoint; 9] = [
+    CrashPoint::FileOperation,
     CrashPoint::BeforeAppend,
     CrashPoint::Appended,
     CrashPoint::FreeSent,

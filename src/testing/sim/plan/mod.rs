@@ -3,12 +3,14 @@
 //! A plan is a plain value. It can be changed and run again.
 
 mod change;
+mod costs;
 mod direct;
 mod draw;
 mod fault;
 mod phase;
 
 pub use change::{ClientEdit, MemberChange};
+pub use costs::{Link, Tcp};
 pub use fault::{CRASH_POINTS, CrashPoint, Fault, Stage};
 pub use phase::{
     ActiveRule, EVENTS, Event, Fate, MESSAGE_KINDS, MessageInfo, MessageKinds, Numbers, Phase,
@@ -19,6 +21,8 @@ use super::Options;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_driver::Limits;
+use quorate_link::Room;
 use quorate_message::Parameters;
 use quorate_replica::Settings;
 use std::collections::BTreeSet;
@@ -65,9 +69,12 @@ pub enum ClientAttack {
     ProbesRights,
     /// Sends requests in many sessions, also expired ones and ones born in the future.
     OpensSessions,
+    /// Stores a large value, and then orders a burst of reads of it, in many sessions.
+    AmplifiesReads,
 }
 
-pub const CLIENT_ATTACKS: [ClientAttack; 11] = [
+pub const CLIENT_ATTACKS: [ClientAttack; 12] = [
+    ClientAttack::AmplifiesReads,
     ClientAttack::Repeats,
     ClientAttack::RepeatsForever,
     ClientAttack::ReusesNumbers,
@@ -126,8 +133,19 @@ pub struct Plan {
     pub has_lock: bool,
     /// Whether wall clocks jump over the wait for a missing voting key, once everything has healed.
     pub skips_key_wait: bool,
-    /// Maximum time for which the effects of several inputs are collected; 0 for none.
-    pub max_merge_delay: Span,
+    /// The queues of each server.
+    pub limits: Limits,
+    pub peer_outbox: Room,
+    /// Connections with costs, instead of the lossy network.
+    pub tcp: Option<Tcp>,
+    /// Whether a client follows the ledger, and shares what it learns with the byzantine replicas.
+    pub has_party: bool,
+    /// Whether byzantine replicas also send the messages that will cost them their connections.
+    pub sends_bad_signatures: bool,
+    /// Whether background threads sometimes wait long for a core.
+    pub starves_threads: bool,
+    /// Maximum time for which the event loop waits for a core in a step; 0 for none.
+    pub max_step_delay: Span,
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between
     /// them.
     pub byzantine_behaviours: Vec<(ReplicaId, &'static str)>,
@@ -172,6 +190,7 @@ impl Plan {
                 direct::mutate(&mut Random::new(*change), &mut plan);
             }
         }
+        costs::draw(&mut random, &mut plan, options);
         plan
     }
 

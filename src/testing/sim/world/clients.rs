@@ -1,5 +1,6 @@
 //! Simulates the processes of correct clients: submits operations and checks their outcomes.
 
+use super::party::FOLLOWER;
 use super::{Purpose, Task, World};
 use crate::history::{Action, Event};
 use crate::plan::Plan;
@@ -180,6 +181,9 @@ impl World {
         to: ClientProcess,
         message: ToClient,
     ) {
+        if to.process == FOLLOWER {
+            return self.deliver_to_party(from, message);
+        }
         for index in 0..self.clients.len() {
             let Client { id, ref mut session, .. } = self.clients[index];
             if id != to && (id.client != to.client || !matches!(message, ToClient::Reply(_))) {
@@ -269,7 +273,7 @@ impl World {
                     // With large values, the limit of a result is too low for a watch of these changes.
                     operations::churn("t/")
                 } else {
-                    let count = client.random.between(1, plan.parameters.bundle_operations);
+                    let count = client.random.between(1, plan.parameters.bundle_operations.min(8));
                     let draw = |_| operations::draw(&mut client.random, "t/", client.revision);
                     (0..count).map(draw).collect()
                 };
@@ -332,6 +336,11 @@ impl World {
                 self.submit_extra(0, Purpose::Check, vec![renewal.to_bytes().into()]);
             }
         }
+    }
+
+    pub(super) fn put_large_value(&mut self, bytes: usize) {
+        let put = KvOperation::put(format!("large{}", self.order).as_bytes(), &vec![b'+'; bytes]);
+        self.submit_extra(0, Purpose::Check, vec![put.to_bytes().into()]);
     }
 
     /// Submits operations beside the client's own. Returns whether the client can do that now.

@@ -26,6 +26,12 @@ const MAX_PROBES: u64 = 40;
 /// Requests of one flood.
 const FLOOD: u64 = 40;
 
+/// The largest value that a client can read without debt (WK-2), roughly.
+const CHEAP_VALUE_BYTES: usize = 12_000;
+
+/// Sessions of a burst of reads.
+const BURST: u128 = 24;
+
 pub(super) struct Hostile {
     id: ClientId,
     attack: ClientAttack,
@@ -49,6 +55,7 @@ impl World {
         self.record_note(Participant::Client(id), || format!("hostile: {attack:?}"));
         let left = match attack {
             ClientAttack::Vanishes => 1,
+            ClientAttack::AmplifiesReads => 4,
             ClientAttack::RepeatsForever => u64::MAX,
             ClientAttack::ProbesRights | ClientAttack::OpensSessions => MAX_PROBES,
             _ => MAX_ATTACKS,
@@ -129,6 +136,16 @@ impl World {
                 }
                 self.hostile[nth].number += window / 2;
             }
+            ClientAttack::AmplifiesReads if self.hostile[nth].left > 0 => {
+                let bytes = CHEAP_VALUE_BYTES.min(self.plan.parameters.bundle_bytes as usize / 2);
+                self.send_hostile_request(nth, 1, 0, &"+".repeat(bytes), &all);
+            }
+            ClientAttack::AmplifiesReads => {
+                for process in (1..=BURST).map(ProcessId) {
+                    self.hostile[nth].session = SessionId::first(process);
+                    self.send_hostile_request(nth, 1, 0, "", &all);
+                }
+            }
             ClientAttack::Vanishes => {
                 let to = self.hostile[nth].random.pick(&all).copied();
                 self.send_hostile_request(nth, number, 0, "once", to.as_slice());
@@ -192,7 +209,12 @@ impl World {
     ) {
         let hostile = &mut self.hostile[nth];
         let is_command = hostile.random.in_thousand(200);
+        let mut count = 1;
         let operation = match hostile.attack {
+            ClientAttack::AmplifiesReads if value.is_empty() => {
+                count = self.plan.parameters.bundle_operations as usize;
+                KvOperation::get(format!("hostile{nth}").as_bytes()).to_bytes().into()
+            }
             ClientAttack::ProbesRights if is_command => {
                 let (id, is_forged) = (hostile.id, hostile.random.in_thousand(500));
                 let mut command = self.draw_probe(id);
@@ -225,7 +247,7 @@ impl World {
             session: hostile.session,
             first: RequestNumber(first),
             acknowledged: RequestNumber(acknowledged),
-            operations: vec![operation].into(),
+            operations: vec![operation; count].into(),
         };
         if hostile.attack != ClientAttack::Unlisted {
             self.checker.record_request(&body);

@@ -2,9 +2,10 @@
 
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
-use crate::plan::{Fault, GOOD_NETWORK, Stage};
+use crate::plan::{CrashPoint, Fault, GOOD_NETWORK, Stage};
 use crate::recording::Event;
-use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
+use quorate_core::types::{Epoch, ReplicaId, Span};
+use quorate_driver::Limits;
 use std::collections::BTreeSet;
 
 /// Maximum time for which most runs simulate the wait for a missing voting key.
@@ -30,7 +31,13 @@ impl World {
         match fault {
             Fault::Crash(_) => self.kill(host, "crash"),
             Fault::Stop(_) => self.shut_down(host),
-            Fault::CrashAt(_, point, span) => self.nodes[host].armed = Some((*point, *span)),
+            Fault::CrashAt(_, point, span) => {
+                let node = &mut self.nodes[host];
+                node.armed = Some((*point, *span));
+                if *point == CrashPoint::FileOperation {
+                    node.disk.plan_crash(&mut node.random);
+                }
+            }
             Fault::When(_, stage, faults) => {
                 self.nodes[host].waiting.push((*stage, faults.clone()))
             }
@@ -78,7 +85,7 @@ impl World {
             Fault::WallRate(_, rate) => self.nodes[host].clock.set_wall_rate(self.now, *rate),
             Fault::ClockRate(_, rate) => {
                 self.nodes[host].clock.set_rate(self.now, *rate);
-                self.tick_soon(host);
+                self.wake_at(host, self.now);
             }
             Fault::Partition(_)
             | Fault::Bridge(..)
@@ -88,6 +95,8 @@ impl World {
             | Fault::HoldMessages(_)
             | Fault::Replay(_)
             | Fault::HealNetwork => self.inject_network_fault(fault),
+            Fault::ResetConnections(id) => self.reset_connections_of(*id),
+            Fault::LargePut(bytes) => self.put_large_value(*bytes),
             Fault::ClientRestarts(client) => self.restart_client(*client),
             Fault::ClientGivesUp(client) => self.abandon_requests(*client),
         }
@@ -215,12 +224,6 @@ impl World {
         latest.map_or(ReplicaId(0), |replica| replica.epoch().committee().primary(replica.view()))
     }
 
-    fn tick_soon(&mut self, host: Host) {
-        let at = Instant(self.now.0 + 1);
-        self.nodes[host].wakes_at = at;
-        self.schedule_at(at, Task::TickReplica { host });
-    }
-
     pub(super) fn free_disk_space(&mut self, host: Host) {
         self.nodes[host].fill_disk(false);
         if !self.is_running(host) {
@@ -271,10 +274,14 @@ impl World {
         // A hostile client can send one backup requests that the primary refuses. The primary then
         // seems idle or slow to that backup.
         let is_calm = self.plan.healed_network == GOOD_NETWORK && self.plan.hostile.is_empty();
-        if is_calm && settings.view_change_timeout >= again {
+        // Connections and senders of bad signatures may have to wait for seconds.
+        let is_prompt = self.plan.tcp.is_none()
+            && !self.plan.sends_bad_signatures
+            && self.plan.limits.inbox == Limits::DEFAULT.inbox;
+        if is_calm && is_prompt && settings.view_change_timeout >= again {
             // Work that a pause, a slow check or a slow disk delayed may still take its time.
             let is_quick = |node: &&Node| {
-                node.paused_until.max(node.checks_until) <= self.now && !node.disk.slow
+                node.paused_until.max(node.slow_until) <= self.now && !node.disk.slow
             };
             let whole = self.reliable_nodes().filter(|node| node.disk_status == DiskStatus::Intact);
             let reliable = whole.filter(is_quick).map(|node| node.id).collect();
@@ -293,7 +300,11 @@ impl World {
             node.disk.stop_failing();
             node.disk.ignore_syncs(false);
             node.fill_disk(false);
-            if self.is_running(host) { self.tick_soon(host) } else { self.start(host, false) }
+            if self.is_running(host) {
+                self.wake_at(host, self.now)
+            } else {
+                self.start(host, false)
+            }
         }
     }
 }

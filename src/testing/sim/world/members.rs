@@ -463,13 +463,12 @@ impl World {
         let Some(replica) = node.replica.as_ref().filter(|_| !self.changes.is_empty()) else {
             return;
         };
-        let epoch = replica.epoch();
+        let epoch = replica.epoch().clone();
         let latest = (epoch.number(), replica.agreed().changes);
-        if node.followed != Some(latest) {
-            node.followed = Some(latest);
+        if node.followed.replace(latest) != Some(latest) {
             node.contacts = replica.contacts().map(|contact| contact.id).collect();
             node.contacts.extend(&self.in_files);
-            node.departed = replica.departed().collect();
+            self.connect_peers(host);
         }
         if epoch.number() <= self.latest_epoch {
             return;
@@ -488,6 +487,7 @@ impl World {
                 other => other,
             };
         }
+        (0..self.nodes.len()).for_each(|host| self.connect_peers(host));
         self.update_changes();
     }
 
@@ -514,20 +514,6 @@ impl World {
     /// Whether a replica may still join.
     pub(super) fn is_joining(&self, host: Host) -> bool {
         self.nodes[host].membership == Membership::Joining
-    }
-
-    /// Returns the replicas to which a replica sends messages for everyone.
-    pub(super) fn recipients_of(&self, host: Host) -> Vec<ReplicaId> {
-        let own = self.nodes[host].id;
-        if self.changes.is_empty() {
-            return self.replicas().filter(|id| *id != own).collect();
-        }
-        self.nodes[host]
-            .contacts
-            .difference(&self.nodes[host].departed)
-            .copied()
-            .filter(|id| *id != own)
-            .collect()
     }
 
     /// Whether two replicas accept connections from each other.

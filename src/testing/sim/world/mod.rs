@@ -1,12 +1,15 @@
 //! Simulates a cluster with its clients, network, disks and clocks.
 //!
-//! Replicas, service and client sessions are the production code.
-//!
 //! | file | part |
 //! | --- | --- |
-//! | `replicas` | starts and stops replicas, and applies the effects of their steps |
-//! | `disks` | syncs logs and writes states |
+//! | `replicas` | starts and kills replicas |
+//! | `process` | schedules the event loop, connections and workers of a replica |
+//! | `observer` | shows the checker what passes the event loop |
+//! | `disks` | checks disks, and handles their failures |
+//! | `socket` | feeds a replica's connections, and empties its outboxes |
 //! | `network` | drops, delays, repeats and delivers messages |
+//! | `tcp`, `traffic` | connections with costs, instead of that lossy network |
+//! | `party` | follows the ledger, and uses the signatures that it collects |
 //! | `clients`, `hostile` | correct and hostile clients |
 //! | `locks` | lets clients compete for a lock |
 //! | `injection` | injects faults, and heals them |
@@ -27,10 +30,16 @@ mod locks;
 mod members;
 mod network;
 mod novelty;
+mod observer;
 mod operator;
+mod party;
 mod phases;
+mod process;
 mod record;
 mod replicas;
+mod socket;
+mod tcp;
+mod traffic;
 mod verdict;
 
 use self::clients::Client;
@@ -49,8 +58,8 @@ use quorate_byzantine::Collusion;
 use quorate_core::model::public_keys;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Span, View};
-use quorate_message::{ClientMessage, Genesis, Reject, ToClient, UnverifiedBatch, VerifiedGenesis};
+use quorate_core::types::{ClientProcess, Epoch, Instant, ReplicaId, Span};
+use quorate_message::{ClientMessage, Genesis, Reject, ToClient, VerifiedGenesis};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -92,7 +101,10 @@ enum Task {
     DeliverToReplica { from: ReplicaId, to: Host, packet: Rc<Packet>, tag: Tag },
     DeliverFromClient { client: ClientProcess, to: Host, message: Rc<ClientMessage>, tag: Tag },
     DeliverToClient { from: ReplicaId, client: ClientProcess, message: Box<ToClient>, tag: Tag },
-    TickReplica { host: Host },
+    Wake { host: Host },
+    ReceiveSegment { path: tcp::Path, since: Instant, bytes: usize },
+    CheckConnections,
+    RunParty,
     CloseConnection { from: ReplicaId, to: Host },
     TickByzantine { host: Host },
     TickClient { client: usize },
@@ -100,12 +112,6 @@ enum Task {
     SubmitLockStep { client: usize, step: LockStep },
     CheckLease { client: usize },
     RunHostileClient { hostile: usize },
-    FinishSync { host: Host, process: u64 },
-    WriteStates { host: Host, process: u64 },
-    ReportSavedState { host: Host, process: u64, saved: Box<(quorate_core::types::Seq, Digest)> },
-    ReportReservation { host: Host, process: u64, view: View, up_to: quorate_core::types::Seq },
-    FinishBatchCheck { host: Host, process: u64, batch: Box<UnverifiedBatch> },
-    ApplyEffects { host: Host, process: u64 },
     RestartByOperator { host: Host, process: u64, recover: bool },
     FreeDiskSpace { host: Host },
     IsolateNext { island: u16, every: Span, until: Instant },
@@ -154,6 +160,8 @@ pub struct World {
     clients: Vec<Client>,
     hostile: Vec<Hostile>,
     links: Links,
+    connections: tcp::Connections,
+    party: party::Party,
     queue: BinaryHeap<Scheduled>,
     order: u64,
     now: Instant,
@@ -202,6 +210,8 @@ impl World {
             checker: Checker::new(&genesis, honest.collect(), Box::new(plan.signatures)),
             links: Links::new(random.fork(), &plan),
             collusion: Arc::new(Mutex::new(Collusion::new(&mut random))),
+            connections: tcp::Connections::default(),
+            party: party::Party::new(random.fork()),
             nodes: Vec::new(),
             clients: Vec::new(),
             hostile: Vec::new(),
@@ -243,6 +253,12 @@ impl World {
         }
         if !world.plan.phases.is_empty() {
             world.schedule_at(Instant(0), Task::BeginPhase { phase: 0 });
+        }
+        if world.plan.tcp.is_some() {
+            world.schedule_at(Instant(0), Task::CheckConnections);
+        }
+        if world.plan.has_party {
+            world.schedule_at(Instant(0), Task::RunParty);
         }
         world.schedule_at(world.plan.heals_at, Task::Heal);
         world
@@ -347,7 +363,10 @@ impl World {
                 self.record_arrival(tag);
                 self.deliver_to_client(from, client, *message);
             }
-            Task::TickReplica { host } => self.tick_replica(host),
+            Task::Wake { host } => self.wake(host),
+            Task::ReceiveSegment { path, since, bytes } => self.receive_segment(path, since, bytes),
+            Task::CheckConnections => self.check_connections(),
+            Task::RunParty => self.run_party(),
             Task::CloseConnection { from, to } => self.close_connection(from, to),
             Task::TickByzantine { host } => self.tick_byzantine(host),
             Task::TickClient { client } => self.tick_client(client),
@@ -355,18 +374,6 @@ impl World {
             Task::SubmitLockStep { client, step } => self.submit_lock_step(client, step),
             Task::CheckLease { client } => self.check_lease(client),
             Task::RunHostileClient { hostile } => self.run_hostile_client(hostile),
-            Task::FinishSync { host, process } => self.finish_sync(host, process),
-            Task::WriteStates { host, process } => self.write_states(host, process),
-            Task::ReportSavedState { host, process, saved } => {
-                self.report_saved_state(host, process, *saved);
-            }
-            Task::ReportReservation { host, process, view, up_to } => {
-                self.report_reservation(host, process, view, up_to);
-            }
-            Task::FinishBatchCheck { host, process, batch } => {
-                self.finish_batch_check(host, process, *batch);
-            }
-            Task::ApplyEffects { host, process } => self.apply_merged_effects(host, process),
             Task::RestartByOperator { host, process, recover } => {
                 self.restart_by_operator(host, process, recover);
             }

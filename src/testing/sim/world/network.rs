@@ -1,19 +1,18 @@
 //! Simulates the network: loss, duplicates, delay, partitions and replays.
 
 use super::{Host, Task, World};
-use crate::checker::Vote;
 use crate::plan::{Fate, MessageInfo, NetworkConditions, Plan};
 use crate::recording::Tag;
+use bytes::Bytes;
 use quorate_byzantine::Outbound;
 use quorate_byzantine::{MAX_RECEIVED_REMEMBERED, MAX_SENT_REMEMBERED};
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ClientProcess, Epoch, Instant, ReplicaId, Span};
+use quorate_core::wire;
 use quorate_message::batch::NULL;
-use quorate_message::{
-    ClientMessage, PeerMessage, Reject, ToClient, VerifiedPeerMessage, Verifier,
-};
-use quorate_replica::{Input, Notice, Outgoing, Participation, To};
+use quorate_message::{ClientMessage, PeerMessage, Reject, ToClient, Verifier};
+use quorate_replica::{Notice, Remote};
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -21,27 +20,42 @@ use std::rc::Rc;
 /// Maximum earlier messages kept for replays.
 const MAX_RECORDED: usize = 128;
 
-/// A message on its way to one or more replicas. Its signatures are checked once for all.
+/// A message on its way to one or more replicas.
 pub(super) struct Packet {
     epoch: Epoch,
     pub(super) message: PeerMessage,
+    pub(super) frame: Bytes,
     info: MessageInfo,
-    /// Whether the message has passed through a byzantine behaviour.
-    is_altered: bool,
-    verdict: OnceCell<Result<VerifiedPeerMessage, Reject>>,
+    origin: Origin,
+    verdict: OnceCell<Result<(), Reject>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Outbox,
+    /// A byzantine behaviour.
+    Behaviour,
+    /// A fault that uses the connection of a correct replica.
+    Replay,
 }
 
 impl Packet {
-    pub(super) fn new(epoch: Epoch, message: PeerMessage, is_altered: bool) -> Rc<Packet> {
-        let info = MessageInfo::from_peer(&message);
-        Rc::new(Packet { epoch, message, info, is_altered, verdict: OnceCell::new() })
+    fn new(epoch: Epoch, message: PeerMessage, origin: Origin) -> Rc<Packet> {
+        let (info, frame) = (MessageInfo::from_peer(&message), message.to_frame(epoch).into());
+        Rc::new(Packet { epoch, message, frame, info, origin, verdict: OnceCell::new() })
     }
 
-    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<VerifiedPeerMessage, Reject> {
-        if verifier.epoch().number() != self.epoch {
-            return Ok(VerifiedPeerMessage::OtherEpoch);
-        }
-        self.verdict.get_or_init(|| verifier.peer(self.message.clone())).clone()
+    fn decode(frame: Bytes) -> Rc<Packet> {
+        let (epoch, message) = wire::decode(&frame, wire::MAX_BYTES).expect("a valid frame");
+        let (info, origin) = (MessageInfo::from_peer(&message), Origin::Outbox);
+        Rc::new(Packet { epoch, message, frame, info, origin, verdict: OnceCell::new() })
+    }
+
+    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<(), Reject> {
+        *self.verdict.get_or_init(|| {
+            let message = verifier.decode_peer(&self.frame)?;
+            verifier.verify_messages(vec![((), message)]).remove(0).1.map(drop)
+        })
     }
 }
 
@@ -166,56 +180,29 @@ impl Links {
 }
 
 impl World {
-    pub(super) fn send(&mut self, from: Host, outgoing: Outgoing) {
-        match outgoing {
-            Outgoing::Peer(to, epoch, message) => {
-                let recipients: Vec<ReplicaId> = match to {
-                    To::Everyone => self.recipients_of(from),
-                    To::Peer(peer) => vec![peer],
-                };
-                self.send_to_all(from, &recipients, epoch, *message);
-            }
-            Outgoing::Client(client, message) => self.send_to_client(from, client, message),
-            Outgoing::Reserved(view, up_to) => {
-                let node = &mut self.nodes[from];
-                let (delay, process) = (Span(node.random.between(1, 200)), node.process);
-                self.schedule_after(
-                    delay,
-                    Task::ReportReservation { host: from, process, view, up_to },
-                );
-            }
-        }
-    }
-
-    fn send_to_all(
-        &mut self,
-        from: Host,
-        recipients: &[ReplicaId],
-        epoch: Epoch,
-        message: PeerMessage,
-    ) {
-        let id = self.nodes[from].id;
-        if let Some(proof) = name_of_proof(&message) {
+    /// Decodes a frame from an outbox, and records its message.
+    pub(super) fn open_frame(&mut self, from: Host, frame: Bytes) -> Rc<Packet> {
+        let packet = Packet::decode(frame);
+        if let Some(proof) = name_of_proof(&packet.message) {
             self.coverage.count(proof);
         }
-        self.checker.check_sent(id, epoch, &message, || self.nodes[from].disk.durable_data());
-        if let PeerMessage::TimerReport(report) = &message {
+        if let PeerMessage::TimerReport(report) = &packet.message {
             self.renew_late(&report.body);
         }
-        if self.nodes[from].byzantine.is_some() {
-            for to in recipients {
-                self.send_byzantine(from, *to, epoch, message.clone());
-            }
-            return;
-        }
-        self.checker.record_batch(&message);
-        let packet = Packet::new(epoch, message, false);
-        if self.turns_byzantine_later {
+        if self.turns_byzantine_later && self.nodes[from].byzantine.is_none() {
             push_bounded(&mut self.nodes[from].sent, MAX_SENT_REMEMBERED, &packet);
         }
-        for to in recipients {
-            self.transmit(from, *to, &packet);
+        packet
+    }
+
+    pub(super) fn send_to_peer(&mut self, from: Host, to: ReplicaId, packet: &Rc<Packet>) {
+        if self.nodes[from].byzantine.is_some() {
+            return self.send_byzantine(from, to, packet.epoch, packet.message.clone());
         }
+        if self.plan.tcp.is_some() {
+            self.count_traffic(from, to, packet);
+        }
+        self.transmit(from, to, packet);
     }
 
     fn send_byzantine(&mut self, from: Host, to: ReplicaId, epoch: Epoch, message: PeerMessage) {
@@ -227,9 +214,15 @@ impl World {
         self.schedule_byzantine_tick(from);
     }
 
-    fn transmit_altered(&mut self, from: Host, to: ReplicaId, epoch: Epoch, message: PeerMessage) {
+    pub(super) fn transmit_altered(
+        &mut self,
+        from: Host,
+        to: ReplicaId,
+        epoch: Epoch,
+        message: PeerMessage,
+    ) {
         self.checker.record_invented(&message);
-        self.transmit(from, to, &Packet::new(epoch, message, true));
+        self.transmit(from, to, &Packet::new(epoch, message, Origin::Behaviour));
     }
 
     /// Schedules the next delayed message of a byzantine replica.
@@ -259,6 +252,11 @@ impl World {
         let is_connected =
             self.links.hosts_of(from, usize::from(to.0)).any(|connected| connected == host);
         let is_connected = is_connected && self.are_connected(host, to);
+        if is_connected && self.plan.tcp.is_some() {
+            let (path, bytes) = ((Remote::Replica(from), Remote::Replica(to)), packet.frame.len());
+            let (to, packet) = (usize::from(to.0), Rc::clone(packet));
+            return self.write_frame(path, bytes, Task::DeliverToReplica { from, to, packet, tag });
+        }
         if !is_connected || self.links.cut.contains(&(from, to)) || self.links.drops_message() {
             return;
         }
@@ -326,7 +324,7 @@ impl World {
             let from = ReplicaId((to.0 + 1) % self.plan.replicas);
             for message in &announced {
                 let at = self.links.arrival_time(self.now);
-                let packet = Packet::new(epoch, message.clone(), false);
+                let packet = Packet::new(epoch, message.clone(), Origin::Replay);
                 self.deliver_at(at, from, to, &packet, Tag::default());
             }
         }
@@ -365,68 +363,43 @@ impl World {
         packet: Rc<Packet>,
         tag: Tag,
     ) {
-        if self.is_paused(to) {
-            let at = self.nodes[to].paused_until;
-            return self.schedule_at(at, Task::DeliverToReplica { from, to, packet, tag });
+        let node = &mut self.nodes[to];
+        if node.running.is_none() {
+            return;
         }
-        let Some(verifier) = self.verifier_of(to) else { return };
-        self.messages += 1;
-        self.record_arrival(tag);
         if self.turns_byzantine_later && packet.info.is_signed() {
-            push_bounded(&mut self.nodes[to].received, MAX_RECEIVED_REMEMBERED, &packet);
+            push_bounded(&mut node.received, MAX_RECEIVED_REMEMBERED, &packet);
         }
-        match packet.verify(&verifier) {
-            Ok(mut message) => {
-                if packet.is_altered && !matches!(message, VerifiedPeerMessage::OtherEpoch) {
-                    self.checker.check_verified(self.nodes[to].id, packet.epoch, &packet.message);
-                }
-                if let Some((byzantine, _)) = &mut self.nodes[to].byzantine {
-                    byzantine.hear(&mut message);
-                }
-                self.note_start_answer(from, to, &message);
-                let forgot = self.vote_missing_on_disk(from, to, &message);
-                let epoch = packet.epoch;
-                self.input(to, Input::Peer { from, epoch, message: Box::new(message) });
-                if let Some(vote) = forgot
-                    && let Some(replica) = &self.nodes[to].replica
-                    && *replica.participation() != Participation::Halted
-                {
-                    self.checker.fail_ignored_rollback(self.nodes[to].id, &vote);
-                }
-            }
-            Err(reject) => self.record_notice(to, &Notice::Rejected(Some(from), reject)),
-        }
-    }
-
-    fn note_start_answer(&mut self, from: ReplicaId, to: Host, message: &VerifiedPeerMessage) {
-        let VerifiedPeerMessage::StartAnswer(answer) = message else { return };
-        let node = &self.nodes[to];
-        let participation = node.replica.as_ref().map(|replica| replica.participation());
-        if matches!(participation, Some(Participation::Starting { nonce, .. }) if *nonce == answer.nonce)
+        if self.plan.has_party
+            && node.byzantine.is_some()
+            && packet.origin == Origin::Outbox
+            && self.healed.is_none()
         {
-            self.checker.record_start_answer(node.id, from);
+            self.party.learn(packet.epoch, &packet.message);
+        }
+        self.record_arrival(tag);
+        if packet.origin == Origin::Outbox || self.is_worth_sending(to, &packet) {
+            self.receive_frame(Remote::Replica(from), to, packet.frame.clone());
         }
     }
 
-    /// Finds a vote that a start answer shows and the replica's disk lacks.
-    fn vote_missing_on_disk(
-        &self,
-        from: ReplicaId,
-        to: Host,
-        message: &VerifiedPeerMessage,
-    ) -> Option<Vote> {
-        let VerifiedPeerMessage::StartAnswer(answer) = message else { return None };
-        let node = &self.nodes[to];
-        if node.has_unsynced_effects() {
-            return None;
-        }
-        match node.replica.as_ref()?.participation() {
-            Participation::Starting { nonce, .. } if *nonce == answer.nonce => {
-                let on_disk = node.disk.durable_data();
-                self.checker.vote_missing_on_disk(node.id, from, answer, &on_disk)
+    /// A bad signature silences its sender for seconds (LI-4). So in most runs, the attacker first tries
+    /// each message on its own copy of the verifier.
+    fn is_worth_sending(&mut self, to: Host, packet: &Packet) -> bool {
+        let verifier = self.verifier_of(to).filter(|it| it.epoch().number() == packet.epoch);
+        match verifier.map(|verifier| packet.verify(&verifier)) {
+            None => return packet.origin == Origin::Behaviour,
+            Some(Ok(())) => {
+                self.checker.check_verified(self.nodes[to].id, packet.epoch, &packet.message)
             }
-            _ => None,
+            Some(Err(_))
+                if self.plan.sends_bad_signatures && packet.origin == Origin::Behaviour => {}
+            Some(Err(reject)) => {
+                self.record_notice(to, &Notice::Rejected(None, reject));
+                return false;
+            }
         }
+        true
     }
 
     /// Sends a client's message to a replica.
@@ -437,6 +410,16 @@ impl World {
         message: &Rc<ClientMessage>,
     ) {
         let tag = self.record_request(client.client, to, message);
+        if self.plan.tcp.is_some() {
+            let (path, bytes) =
+                ((Remote::Client(client), Remote::Replica(to)), wire::size(&**message));
+            let (to, message) = (usize::from(to.0), Rc::clone(message));
+            return self.write_frame(
+                path,
+                bytes,
+                Task::DeliverFromClient { client, to, message, tag },
+            );
+        }
         if self.links.cut_clients.contains(&(client.client, to)) || self.links.drops_message() {
             return;
         }
@@ -481,19 +464,13 @@ impl World {
         message: Rc<ClientMessage>,
         tag: Tag,
     ) {
-        let Some(verifier) = self.verifier_of(to).filter(|_| !self.is_paused(to)) else { return };
-        self.messages += 1;
-        self.record_arrival(tag);
-        match verifier.client(ClientMessage::clone(&message)) {
-            Ok(message) => {
-                self.checker.record_client_query(self.nodes[to].id, from, &message);
-                self.input(to, Input::Client { from, message });
-            }
-            Err(reject) => self.record_notice(to, &Notice::Rejected(None, reject)),
+        if self.is_running(to) {
+            self.record_arrival(tag);
+            self.receive_frame(Remote::Client(from), to, wire::encode(&*message).into());
         }
     }
 
-    fn send_to_client(&mut self, from: Host, to: ClientProcess, message: ToClient) {
+    pub(super) fn send_to_client(&mut self, from: Host, to: ClientProcess, message: ToClient) {
         let node = &mut self.nodes[from];
         let id = node.id;
         let messages = match &mut node.byzantine {
@@ -504,6 +481,12 @@ impl World {
         };
         for message in messages {
             let tag = self.record_reply(id, to.client, &message);
+            if self.plan.tcp.is_some() {
+                let (bytes, message) = (wire::size(&message), Box::new(message));
+                let delivery = Task::DeliverToClient { from: id, client: to, message, tag };
+                self.write_frame((Remote::Replica(id), Remote::Client(to)), bytes, delivery);
+                continue;
+            }
             if self.links.cut_clients.contains(&(to.client, id)) || self.links.drops_message() {
                 continue;
             }

@@ -12,6 +12,7 @@ impl World {
 
     /// Schedules a start without data after a replica has noticed that its disk lost data.
     pub(super) fn schedule_start_without_data(&mut self, host: Host) {
+        self.kill(host, "its disk was rolled back");
         self.coverage.count("fault rollback detected");
         let node = &mut self.nodes[host];
         let (process, span) = (node.process, Span::milliseconds(node.random.between(50, 2_000)));

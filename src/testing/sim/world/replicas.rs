@@ -1,9 +1,12 @@
-//! Runs the replicas: starts them from disk, applies their effects, and stops them.
+//! Starts replicas from their disks, and kills them.
 
 use super::network::Packet;
+use super::observer::{Observed, Observer};
+use super::process::Process;
 use super::{Host, Task, World};
 use crate::clock::Clock;
-use crate::disk::{Disk, Found};
+use crate::disk::{Disk, voting_secret};
+use crate::executor::Executor;
 use crate::plan::{CrashPoint, Fault, Stage};
 use crate::recording::Event;
 use quorate_byzantine::{Behaviour, ByzantineReplica};
@@ -11,12 +14,11 @@ use quorate_core::crypto::VotingSecret;
 use quorate_core::model::{Signatures, seed};
 use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
+use quorate_driver::{Host as _, Server};
 use quorate_kv::KeyValue;
-use quorate_message::{UnverifiedBatch, Verifier};
-use quorate_replica::{
-    DiskContents, Effects, Input, Notice, Now, Replica, StartError, StartOptions, Unsynced,
-};
-use quorate_storage::{Identity, StorageError};
+use quorate_message::{ActiveEpoch, Verifier};
+use quorate_replica::{DiskContents, Notice, Now, Remote, Replica, StartError, StartOptions};
+use quorate_storage::{Found, Identity, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
 use std::rc::Rc;
@@ -51,6 +53,8 @@ pub(super) enum Membership {
 pub(super) struct Node {
     pub(super) id: ReplicaId,
     pub(super) replica: Option<Replica>,
+    /// The rest of its process.
+    pub(super) running: Option<Process>,
     pub(super) disk: Disk,
     pub(super) backup: Option<Disk>,
     pub(super) clock: Clock,
@@ -68,33 +72,25 @@ pub(super) struct Node {
     pub(super) membership: Membership,
     /// Replicas to which this one is connected; only recorded if members may change.
     pub(super) contacts: BTreeSet<ReplicaId>,
-    /// The contacts that have left.
-    pub(super) departed: BTreeSet<ReplicaId>,
     /// The epoch and the last command from which the contacts follow.
     pub(super) followed: Option<(Epoch, u64)>,
     /// Number of the current process. Tasks of previous processes are ignored.
     pub(super) process: u64,
-    /// Messages that wait for a sync.
-    pub(super) unsynced: Vec<Unsynced>,
-    pub(super) is_syncing: bool,
-    /// Collected effects of several inputs, not applied yet.
-    merged: Option<Effects>,
-    /// Whether a write of states is scheduled.
-    pub(super) is_writing_states: bool,
+    /// Whether the host has lost power, and does not even reset its connections.
+    pub(super) is_dark: bool,
+    /// What correct replicas have sent to this process, for the count of needed bytes.
+    pub(super) was_sent: BTreeSet<(Option<ReplicaId>, Digest)>,
     pub(super) paused_until: Instant,
-    /// Time at which all scheduled checks of batches are finished.
-    pub(super) checks_until: Instant,
-    /// Time of the next scheduled tick.
-    pub(super) wakes_at: Instant,
+    /// Until when a slow thread or disk may delay the replica.
+    pub(super) slow_until: Instant,
+    /// The times at which the process is scheduled to run.
+    pub(super) wakes: BTreeSet<Instant>,
     /// Crash point at which the replica will crash, and the time until its restart.
     pub(super) armed: Option<(CrashPoint, Span)>,
     /// Faults that wait for a stage of a recovery, with their delays.
     pub(super) waiting: Vec<(Stage, Vec<(Span, Fault)>)>,
     pub(super) random: Random,
 }
-
-/// No tick is scheduled.
-const NEVER: Instant = Instant(u64::MAX);
 
 impl Node {
     pub(super) fn new(id: ReplicaId, mut random: Random) -> Node {
@@ -113,16 +109,14 @@ impl Node {
             first_secret: Some(first_secret(id)),
             membership: Membership::Member,
             contacts: BTreeSet::new(),
-            departed: BTreeSet::new(),
             followed: None,
             process: 0,
-            unsynced: Vec::new(),
-            is_syncing: false,
-            merged: None,
-            is_writing_states: false,
+            running: None,
+            is_dark: false,
+            was_sent: BTreeSet::new(),
             paused_until: Instant(0),
-            checks_until: Instant(0),
-            wakes_at: NEVER,
+            slow_until: Instant(0),
+            wakes: BTreeSet::new(),
             armed: None,
             waiting: Vec::new(),
             random,
@@ -132,11 +126,6 @@ impl Node {
     /// Creates the host of a replica that may join. It draws its first voting key itself.
     pub(super) fn joining(id: ReplicaId, random: Random) -> Node {
         Node { first_secret: None, membership: Membership::Joining, ..Node::new(id, random) }
-    }
-
-    /// Whether effects of the replica are not synced yet.
-    pub(super) fn has_unsynced_effects(&self) -> bool {
-        self.merged.is_some() || self.disk.has_unsynced()
     }
 
     /// Replaces the disk by an empty one.
@@ -150,12 +139,8 @@ impl Node {
 
     fn begin_process(&mut self) {
         self.process += 1;
-        self.unsynced.clear();
-        self.is_syncing = false;
-        self.merged = None;
-        self.is_writing_states = false;
-        self.followed = None;
-        self.wakes_at = NEVER;
+        (self.running, self.followed, self.is_dark) = (None, None, false);
+        self.was_sent.clear();
     }
 }
 
@@ -178,7 +163,14 @@ impl World {
         node.begin_process();
         node.clock.restart(now);
         let identity = Identity { cluster: self.genesis.cluster(), replica: node.id };
-        let found = match node.disk.open(identity, recover) {
+        let executor = Executor::new(node.clock.read(now));
+        let scheme = match self.plan.signatures {
+            Signatures::Modelled => &Signatures::Modelled,
+            Signatures::Real => &Signatures::Real,
+        };
+        let first = ActiveEpoch::first(Arc::clone(&self.genesis));
+        let server = Server::new(executor.platform(), scheme, self.plan.limits, first);
+        let found = match node.disk.open(identity, recover, server.on_saved()) {
             Ok(found) => found,
             Err(error) => return self.handle_open_error(host, &error),
         };
@@ -188,11 +180,11 @@ impl World {
             self.checker.fail_lost_data(node.id, &lost);
         }
         let is_listed = node.id.0 < self.plan.replicas;
-        let has_secret = found.voting_secret().is_some() || node.first_secret.is_some();
+        let has_secret = voting_secret(&found.records).is_some() || node.first_secret.is_some();
         if !recover && is_listed && !has_secret {
             return self.start(host, true);
         }
-        let Found { records, states, epoch_proofs } = found;
+        let Found { records, states, epoch_proofs, .. } = found;
         self.checker.record_restored_log(node.id, &records);
         let random = Digest::of(&node.random.any().to_le_bytes()).0;
         let first_secret = node.first_secret.clone().filter(|_| !recover);
@@ -221,20 +213,26 @@ impl World {
         let read = node.clock.read(now);
         match Replica::start(read, origin, disk) {
             Err(error) => self.handle_start_error(host, &error),
-            Ok((mut replica, effects)) => {
+            Ok((mut replica, mut effects)) => {
                 if self.plan.keeps_faulty_primaries {
                     replica.tolerate_faulty_primaries();
                 }
                 let id = node.id;
                 self.checker.record_restart(id, executed, replica.epoch());
+                let mut observed = Observed::default();
+                let (checker, disk, limits) =
+                    (&mut self.checker, &mut node.disk, &self.plan.limits);
+                Observer { id, checker, disk, byzantine: None, limits, observed: &mut observed }
+                    .on_effects(&replica, read, &mut effects);
+                server.follow_epoch(replica.epoch());
+                node.running = Some(Process::new(server, executor, effects, observed));
                 node.replica = Some(replica);
                 self.log(|| format!("{id:?} starts{}", if recover { " without data" } else { "" }));
                 let text = if recover { "starts without data" } else { "starts" };
                 self.record(id, || (now.0 > 0).then(|| Event::Heal(Some(id), text.into())));
                 self.reach_stage(host, Stage::Started);
-                self.observe_effects(host, &effects);
-                self.apply_effects(host, effects);
-                self.inspect(host);
+                self.connect_peers(host);
+                self.wake_at(host, now);
             }
         }
     }
@@ -244,6 +242,7 @@ impl World {
         match error {
             // The replica starts again when there is space.
             StorageError::Full { .. } => self.coverage.count("fault no room to start"),
+            StorageError::RolledBack { .. } => self.schedule_start_without_data(host),
             StorageError::Failed { .. } => self.handle_disk_failure(host, error),
             StorageError::StateLost { .. } | StorageError::Unreadable { .. } => {
                 self.check_start_error(host, error);
@@ -289,7 +288,8 @@ impl World {
         self.log(|| format!("{id:?} stops: {why}"));
         self.record(id, || Some(Event::Fault(Some(id), format!("stops: {why}"))));
         // Peers notice the end of a process at once, but not that of a machine.
-        if self.healed.is_none() && self.nodes[host].random.in_thousand(400) {
+        self.nodes[host].is_dark = self.nodes[host].random.in_thousand(600);
+        if self.healed.is_none() && self.plan.tcp.is_none() && !self.nodes[host].is_dark {
             for to in (0..self.nodes.len()).filter(|to| *to != host) {
                 let delay = Span(self.nodes[host].random.below(20_000));
                 self.schedule_after(delay, Task::CloseConnection { from: id, to });
@@ -299,22 +299,8 @@ impl World {
 
     pub(super) fn close_connection(&mut self, from: ReplicaId, to: Host) {
         if self.healed.is_none() && !self.is_paused(to) {
-            self.input(to, Input::Disconnected(from));
+            self.close_socket(Remote::Replica(from), to);
         }
-    }
-
-    /// Shuts a replica down: its data is synced first, if the disk works.
-    pub(super) fn shut_down(&mut self, host: Host) {
-        self.input(host, Input::HandOver);
-        self.input(host, Input::Tick);
-        self.input(host, Input::Stops);
-        if let Some(merged) = self.nodes[host].merged.take() {
-            self.apply_effects(host, merged);
-        }
-        if self.nodes[host].disk.flush() {
-            self.check_synced_log(host);
-        }
-        self.kill(host, "shutdown");
     }
 
     /// Crashes the replica if it was to crash at this point. Returns whether it did.
@@ -346,160 +332,6 @@ impl World {
 
     pub(super) fn is_paused(&self, host: Host) -> bool {
         self.nodes[host].paused_until > self.now
-    }
-
-    pub(super) fn input(&mut self, host: Host, input: Input) {
-        let now = self.now_of(host);
-        let Some(replica) = &mut self.nodes[host].replica else { return };
-        let mut effects = replica.handle(now, input);
-        effects.make_deferred_answers();
-        self.observe_effects(host, &effects);
-        self.merge_effects(host, effects);
-        self.inspect(host);
-        self.stop_if_removed(host);
-    }
-
-    /// Passes the effects of a step to the checker, before they are applied.
-    fn observe_effects(&mut self, host: Host, effects: &Effects) {
-        if let Some(replica) = &self.nodes[host].replica {
-            self.checker.check_step(self.nodes[host].id, replica, effects);
-        }
-        for notice in effects.notices() {
-            self.record_notice(host, notice);
-        }
-    }
-
-    /// Applies effects at once, or collects those of several inputs first.
-    ///
-    /// Nodes do the same, to share one sync.
-    fn merge_effects(&mut self, host: Host, effects: Effects) {
-        let max = self.plan.max_merge_delay.0;
-        let node = &mut self.nodes[host];
-        if let Some(merged) = &mut node.merged {
-            return merged.merge(effects);
-        }
-        if max == 0 || node.random.in_thousand(500) {
-            return self.apply_effects(host, effects);
-        }
-        node.merged = Some(effects);
-        let (wait, process) = (Span(node.random.between(1, max)), node.process);
-        self.schedule_after(wait, Task::ApplyEffects { host, process });
-    }
-
-    pub(super) fn apply_merged_effects(&mut self, host: Host, process: u64) {
-        if self.nodes[host].process != process {
-            return;
-        }
-        if self.is_paused(host) {
-            let at = self.nodes[host].paused_until;
-            return self.schedule_at(at, Task::ApplyEffects { host, process });
-        }
-        if let Some(merged) = self.nodes[host].merged.take() {
-            self.coverage.count("inputs gathered");
-            self.apply_effects(host, merged);
-        }
-    }
-
-    fn apply_effects(&mut self, host: Host, effects: Effects) {
-        let mut parts = effects.into_parts();
-        if self.crash_if_armed(host, CrashPoint::BeforeAppend) {
-            return;
-        }
-        let writes = !parts.records.is_empty() || parts.compaction.is_some();
-        let compacts = parts.compaction.is_some();
-        let node = &mut self.nodes[host];
-        if let Some(compaction) = &parts.compaction {
-            self.checker.check_erased_secrets(node.id, &compaction.head);
-            self.checker.record_compaction(node.id);
-        }
-        node.disk.add_epoch_proofs(parts.epoch_proofs);
-        if let Err(error) = node.disk.append(parts.compaction, parts.records) {
-            return self.handle_disk_failure(host, &error);
-        }
-        self.follow_epoch(host);
-        if compacts && self.crash_if_armed(host, CrashPoint::Compacted)
-            || writes && self.crash_if_armed(host, CrashPoint::Appended)
-        {
-            return;
-        }
-        let node = &mut self.nodes[host];
-        // The checker has seen the notices already.
-        if parts.after_sync.try_release().is_none() {
-            node.unsynced.push(parts.after_sync);
-            self.begin_sync(host);
-        }
-        let sends_freely = !parts.immediate.is_empty();
-        for outgoing in parts.immediate {
-            self.send(host, outgoing);
-        }
-        if sends_freely && writes && self.crash_if_armed(host, CrashPoint::FreeSent) {
-            return;
-        }
-        if compacts {
-            self.schedule_state_writes(host);
-        }
-        for batch in parts.checks {
-            self.schedule_batch_check(host, batch);
-        }
-    }
-
-    /// Checks a batch outside the replica: mostly at once, and before healing sometimes very late.
-    fn schedule_batch_check(&mut self, host: Host, batch: UnverifiedBatch) {
-        let node = &mut self.nodes[host];
-        let max =
-            if self.healed.is_none() && node.random.in_thousand(50) { 300_000 } else { 3_000 };
-        let (delay, process) = (Span(node.random.between(1, max)), node.process);
-        node.checks_until = node.checks_until.max(self.now.plus(delay));
-        self.schedule_after(
-            delay,
-            Task::FinishBatchCheck { host, process, batch: Box::new(batch) },
-        );
-    }
-
-    pub(super) fn finish_batch_check(&mut self, host: Host, process: u64, batch: UnverifiedBatch) {
-        if self.nodes[host].process != process {
-            return;
-        }
-        if self.is_paused(host) {
-            let (at, batch) = (self.nodes[host].paused_until, Box::new(batch));
-            return self.schedule_at(at, Task::FinishBatchCheck { host, process, batch });
-        }
-        if let Some(verifier) = self.verifier_of(host) {
-            self.input(host, Input::BatchChecked(verifier.check(batch)));
-        }
-    }
-
-    /// Runs the checker, and schedules the next tick.
-    fn inspect(&mut self, host: Host) {
-        let node = &mut self.nodes[host];
-        let Some(replica) = &node.replica else { return };
-        self.checker.inspect(node.id, replica, node.clock.read(self.now));
-        let due = node.clock.moment_of(replica.next_deadline()).max(Instant(self.now.0 + 1));
-        if due < node.wakes_at || node.wakes_at <= self.now {
-            node.wakes_at = due;
-            self.schedule_at(due, Task::TickReplica { host });
-        }
-    }
-
-    pub(super) fn tick_replica(&mut self, host: Host) {
-        let (now, now_here) = (self.now, self.now_of(host));
-        let node = &mut self.nodes[host];
-        // Only the latest scheduled tick counts. Otherwise each tick would schedule another one.
-        if node.wakes_at > now {
-            return;
-        }
-        let Some(replica) = &node.replica else { return };
-        let due = replica.next_deadline();
-        if node.paused_until > now {
-            node.wakes_at = node.paused_until;
-        } else if due > now_here.instant {
-            node.wakes_at = node.clock.moment_of(due).max(Instant(now.0 + 1));
-        } else {
-            node.wakes_at = NEVER;
-            return self.input(host, Input::Tick);
-        }
-        let at = node.wakes_at;
-        self.schedule_at(at, Task::TickReplica { host });
     }
 
     pub(super) fn record_notice(&mut self, host: Host, notice: &Notice) {
@@ -535,12 +367,6 @@ impl World {
         }
         if *notice == Notice::MayVote {
             self.reach_stage(host, Stage::Voting);
-            let node = &self.nodes[host];
-            let stable = node.replica.as_ref().map(|replica| replica.stable()).unwrap_or_default();
-            self.checker.check_stable_state(id, stable, &node.disk.durable_data());
-        }
-        if *notice == Notice::RolledBack {
-            self.schedule_start_without_data(host);
         }
     }
 }

@@ -4,24 +4,14 @@
 //! clients together get a fixed share of each round, so many clients cannot delay the votes of
 //! peers. The work in one step is limited, in total and for each source.
 
+use crate::Limits;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, ReplicaId, Span};
-use quorate_net::Principal;
+use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
+use quorate_link::Room;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::timeout;
-
-/// Maximum waiting messages of one source.
-pub(super) const MAX_MESSAGES: usize = 1_024;
-
-/// Maximum waiting bytes of one source; one larger message is allowed.
-pub(super) const MAX_BYTES: usize = 16 << 20;
-
-/// Maximum waiting bytes of all clients together.
-pub(super) const MAX_CLIENTS_BYTES: usize = 64 << 20;
 
 /// Maximum work for one source in one step, in CPU time.
 const MAX_WORK_PER_SOURCE: Span = Span::milliseconds(2);
@@ -34,7 +24,7 @@ const CLIENTS_PER_ROUND: usize = 8;
 
 /// The source of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Source {
+pub enum Source {
     /// A peer's own messages.
     Peer(ReplicaId),
     /// Requests that a peer relays. They have a queue of their own, apart from the peer's votes.
@@ -51,7 +41,7 @@ impl Source {
     }
 
     /// The principal whose connection the messages came from.
-    pub(super) fn principal(self) -> Principal {
+    pub(crate) fn principal(self) -> Principal {
         match self {
             Source::Peer(id) | Source::Relayed(id) => Principal::Replica(id),
             Source::Client(id) | Source::Forwarded(id) => Principal::Client(id),
@@ -70,26 +60,26 @@ impl From<Principal> for Source {
 
 /// The cost of a waiting message.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Weight {
+pub(crate) struct Weight {
     /// Size of its frame.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// CPU time that the event loop needs for it.
-    pub(super) work: Span,
+    pub(crate) work: Span,
 }
 
 /// The inbox is closed, because the node stops.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Closed;
+pub(crate) struct Closed;
 
 /// Current length of the queues.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Depth {
+pub struct Depth {
     /// Messages of peers.
-    pub(super) peers: usize,
+    pub peers: usize,
     /// Messages of clients.
-    pub(super) clients: usize,
+    pub clients: usize,
     /// Bytes of all messages.
-    pub(super) bytes: usize,
+    pub bytes: usize,
 }
 
 struct Queue<T> {
@@ -103,13 +93,15 @@ impl<T> Queue<T> {
         Queue { waiting: VecDeque::new(), bytes: 0, room: Arc::default() }
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_room(&self, room: Room, bytes: usize) -> bool {
         self.waiting.is_empty()
-            || (self.waiting.len() < MAX_MESSAGES && self.bytes + bytes <= MAX_BYTES)
+            || (self.waiting.len() < room.frames && self.bytes + bytes <= room.bytes)
     }
 }
 
 struct Queues<T> {
+    room: Room,
+    max_clients_bytes: usize,
     by_source: BTreeMap<Source, Queue<T>>,
     /// Peers with waiting messages, in the order of their turns.
     peers: VecDeque<Source>,
@@ -123,14 +115,16 @@ struct Queues<T> {
 }
 
 /// The inbox of the event loop. See the [module](self).
-pub(super) struct Inbox<T> {
+pub(crate) struct Inbox<T> {
     queues: Mutex<Queues<T>>,
     filled: Notify,
 }
 
 impl<T> Inbox<T> {
-    pub(super) fn new() -> Inbox<T> {
+    pub(crate) fn new(limits: &Limits) -> Inbox<T> {
         let queues = Queues {
+            room: limits.inbox,
+            max_clients_bytes: limits.inbox_client_bytes,
             by_source: BTreeMap::new(),
             peers: VecDeque::new(),
             clients: VecDeque::new(),
@@ -144,7 +138,7 @@ impl<T> Inbox<T> {
     }
 
     /// Adds a message, and waits while the source's queue is full.
-    pub(super) async fn put(&self, source: Source, item: T, weight: Weight) -> Result<(), Closed> {
+    pub(crate) async fn put(&self, source: Source, item: T, weight: Weight) -> Result<(), Closed> {
         let mut item = item;
         loop {
             let (back, room) = match self.offer(source, item, weight) {
@@ -169,7 +163,7 @@ impl<T> Inbox<T> {
     }
 
     /// Adds a message if its source's queue has room; returns whether it had.
-    pub(super) fn try_put(&self, source: Source, item: T, weight: Weight) -> Result<bool, Closed> {
+    pub(crate) fn try_put(&self, source: Source, item: T, weight: Weight) -> Result<bool, Closed> {
         match self.offer(source, item, weight) {
             Offered::Taken => Ok(true),
             Offered::Full(..) => Ok(false),
@@ -178,67 +172,62 @@ impl<T> Inbox<T> {
     }
 
     /// Adds an event of this node itself, ahead of all messages.
-    pub(super) fn put_urgent(&self, item: T) {
+    pub(crate) fn put_urgent(&self, item: T) {
         self.queues.lock().urgent.push_back(item);
         self.filled.notify_one();
     }
 
     /// Drops all waiting messages of a source.
-    pub(super) fn discard(&self, source: Source) {
+    pub(crate) fn discard(&self, source: Source) {
         self.queues.lock().discard(source);
     }
 
-    /// Takes up to `max` messages, and waits for the first one. A closed inbox returns what is
-    /// left, at once. Cancel-safe; only one task may call it.
-    pub(super) async fn take(&self, max: usize) -> Vec<T> {
-        loop {
-            if let Some(taken) = self.take_now(max) {
-                return taken;
-            }
+    /// Takes about `max` messages at most. None if the inbox is closed and empty.
+    pub(crate) fn take(&self, max: usize) -> Option<Vec<T>> {
+        let mut queues = self.queues.lock();
+        (!queues.is_closed || !queues.is_empty()).then(|| queues.take(max))
+    }
+
+    /// Waits until the inbox has a message or is closed. Cancel-safe; only one task may wait.
+    pub(crate) async fn wait_for_events(&self) {
+        while !self.has_waiting() && !self.is_closed() {
             self.filled.notified().await;
         }
     }
 
+    pub(crate) fn sizes(&self) -> Vec<(Source, Vec<usize>)> {
+        let sizes = |queue: &Queue<T>| queue.waiting.iter().map(|(_, it)| it.bytes).collect();
+        self.queues.lock().by_source.iter().map(|(source, queue)| (*source, sizes(queue))).collect()
+    }
+
     /// Whether any message waits.
-    pub(super) fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         !self.queues.lock().is_empty()
     }
 
     /// Current length of the queues.
-    pub(super) fn depth(&self) -> Depth {
+    pub(crate) fn depth(&self) -> Depth {
         self.queues.lock().depth
     }
 
-    /// Whether the inbox is closed.
-    pub(super) fn is_closed(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.queues.lock().is_closed
     }
 
-    /// Waits until the inbox is closed, for at most `max`; returns whether it is. Only the task
-    /// that takes messages may call it.
-    pub(super) async fn wait_until_closed(&self, max: Duration) -> bool {
-        let closed = async {
-            while !self.is_closed() {
-                self.filled.notified().await;
-            }
-        };
-        timeout(max, closed).await.is_ok()
+    /// Only one task may wait.
+    pub(crate) async fn wait_until_closed(&self) {
+        while !self.is_closed() {
+            self.filled.notified().await;
+        }
     }
 
     /// Closes the inbox: further messages are refused, also those that wait for room.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut queues = self.queues.lock();
         queues.is_closed = true;
         queues.clients_room.notify_waiters();
         queues.by_source.values().for_each(|queue| queue.room.notify_waiters());
         self.filled.notify_one();
-    }
-
-    /// Takes the waiting messages. None if the inbox is empty and not closed.
-    fn take_now(&self, max: usize) -> Option<Vec<T>> {
-        let mut queues = self.queues.lock();
-        let is_ready = queues.is_closed || !queues.is_empty();
-        is_ready.then(|| queues.take(max))
     }
 
     fn offer(&self, source: Source, item: T, weight: Weight) -> Offered<T> {
@@ -269,11 +258,11 @@ impl<T> Queues<T> {
             return Offered::Closed;
         }
         let is_first = self.clients_bytes == 0;
-        if source.is_client() && !is_first && self.clients_bytes + bytes > MAX_CLIENTS_BYTES {
+        if source.is_client() && !is_first && self.clients_bytes + bytes > self.max_clients_bytes {
             return Offered::Full(item, Arc::clone(&self.clients_room));
         }
         let queue = self.by_source.entry(source).or_insert_with(Queue::new);
-        if !queue.has_room(bytes) {
+        if !queue.has_room(self.room, bytes) {
             return Offered::Full(item, Arc::clone(&queue.room));
         }
         let was_empty = queue.waiting.is_empty();
@@ -294,7 +283,7 @@ impl<T> Queues<T> {
 
     fn take(&mut self, max: usize) -> Vec<T> {
         let mut taken: Vec<T> = self.urgent.drain(..).collect();
-        let mut step = Step::default();
+        let mut step = Taken::default();
         while taken.len() < max && step.work < MAX_WORK && self.has_turns() {
             for _ in 0..self.peers.len() {
                 let source = self.peers.pop_front().expect("the loop counts the entries");
@@ -319,7 +308,7 @@ impl<T> Queues<T> {
 
     /// Takes the oldest message of a source. If more wait, the source gets another turn: in the next
     /// step if it has used up its share of this one, else in this step.
-    fn take_turn(&mut self, source: Source, step: &mut Step) -> T {
+    fn take_turn(&mut self, source: Source, step: &mut Taken) -> T {
         let (item, weight) = self.take_oldest(source).expect("a source with a turn has a message");
         let is_exhausted = step.add(source, weight.work);
         if self.by_source.contains_key(&source) {
@@ -360,14 +349,14 @@ impl<T> Queues<T> {
 
 /// The work taken in one step.
 #[derive(Default)]
-struct Step {
+struct Taken {
     work: Span,
     work_by_source: BTreeMap<Source, Span>,
     /// Sources with waiting messages that have used up their share of the step.
     exhausted: Vec<Source>,
 }
 
-impl Step {
+impl Taken {
     /// Adds work of a source; returns whether the source has used up its share.
     fn add(&mut self, source: Source, work: Span) -> bool {
         self.work = self.work.plus(work);
@@ -381,6 +370,9 @@ impl Step {
 mod tests {
     use super::*;
 
+    const MAX_MESSAGES: usize = Limits::DEFAULT.inbox.frames;
+    const MAX_BYTES: usize = Limits::DEFAULT.inbox.bytes;
+    const MAX_CLIENTS_BYTES: usize = Limits::DEFAULT.inbox_client_bytes;
     const PEER: Source = Source::Peer(ReplicaId(1));
     const OTHER_PEER: Source = Source::Peer(ReplicaId(2));
 
@@ -401,57 +393,57 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn serves_sources_in_turn_and_limits_clients_in_each_round() {
-        let inbox = Inbox::new();
+    #[test]
+    fn serves_sources_in_turn_and_limits_clients_in_each_round() {
+        let inbox = Inbox::new(&Limits::DEFAULT);
         fill(&inbox, PEER, 100..103);
         fill(&inbox, OTHER_PEER, 200..201);
         (0..20).for_each(|id| fill(&inbox, client(id), [id]));
-        let round: Vec<u32> = inbox.take(1).await;
+        let round: Vec<u32> = inbox.take(1).expect("open");
         assert_eq!(round, [100, 200, 0, 1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!(inbox.take(1).await, [101, 8, 9, 10, 11, 12, 13, 14, 15]);
+        assert_eq!(inbox.take(1).expect("open"), [101, 8, 9, 10, 11, 12, 13, 14, 15]);
         assert_eq!(inbox.depth(), Depth { peers: 1, clients: 4, bytes: 5 });
     }
 
     /// X6: a source that sends much work cannot keep other messages out of a step.
-    #[tokio::test]
-    async fn limits_work_of_one_source_in_each_step() {
-        let inbox = Inbox::new();
+    #[test]
+    fn limits_work_of_one_source_in_each_step() {
+        let inbox = Inbox::new(&Limits::DEFAULT);
         let heavy = Weight { bytes: 1, work: MAX_WORK_PER_SOURCE.halved() };
         for item in 0..5 {
             assert_eq!(inbox.try_put(PEER, item, heavy), Ok(true));
             assert_eq!(inbox.try_put(client(1), 10 + item, heavy), Ok(true));
         }
         fill(&inbox, OTHER_PEER, 100..103);
-        assert_eq!(inbox.take(100).await, [0, 100, 10, 1, 101, 11, 102]);
-        assert_eq!(inbox.take(100).await, [2, 12, 3, 13]);
-        assert_eq!(inbox.take(100).await, [4, 14]);
+        assert_eq!(inbox.take(100).expect("open"), [0, 100, 10, 1, 101, 11, 102]);
+        assert_eq!(inbox.take(100).expect("open"), [2, 12, 3, 13]);
+        assert_eq!(inbox.take(100).expect("open"), [4, 14]);
     }
 
-    #[tokio::test]
-    async fn discarding_a_source_frees_its_room_and_lets_it_send_again() {
-        let inbox = Inbox::new();
+    #[test]
+    fn discarding_a_source_frees_its_room_and_lets_it_send_again() {
+        let inbox = Inbox::new(&Limits::DEFAULT);
         fill(&inbox, PEER, 0..5);
         fill(&inbox, OTHER_PEER, 10..11);
         inbox.discard(PEER);
         inbox.discard(client(1));
         assert_eq!(inbox.depth(), Depth { peers: 1, clients: 0, bytes: 1 });
         fill(&inbox, PEER, 7..8);
-        assert_eq!(inbox.take(100).await, [10, 7]);
+        assert_eq!(inbox.take(100).expect("open"), [10, 7]);
     }
 
-    #[tokio::test]
-    async fn takes_urgent_events_first() {
-        let inbox = Inbox::new();
+    #[test]
+    fn takes_urgent_events_first() {
+        let inbox = Inbox::new(&Limits::DEFAULT);
         fill(&inbox, PEER, [1, 2]);
         inbox.put_urgent(0);
-        assert_eq!(inbox.take(3).await, [0, 1, 2]);
+        assert_eq!(inbox.take(3).expect("open"), [0, 1, 2]);
     }
 
     /// X6
     #[test]
     fn full_queue_of_one_source_leaves_room_for_others() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::new(&Limits::DEFAULT);
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         assert_eq!(inbox.try_put(PEER, 0, LIGHT), Ok(false));
         assert_eq!(inbox.try_put(Source::Relayed(ReplicaId(1)), 0, LIGHT), Ok(true));
@@ -460,7 +452,7 @@ mod tests {
 
     #[test]
     fn limits_bytes_of_one_source_but_accepts_one_larger_message() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::new(&Limits::DEFAULT);
         assert_eq!(inbox.try_put(PEER, 0, bytes(MAX_BYTES + 1)), Ok(true));
         assert_eq!(inbox.try_put(PEER, 0, LIGHT), Ok(false));
     }
@@ -468,7 +460,7 @@ mod tests {
     /// K6
     #[test]
     fn limits_bytes_of_all_clients_together() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::new(&Limits::DEFAULT);
         let max_clients = u32::try_from(MAX_CLIENTS_BYTES / MAX_BYTES).expect("few");
         for id in 0..max_clients {
             assert_eq!(inbox.try_put(client(id), 0, bytes(MAX_BYTES)), Ok(true));
@@ -479,19 +471,19 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_source_continues_when_its_queue_has_room() {
-        let inbox = Arc::new(Inbox::new());
+        let inbox = Arc::new(Inbox::new(&Limits::DEFAULT));
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         let blocked = Arc::clone(&inbox);
         let blocked = tokio::spawn(async move { blocked.put(PEER, 7, LIGHT).await });
         tokio::task::yield_now().await;
-        assert_eq!(inbox.take(1).await, [0]);
+        assert_eq!(inbox.take(1).expect("open"), [0]);
         assert_eq!(blocked.await.expect("no panic"), Ok(()));
-        assert_eq!(inbox.take(MAX_MESSAGES).await.last(), Some(&7));
+        assert_eq!(inbox.take(MAX_MESSAGES).expect("open").last(), Some(&7));
     }
 
     #[tokio::test]
     async fn closing_refuses_new_and_waiting_messages() {
-        let inbox = Arc::new(Inbox::new());
+        let inbox = Arc::new(Inbox::new(&Limits::DEFAULT));
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         let blocked = Arc::clone(&inbox);
         let blocked = tokio::spawn(async move { blocked.put(PEER, 7, LIGHT).await });

@@ -1,44 +1,32 @@
-//! The worker thread for expensive answers, which would block the event loop.
+//! The worker for expensive answers, which would block the event loop.
 //!
 //! Each recipient, a replica or one process of a client, has a bounded queue. Every second answer goes to a replica, so that many clients
-//! cannot delay a replica that catches up. Within both groups, recipients take turns. The thread
+//! cannot delay a replica that catches up. Within both groups, recipients take turns. The worker
 //! makes one answer at a time and charges its cost to the recipient's budget. A recipient that is
 //! over its budget, or reads too slowly, waits while the others are served.
 
-use super::budget::{Budgets, cost_of_message, measure};
-use super::event::principal_of;
-use super::interceptor::Interceptor;
-use super::outboxes::Outboxes;
-use quorate_core::sync::{Mutex, ignore_poison};
-use quorate_replica::{DeferredAnswer, Remote};
+use crate::Server;
+use crate::budget::cost_of_message;
+use crate::event::principal_of;
+use quorate_core::sync::Mutex;
+use quorate_core::types::{Instant, Span};
+use quorate_replica::{DeferredAnswer, Outgoing, Remote};
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
-use std::sync::{Arc, Condvar};
-use std::time::{Duration, Instant};
+use tokio::sync::Notify;
 
-/// Maximum waiting answers for one replica, or for all processes of one client. Further ones are dropped; the recipient asks again,
-/// or asks another replica.
-const MAX_WAITING: usize = 1_024;
-
-/// Answers that may wait for each process, even if its siblings have used up [`MAX_WAITING`].
+/// Answers that may wait for each process, even if its siblings have used up the limit of their client.
 const RESERVED: usize = 4;
 
 /// Age at which a waiting answer is dropped. Each one keeps an old state in memory, so this limits
 /// how much old data is kept.
-const MAX_AGE: Duration = Duration::from_secs(2);
+const MAX_AGE: Span = Span::seconds(2);
 
 /// Time between two checks for recipients that have become ready.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Span = Span::milliseconds(5);
 
-/// The event loop's handle. Dropping it stops the thread.
-pub(super) struct AnswerWorker(Arc<Worker>);
-
-struct Worker {
+pub(crate) struct Answers {
     queues: Mutex<Queues<DeferredAnswer>>,
-    changed: Condvar,
-    interceptor: Arc<dyn Interceptor>,
-    outboxes: Arc<Outboxes>,
-    budgets: Arc<Budgets>,
+    filled: Notify,
 }
 
 struct Queues<T> {
@@ -47,81 +35,69 @@ struct Queues<T> {
     turns: VecDeque<Remote>,
     /// Whether the last answer went to a client.
     was_client: bool,
-    is_closed: bool,
+    max_waiting: usize,
 }
 
-impl AnswerWorker {
-    pub(super) fn start(
-        name: String,
-        interceptor: Arc<dyn Interceptor>,
-        outboxes: Arc<Outboxes>,
-        budgets: Arc<Budgets>,
-    ) -> io::Result<AnswerWorker> {
-        let (queues, changed) = (Mutex::new(Queues::new()), Condvar::new());
-        let worker = Arc::new(Worker { queues, changed, interceptor, outboxes, budgets });
-        let handle = Arc::clone(&worker);
-        std::thread::Builder::new().name(name).spawn(move || worker.run())?;
-        Ok(AnswerWorker(handle))
+impl Answers {
+    pub(crate) fn new(max_waiting: usize) -> Answers {
+        Answers { queues: Mutex::new(Queues::new(max_waiting)), filled: Notify::new() }
     }
+}
 
+impl Server {
     /// Queues an answer, unless too many wait for the same recipient.
-    pub(super) fn submit(&self, answer: DeferredAnswer) {
-        self.0.queues.lock().put(answer.to(), answer, Instant::now());
-        self.0.changed.notify_one();
+    pub(crate) fn submit_answer(&self, answer: DeferredAnswer) {
+        self.answers.queues.lock().put(answer.to(), answer, self.platform.now().instant);
+        self.answers.filled.notify_one();
     }
-}
 
-impl Drop for AnswerWorker {
-    fn drop(&mut self) {
-        self.0.queues.lock().is_closed = true;
-        self.0.changed.notify_one();
+    /// The number of waiting answers for each recipient, and the arrival of the oldest.
+    pub fn waiting_answers(&self) -> Vec<(Remote, usize, Instant)> {
+        let queues = self.answers.queues.lock();
+        queues.waiting.iter().map(|(to, queue)| (*to, queue.len(), queue[0].0)).collect()
     }
-}
 
-impl Worker {
-    fn run(&self) {
-        while let Some((to, answer)) = self.next() {
+    /// Runs the worker until the future is dropped. It needs a thread of its own.
+    ///
+    /// `on_send` is like [`Host::on_send`](crate::Host::on_send).
+    pub async fn run_answers(&self, on_send: impl Fn(Outgoing, &mut dyn FnMut(Outgoing))) {
+        loop {
+            let (to, answer) = self.next_answer().await;
             if matches!(to, Remote::Client(id) if !self.outboxes.is_connected(id)) {
                 continue;
             }
-            let mut sent = 0;
-            let mut send = |message| sent += self.outboxes.send(message);
-            let (work, time) = measure(|| {
-                let (work, messages) = answer.make_counted();
-                for message in messages {
-                    self.interceptor.on_send(message, &mut send);
-                }
-                work
-            });
-            self.budgets
-                .charge(principal_of(to).into(), time.plus(cost_of_message(sent)).max(work.time()));
+            let (began, mut sent) = (self.platform.cpu_time(), 0);
+            let (work, messages) = answer.make_counted();
+            for message in messages {
+                on_send(message, &mut |message| sent += self.outboxes.send(message));
+            }
+            let time = self.platform.cpu_time().minus(began);
+            let cost = time.plus(cost_of_message(sent)).max(work.time());
+            self.budgets.charge(principal_of(to).into(), cost);
+            self.platform.spend(cost).await;
         }
     }
 
-    /// Waits for an answer whose recipient is ready. None when the node stops.
-    fn next(&self) -> Option<(Remote, DeferredAnswer)> {
-        let mut queues = self.queues.lock();
-        while !queues.is_closed {
-            let old = queues.take_old(Instant::now());
-            let next = queues.take(|to| self.is_ready(to));
-            if next.is_some() || !old.is_empty() {
-                // Old answers are freed without the lock, which the event loop needs.
-                drop(queues);
-                drop(old);
-                if next.is_some() {
-                    return next;
-                }
-                queues = self.queues.lock();
-                continue;
+    /// Waits for an answer whose recipient is ready.
+    async fn next_answer(&self) -> (Remote, DeferredAnswer) {
+        let Answers { queues, filled } = &self.answers;
+        loop {
+            let old = queues.lock().take_old(self.platform.now().instant);
+            // Old answers are freed without the lock, which the event loop needs.
+            drop(old);
+            if let Some(next) = queues.lock().take(|to| self.is_ready(to)) {
+                return next;
             }
-            queues = if queues.turns.is_empty() {
-                ignore_poison(self.changed.wait(queues))
+            if queues.lock().turns.is_empty() {
+                filled.notified().await;
             } else {
-                let waited = self.changed.wait_timeout(queues, RETRY_INTERVAL);
-                ignore_poison(waited).0
-            };
+                tokio::select! {
+                    biased;
+                    () = filled.notified() => {}
+                    () = self.platform.sleep(RETRY_INTERVAL) => {}
+                }
+            }
         }
-        None
     }
 
     /// Whether a recipient is within its budget and reads fast enough.
@@ -131,9 +107,9 @@ impl Worker {
 }
 
 impl<T> Queues<T> {
-    fn new() -> Queues<T> {
+    fn new(max_waiting: usize) -> Queues<T> {
         let (waiting, turns) = Default::default();
-        Queues { waiting, turns, was_client: false, is_closed: false }
+        Queues { waiting, turns, was_client: false, max_waiting }
     }
 
     /// Adds an answer, unless too many wait for the same recipient.
@@ -142,7 +118,7 @@ impl<T> Queues<T> {
             self.waiting.iter().filter(|(other, _)| principal_of(**other) == principal_of(to));
         let own = self.waiting.get(&to).map_or(0, VecDeque::len);
         if own >= RESERVED
-            && of_principal.map(|(_, queue)| queue.len()).sum::<usize>() >= MAX_WAITING
+            && of_principal.map(|(_, queue)| queue.len()).sum::<usize>() >= self.max_waiting
         {
             return;
         }
@@ -174,7 +150,7 @@ impl<T> Queues<T> {
     fn take_old(&mut self, now: Instant) -> Vec<T> {
         let mut old = Vec::new();
         self.waiting.retain(|_, queue| {
-            while queue.front().is_some_and(|(since, _)| now.duration_since(*since) >= MAX_AGE) {
+            while queue.front().is_some_and(|(since, _)| now.since(*since) >= MAX_AGE) {
                 old.extend(queue.pop_front().map(|(_, answer)| answer));
             }
             !queue.is_empty()
@@ -193,6 +169,7 @@ mod tests {
     use super::*;
     use quorate_core::types::{ClientId, ClientProcess, ProcessId, ReplicaId};
 
+    const MAX_WAITING: usize = 64;
     const PEER: Remote = Remote::Replica(ReplicaId(1));
 
     fn client(id: u32) -> Remote {
@@ -202,7 +179,7 @@ mod tests {
     /// X6
     #[test]
     fn replicas_get_every_second_answer_among_many_clients() {
-        let (mut queues, now) = (Queues::new(), Instant::now());
+        let (mut queues, now) = (Queues::new(MAX_WAITING), Instant(0));
         (0..3).flat_map(|id| [client(id); 2]).for_each(|to| queues.put(to, (), now));
         (0..3).for_each(|_| queues.put(PEER, (), now));
         let mut next = || queues.take(|to| to != client(1)).map(|(to, ())| to);
@@ -214,24 +191,24 @@ mod tests {
     /// K6
     #[test]
     fn processes_of_a_client_share_one_limit() {
-        let (mut queues, now) = (Queues::new(), Instant::now());
+        let (mut queues, now) = (Queues::new(MAX_WAITING), Instant(0));
         for process in (0..2 * MAX_WAITING as u128).map(|number| ProcessId(number % 8)) {
             queues.put(Remote::Client(ClientProcess { client: ClientId(0), process }), (), now);
         }
         let sibling = Remote::Client(ClientProcess { client: ClientId(0), process: ProcessId(8) });
         (0..9).for_each(|_| queues.put(sibling, (), now));
         queues.put(client(1), (), now);
-        assert_eq!(queues.take_old(now + MAX_AGE).len(), MAX_WAITING + RESERVED + 1);
+        assert_eq!(queues.take_old(now.plus(MAX_AGE)).len(), MAX_WAITING + RESERVED + 1);
     }
 
     /// K6: a client that reads nothing cannot keep old states in memory.
     #[test]
     fn drops_answers_that_have_waited_too_long() {
-        let (mut queues, began) = (Queues::new(), Instant::now());
+        let (mut queues, began) = (Queues::new(MAX_WAITING), Instant(0));
         queues.put(PEER, 1, began);
         queues.put(client(1), 2, began);
-        queues.put(client(1), 3, began + MAX_AGE);
-        assert_eq!(queues.take_old(began + MAX_AGE), [1, 2]);
+        queues.put(client(1), 3, began.plus(MAX_AGE));
+        assert_eq!(queues.take_old(began.plus(MAX_AGE)), [1, 2]);
         assert_eq!(queues.take(|_| true), Some((client(1), 3)));
         assert_eq!(queues.take(|_| true), None);
     }

@@ -80,12 +80,22 @@ impl Outbox {
     /// Only one task may call this.
     pub async fn take(&self) -> Vec<Bytes> {
         loop {
-            let taken = self.queue.lock().take();
+            let taken = self.try_take();
             if !taken.is_empty() {
                 return taken;
             }
             self.filled.notified().await;
         }
+    }
+
+    /// Like [`Outbox::take`], but does not wait.
+    pub fn try_take(&self) -> Vec<Bytes> {
+        self.queue.lock().take()
+    }
+
+    /// The size of each queued frame, for checks that do not trust the counters.
+    pub fn sizes(&self) -> Vec<usize> {
+        self.queue.lock().frames.iter().map(Bytes::len).collect()
     }
 
     /// Number of queued frames, and their bytes.

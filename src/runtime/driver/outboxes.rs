@@ -1,26 +1,25 @@
 //! Outgoing messages: an outbox for each peer, and for each connected process of a client.
 
+use crate::Limits;
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, ProcessId, ReplicaId};
 use quorate_core::wire;
-use quorate_net::{Outbox, PeerConnections, Room};
+use quorate_link::{Outbox, Room};
 use quorate_replica::{Outgoing, Remote, To};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
-/// Maximum bytes in all outboxes of a client. Above it, the connection with the fullest one is closed.
-const MAX_BYTES_PER_CLIENT: usize = 64 << 20;
+/// An outbox may hold this fraction of its client's limit without a check, which visits all of them.
+const UNCHECKED_DIVISOR: usize = 256;
 
-/// Bytes that an outbox may hold without a check of [`MAX_BYTES_PER_CLIENT`], which visits all of them.
-const UNCHECKED_BYTES: usize = 256 << 10;
-
-/// The outboxes of one node.
-#[derive(Default)]
-pub(super) struct Outboxes {
-    peers: PeerConnections,
+/// The outboxes of one server.
+pub struct Outboxes {
+    process_room: Room,
+    max_client_bytes: usize,
+    peers: Mutex<BTreeMap<ReplicaId, Arc<Outbox>>>,
     /// Replicas that get only messages to them alone, because they have left.
     excluded: Mutex<BTreeSet<ReplicaId>>,
     clients: Mutex<BTreeMap<ClientProcess, ClientOutbox>>,
@@ -36,21 +35,48 @@ struct ClientOutbox {
     _connection: oneshot::Sender<()>,
 }
 
+/// The outbox of a process, until its connection ends.
+pub struct OpenOutbox<'a> {
+    pub outbox: Arc<Outbox>,
+    /// Resolves when the server ends the connection.
+    pub ended: oneshot::Receiver<()>,
+    process: ClientProcess,
+    outboxes: &'a Outboxes,
+}
+
+impl Drop for OpenOutbox<'_> {
+    fn drop(&mut self) {
+        self.outboxes.close(self.process, &self.outbox);
+    }
+}
+
 impl Outboxes {
+    pub(crate) fn new(limits: &Limits) -> Outboxes {
+        Outboxes {
+            process_room: limits.process_outbox,
+            max_client_bytes: limits.client_outbox_bytes,
+            peers: Mutex::default(),
+            excluded: Mutex::default(),
+            clients: Mutex::default(),
+            bytes_to_replicas: AtomicU64::new(0),
+            bytes_to_clients: AtomicU64::new(0),
+        }
+    }
+
     /// Encodes and sends a message. Returns the number of sent bytes.
-    pub(super) fn send(&self, message: Outgoing) -> usize {
+    pub fn send(&self, message: Outgoing) -> usize {
         match message {
             Outgoing::Peer(to, epoch, message) => {
                 let frame = Bytes::from(message.to_frame(epoch));
                 let mut sent = 0;
                 let excluded = self.excluded.lock();
-                self.peers.for_each(|peer| {
-                    let is_for_all = to == To::Everyone && !excluded.contains(&peer.to());
-                    if is_for_all || to == To::Peer(peer.to()) {
+                for (peer, outbox) in self.peers.lock().iter() {
+                    let is_for_all = to == To::Everyone && !excluded.contains(peer);
+                    if is_for_all || to == To::Peer(*peer) {
                         sent += frame.len();
-                        peer.outbox().push(frame.clone());
+                        outbox.push(frame.clone());
                     }
-                });
+                }
                 self.bytes_to_replicas.fetch_add(sent as u64, Ordering::Relaxed);
                 sent
             }
@@ -60,7 +86,7 @@ impl Outboxes {
                 let frame = Bytes::from(wire::encode(&message));
                 let sent = frame.len();
                 outbox.push(frame);
-                if outbox.depth().1 > UNCHECKED_BYTES {
+                if outbox.depth().1 > self.max_client_bytes / UNCHECKED_DIVISOR {
                     self.limit_bytes(to.client);
                 }
                 self.bytes_to_clients.fetch_add(sent as u64, Ordering::Relaxed);
@@ -76,7 +102,7 @@ impl Outboxes {
         let [first, last] =
             [0, u128::MAX].map(|id| ClientProcess { client, process: ProcessId(id) });
         let sizes = clients.range(first..=last).map(|(to, it)| (it.outbox.depth().1, *to));
-        if sizes.clone().map(|(bytes, _)| bytes).sum::<usize>() > MAX_BYTES_PER_CLIENT
+        if sizes.clone().map(|(bytes, _)| bytes).sum::<usize>() > self.max_client_bytes
             && let Some((_, fullest)) = sizes.max()
         {
             clients.remove(&fullest);
@@ -84,46 +110,45 @@ impl Outboxes {
     }
 
     /// Sends these replicas only messages to them alone.
-    pub(super) fn exclude(&self, replicas: impl Iterator<Item = ReplicaId>) {
+    pub(crate) fn exclude(&self, replicas: impl Iterator<Item = ReplicaId>) {
         *self.excluded.lock() = replicas.collect();
     }
 
-    pub(super) fn is_connected(&self, process: ClientProcess) -> bool {
+    pub fn is_connected(&self, process: ClientProcess) -> bool {
         self.clients.lock().contains_key(&process)
     }
 
     /// Whether messages to this recipient pile up, because it reads too slowly.
-    pub(super) fn is_busy(&self, to: Remote) -> bool {
+    pub(crate) fn is_busy(&self, to: Remote) -> bool {
         match to {
-            Remote::Replica(id) => self.peers.to(id).is_some_and(|peer| peer.outbox().is_busy()),
+            Remote::Replica(id) => self.peers.lock().get(&id).is_some_and(|peer| peer.is_busy()),
             Remote::Client(id) => {
                 self.clients.lock().get(&id).is_some_and(|client| client.outbox.is_busy())
             }
         }
     }
 
-    /// The connections to the other replicas.
-    pub(super) fn peers(&self) -> &PeerConnections {
-        &self.peers
+    /// Sets the outboxes of the connections to the other replicas.
+    pub fn set_peers(&self, peers: BTreeMap<ReplicaId, Arc<Outbox>>) {
+        *self.peers.lock() = peers;
     }
 
-    /// Opens the outbox of a process's new connection. It replaces the process's earlier connection,
-    /// whose receiver then resolves.
-    pub(super) fn open(&self, client: ClientProcess) -> (Arc<Outbox>, oneshot::Receiver<()>) {
-        let outbox = Arc::new(Outbox::new(Room::CLIENT));
-        let (connection, replaced) = oneshot::channel();
+    /// Opens the outbox of a process's new connection, and ends its earlier connection.
+    pub fn open(&self, process: ClientProcess) -> OpenOutbox<'_> {
+        let outbox = Arc::new(Outbox::new(self.process_room));
+        let (connection, ended) = oneshot::channel();
         let entry = ClientOutbox { outbox: Arc::clone(&outbox), _connection: connection };
-        self.clients.lock().insert(client, entry);
-        (outbox, replaced)
+        self.clients.lock().insert(process, entry);
+        OpenOutbox { outbox, ended, process, outboxes: self }
     }
 
     /// Ends all connections of a client.
-    pub(super) fn disconnect(&self, client: ClientId) {
+    pub fn disconnect(&self, client: ClientId) {
         self.clients.lock().retain(|process, _| process.client != client);
     }
 
     /// Removes the outbox of a closed connection, unless a newer connection replaced it.
-    pub(super) fn close(&self, client: ClientProcess, outbox: &Arc<Outbox>) {
+    fn close(&self, client: ClientProcess, outbox: &Arc<Outbox>) {
         let mut clients = self.clients.lock();
         if clients.get(&client).is_some_and(|current| Arc::ptr_eq(&current.outbox, outbox)) {
             clients.remove(&client);
@@ -131,14 +156,14 @@ impl Outboxes {
     }
 
     /// Bytes of frames sent to replicas and to clients since the start.
-    pub(super) fn sent_bytes(&self) -> [(&'static str, u64); 2] {
+    pub fn sent_bytes(&self) -> [(&'static str, u64); 2] {
         [
             ("replicas", self.bytes_to_replicas.load(Ordering::Relaxed)),
             ("clients", self.bytes_to_clients.load(Ordering::Relaxed)),
         ]
     }
 
-    pub(super) fn connected_clients(&self) -> usize {
+    pub fn connected_clients(&self) -> usize {
         self.clients.lock().len()
     }
 }
@@ -156,7 +181,7 @@ mod tests {
     /// K6
     #[test]
     fn processes_that_read_nothing_are_bounded_and_do_not_block_their_siblings() {
-        let outboxes = Outboxes::default();
+        let outboxes = Outboxes::new(&Limits::DEFAULT);
         let _connections: Vec<_> = (0..=20).map(|id| outboxes.open(process(id))).collect();
         let (number, epoch, operation) = (RequestNumber(1), Epoch::FIRST, Digest::default());
         let result = vec![0; 4 << 20].into();

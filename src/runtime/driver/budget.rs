@@ -19,14 +19,12 @@
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.
 
-use super::clock::Clock;
-use super::inbox::Source;
+use crate::Platform;
+use crate::inbox::Source;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, RateLimit, Span};
-use quorate_message::ActiveEpoch;
-use quorate_net::Principal;
+use quorate_core::types::{ClientId, Committee, Principal, RateLimit, Span};
+use quorate_message::Parameters;
 use quorate_state::work::CLIENT_SHARE;
-use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,22 +56,22 @@ const BYTES_PER_MICROSECOND: u64 = 500;
 const DROPPED_BYTES_PER_MICROSECOND: u64 = 2_000;
 
 /// Cost of receiving or sending bytes, without the cost of a message.
-pub(super) fn cost_of_bytes(bytes: usize) -> Span {
+pub(crate) fn cost_of_bytes(bytes: usize) -> Span {
     Span(bytes as u64 / BYTES_PER_MICROSECOND)
 }
 
 /// Cost of receiving or sending a message, without its signatures.
-pub(super) fn cost_of_message(bytes: usize) -> Span {
+pub(crate) fn cost_of_message(bytes: usize) -> Span {
     Span(MICROSECONDS_PER_MESSAGE).plus(cost_of_bytes(bytes))
 }
 
 /// Cost of reading a message that may then be dropped.
-pub(super) fn cost_of_reading(bytes: usize) -> Span {
+pub(crate) fn cost_of_reading(bytes: usize) -> Span {
     Span(1 + bytes as u64 / DROPPED_BYTES_PER_MICROSECOND)
 }
 
 /// Cost of checking signatures.
-pub(super) fn cost_of_signatures(count: usize) -> Span {
+pub(crate) fn cost_of_signatures(count: usize) -> Span {
     Span(MICROSECONDS_PER_SIGNATURE.saturating_mul(count as u64))
 }
 
@@ -85,13 +83,12 @@ struct Reserves {
 }
 
 impl Reserves {
-    fn of(epoch: &ActiveEpoch) -> Reserves {
-        let parameters = &epoch.parameters;
-        let quorum = epoch.committee().quorum() as u64;
+    fn of(parameters: &Parameters, committee: Committee) -> Reserves {
+        let quorum = committee.quorum() as u64;
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         // A view change: the new-view, and as much again for view-changes and repeated messages.
         let certified = parameters.window.saturating_mul(quorum.saturating_mul(quorum) + 1);
-        let bytes = count(parameters.max_new_view_bytes(epoch.committee()));
+        let bytes = count(parameters.max_new_view_bytes(committee));
         let new_view = cost_of_message(bytes).plus(cost_of_signatures(count(certified)));
         // The normal case: two votes for each number of the window, and several batches.
         let signed = cost_of_message(0).plus(cost_of_signatures(1));
@@ -119,8 +116,8 @@ struct Account {
 }
 
 /// The budgets of all senders: at most two for each listed replica and each client.
-pub(super) struct Budgets {
-    clock: Clock,
+pub(crate) struct Budgets {
+    platform: Arc<dyn Platform>,
     reserves: Mutex<Reserves>,
     accounts: Mutex<BTreeMap<Source, Account>>,
     /// Wakes one sender that waits, when the event loop becomes idle.
@@ -128,14 +125,23 @@ pub(super) struct Budgets {
 }
 
 impl Budgets {
-    pub(super) fn new(clock: Clock, epoch: &ActiveEpoch) -> Budgets {
+    pub(crate) fn new(
+        platform: Arc<dyn Platform>,
+        parameters: &Parameters,
+        committee: Committee,
+    ) -> Budgets {
         let (accounts, idle) = Default::default();
-        Budgets { clock, reserves: Mutex::new(Reserves::of(epoch)), accounts, idle }
+        Budgets {
+            platform,
+            reserves: Mutex::new(Reserves::of(parameters, committee)),
+            accounts,
+            idle,
+        }
     }
 
     /// Adapts the reserves to the members and parameters of a new epoch.
-    pub(super) fn follow(&self, epoch: &ActiveEpoch) {
-        *self.reserves.lock() = Reserves::of(epoch);
+    pub(crate) fn follow(&self, parameters: &Parameters, committee: Committee) {
+        *self.reserves.lock() = Reserves::of(parameters, committee);
     }
 
     fn reserves(&self) -> Reserves {
@@ -143,14 +149,14 @@ impl Budgets {
     }
 
     /// Charges a sender for some work.
-    pub(super) fn charge(&self, source: Source, cost: Span) {
-        let now = self.clock.now().instant;
+    pub(crate) fn charge(&self, source: Source, cost: Span) {
+        let now = self.platform.now().instant;
         let cost = cost.times(regain_factor(source));
         self.with(source, |account| account.used.charge(now, cost));
     }
 
     /// Charges a client for a request that this node forwards (LI-5).
-    pub(super) fn charge_forwarding(&self, client: ClientId, cost: Span) {
+    pub(crate) fn charge_forwarding(&self, client: ClientId, cost: Span) {
         if self.excess(Source::Forwarded(client)) < MAX_FORWARDING_DEBT {
             self.charge(Source::Forwarded(client), cost);
         }
@@ -160,32 +166,33 @@ impl Budgets {
     ///
     /// An idle event loop does not end this wait: the work is the primary's. A client's connections wait
     /// in turn. Otherwise, each could pass a request while the debt stays at [`MAX_FORWARDING_DEBT`].
-    pub(super) async fn wait_for_forwarding(&self, client: ClientId) {
+    pub(crate) async fn wait_for_forwarding(&self, client: ClientId) {
         let source = Source::Forwarded(client);
         let _turn = self.long_work_permit(source).await;
         let excess = self.excess(source);
         if !excess.is_zero() {
-            tokio::time::sleep(excess).await;
+            self.platform.sleep(excess.into()).await;
         }
     }
 
     /// Runs some work on this thread, and charges a sender for the CPU time.
-    pub(super) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
-        let (done, time) = measure(work);
-        self.charge(source, time);
+    pub(crate) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
+        let before = self.platform.cpu_time();
+        let done = work();
+        self.charge(source, self.platform.cpu_time().minus(before));
         done
     }
 
     /// Time until a sender is within its budget again.
-    pub(super) fn excess(&self, source: Source) -> Duration {
-        let (now, reserve) = (self.clock.now().instant, self.reserve_of(source));
+    pub(crate) fn excess(&self, source: Source) -> Duration {
+        let (now, reserve) = (self.platform.now().instant, self.reserve_of(source));
         let excess = self.with(source, |account| account.used.excess(now, reserve));
         excess.into()
     }
 
     /// Waits until a sender is within its budget. If it is over by at most [`IDLE_GRANT`], an idle
     /// event loop ends the wait.
-    pub(super) async fn wait_within_budget(&self, source: Source) {
+    pub(crate) async fn wait_within_budget(&self, source: Source) {
         let grant = IDLE_GRANT.times(regain_factor(source));
         loop {
             let excess = self.excess(source);
@@ -194,11 +201,12 @@ impl Budgets {
             }
             let unpaid = excess.saturating_sub(grant.into());
             if !unpaid.is_zero() {
-                tokio::time::sleep(unpaid).await;
+                self.platform.sleep(unpaid.into()).await;
                 continue;
             }
             tokio::select! {
-                () = tokio::time::sleep(excess) => {}
+                biased;
+                () = self.platform.sleep(excess.into()) => {}
                 () = self.idle.notified() => {
                     self.with(source, |account| account.used.refund(grant));
                 }
@@ -207,13 +215,13 @@ impl Budgets {
     }
 
     /// Lets the sender that has waited longest continue. Called when the event loop is idle.
-    pub(super) fn grant_idle_time(&self) {
+    pub(crate) fn grant_idle_time(&self) {
         self.idle.notify_one();
     }
 
     /// Ends the connections of a sender after a bad signature, and charges the penalty.
-    pub(super) fn punish_bad_signature(&self, principal: Principal) {
-        let (now, source) = (self.clock.now().instant, Source::from(principal));
+    pub(crate) fn punish_bad_signature(&self, principal: Principal) {
+        let (now, source) = (self.platform.now().instant, Source::from(principal));
         let reserve = self.reserve_of(source);
         self.with(source, |account| {
             let left = reserve.minus(account.used.excess(now, Span::ZERO));
@@ -223,13 +231,13 @@ impl Budgets {
     }
 
     /// Notifies of the sender's next bad signature.
-    pub(super) fn bad_signatures(&self, principal: Principal) -> watch::Receiver<()> {
+    pub(crate) fn bad_signatures(&self, principal: Principal) -> watch::Receiver<()> {
         self.with(principal.into(), |account| account.bad_signatures.subscribe())
     }
 
     /// Waits until no other long work of this sender runs. The returned permit ends with the new
     /// work.
-    pub(super) async fn long_work_permit(&self, source: Source) -> OwnedSemaphorePermit {
+    pub(crate) async fn long_work_permit(&self, source: Source) -> OwnedSemaphorePermit {
         let long_work = self.with(source, |account| Arc::clone(&account.long_work));
         long_work.acquire_owned().await.expect("the semaphore is never closed")
     }
@@ -263,24 +271,11 @@ fn regain_factor(source: Source) -> u64 {
     }
 }
 
-/// Runs some work on this thread, and returns its result with its CPU time.
-pub(super) fn measure<T>(work: impl FnOnce() -> T) -> (T, Span) {
-    let before = processor_time();
-    (work(), processor_time().minus(before))
-}
-
-/// CPU time used by this thread. It does not include pauses, nor the time of other processes.
-fn processor_time() -> Span {
-    let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    Span::from(used)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_config as config;
-    use quorate_config::InitOptions;
-    use quorate_core::types::ReplicaId;
+    use quorate_core::types::{Instant, ReplicaId, Timestamp};
+    use quorate_replica::Now;
     use tokio::time::timeout;
 
     const PEER: Source = Source::Peer(ReplicaId(1));
@@ -290,15 +285,30 @@ mod tests {
         cost_of_message(bytes).plus(cost_of_signatures(signatures))
     }
 
+    /// No time passes.
+    struct Frozen;
+
+    impl Platform for Frozen {
+        fn now(&self) -> Now {
+            Now { instant: Instant(0), wall: Timestamp(0) }
+        }
+
+        fn cpu_time(&self) -> Span {
+            Span::ZERO
+        }
+
+        fn sleep(&self, _: Span) -> crate::Sleep {
+            Box::pin(std::future::pending())
+        }
+
+        fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+            work();
+        }
+    }
+
     fn budgets() -> Budgets {
-        let directory = tempfile::tempdir().expect("a directory");
-        let options =
-            InitOptions { directory: directory.path().join("cluster"), ..InitOptions::default() };
-        let layout = config::init(&options).expect("a new directory");
-        let config =
-            crate::config::ReplicaConfig::load(&layout.replicas[0]).expect("the file is good");
-        let genesis = Arc::clone(config.directory.genesis());
-        Budgets::new(Clock::start(), &ActiveEpoch::first(genesis))
+        let committee = Committee::new(4).expect("a valid size");
+        Budgets::new(Arc::new(Frozen), &Parameters::default(), committee)
     }
 
     /// LI-3: a view change with relayed requests, and votes for a whole window.
@@ -362,18 +372,6 @@ mod tests {
         assert!(timeout(Duration::ZERO, wait(0)).await.is_ok());
     }
 
-    /// A sender pays nothing while the machine is paused or runs other processes.
-    #[test]
-    fn charges_processor_time_and_not_elapsed_time() {
-        let budgets = budgets();
-        let reserve = budgets.reserves().client;
-        budgets.charge(CLIENT, reserve.times(2));
-        let before = budgets.excess(CLIENT);
-        budgets.measure(CLIENT, || std::thread::sleep(Duration::from_millis(100)));
-        assert!(budgets.excess(CLIENT) < before, "the pause costs nothing");
-    }
-
-    /// Without the grants, this work would take 100 seconds.
     #[tokio::test]
     async fn sender_over_its_budget_continues_while_event_loop_is_idle() {
         let budgets = budgets();

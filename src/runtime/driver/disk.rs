@@ -1,0 +1,57 @@
+//! The storage, as a step sees it.
+
+use quorate_core::types::Epoch;
+use quorate_message::{EpochProof, LedgerRecord};
+use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
+use quorate_storage::{Storage, StorageError};
+
+/// [`Storage`] documents the methods. The simulator wraps it to see what becomes durable, and the
+/// tests of single rules keep their records in memory.
+pub trait Disk {
+    fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError>;
+    fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError>;
+    fn sync(&mut self) -> Result<Durable, StorageError>;
+    fn save(&mut self, save: Save);
+    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool);
+    fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer;
+    fn mark_rolled_back(&mut self) -> Result<(), StorageError>;
+}
+
+impl Disk for Storage {
+    fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
+        Storage::add_epoch_proof(self, epoch, proof)
+    }
+
+    fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        Storage::append(self, compaction, records)
+    }
+
+    fn sync(&mut self) -> Result<Durable, StorageError> {
+        Storage::sync(self)
+    }
+
+    fn save(&mut self, save: Save) {
+        Storage::save(self, save);
+    }
+
+    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
+        self.archive().append(records, is_checkpoint);
+    }
+
+    fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        let reader = self.archive().reader();
+        read.answer(move |range| reader.read(range))
+    }
+
+    fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
+        Storage::mark_rolled_back(self)
+    }
+}

@@ -1,0 +1,323 @@
+//! Passes waiting events to the replica, and carries out their effects as one [`Step`].
+//!
+//! So one sync serves all events that arrived during the previous one. The event loop makes no decision
+//! of the protocol, and never waits: [`EventLoop::advance`] tells its caller what to wait for.
+
+use crate::budget::{cost_of_bytes, cost_of_message, cost_of_signatures};
+use crate::event::{Event, input_of, principal_of};
+use crate::{Disk, Outlet, Server, Source, Stage, Step};
+use quorate_core::types::{Epoch, Instant, Principal, Span};
+use quorate_core::wire;
+use quorate_message::{ActiveEpoch, PeerMessage, UnverifiedMessage};
+use quorate_replica::{
+    DeferredAnswer, Effects, Input, Notice, Now, Outgoing, Participation, Record, Remote, Replica,
+};
+use quorate_storage::StorageError;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Time between two attempts to write to a full disk.
+const DISK_FULL_RETRY: Span = Span::seconds(1);
+
+/// Provides the disk, and observes the event loop: for operators, or for the checks of the simulator.
+pub trait Host {
+    fn disk(&mut self) -> &mut dyn Disk;
+
+    /// This many events were taken from the inbox.
+    fn on_events(&mut self, _count: usize) {}
+
+    fn on_input(&mut self, _replica: &Replica, _now: Now, _input: &mut Input) {}
+
+    /// Sees the effects of each input, before they are merged.
+    fn on_effects(&mut self, _replica: &Replica, _now: Now, _effects: &mut Effects) {}
+
+    /// The replica has begun an epoch. Nothing of it is on disk yet.
+    fn on_epoch(&mut self, _replica: &Replica) {}
+
+    /// The members may have changed, and the change is on disk.
+    fn on_members(&mut self, _replica: &Replica) {}
+
+    /// The outputs of a step are about to leave.
+    fn on_release(&mut self, _replica: &Replica, _records: &[Record], _notices: &[Notice]) {}
+
+    /// Passes a message on to `send`, or others in its place.
+    fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {
+        send(outgoing);
+    }
+
+    /// The disk is too full for a state. The storage keeps it, and writes it when there is room.
+    fn on_state_delayed(&mut self, _error: &StorageError) {}
+}
+
+/// The result of [`EventLoop::advance`].
+#[derive(Debug)]
+pub enum Progress {
+    /// There is nothing to do until this deadline, or until [`Server::wait_for_events`] returns.
+    Idle(Instant),
+    /// A step has reached this stage.
+    Reached(Stage),
+    /// Try again after this pause. Meanwhile the replica handles nothing: to its peers it is down.
+    DiskFull(StorageError, Span),
+    /// The server was closed, all events are handled, and the log is synced.
+    Stopped,
+}
+
+/// Why a replica must stop.
+#[derive(Debug, thiserror::Error)]
+pub enum StopError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("the disk has lost data (ST-5)")]
+    RolledBack,
+    #[error("epoch {0} has begun without this replica")]
+    Removed(Epoch),
+    #[error("protocol version {0} is not supported")]
+    Version(u16),
+}
+
+/// Checks that this binary supports the protocol version of an epoch.
+pub fn require_version(epoch: &ActiveEpoch) -> Result<(), StopError> {
+    let parameters = &epoch.parameters;
+    parameters.are_supported().then_some(()).ok_or(StopError::Version(parameters.protocol_version))
+}
+
+pub struct EventLoop {
+    server: Arc<Server>,
+    state: State,
+    /// Verified inputs that the replica has not handled yet.
+    inputs: VecDeque<Input>,
+    /// Whether the replica has got its last input.
+    has_stopped: bool,
+    /// The epoch and the last change whose members the outboxes follow.
+    followed: Option<(Epoch, u64)>,
+}
+
+enum State {
+    Starting(Effects),
+    InStep(Step),
+    AfterStep,
+    Waiting,
+}
+
+impl EventLoop {
+    /// `first` are the effects of the replica's start.
+    pub fn new(server: Arc<Server>, first: Effects) -> EventLoop {
+        let (state, inputs) = (State::Starting(first), VecDeque::new());
+        EventLoop { server, state, inputs, has_stopped: false, followed: None }
+    }
+
+    /// Begins a step, or brings it to its next stage.
+    pub fn advance(
+        &mut self,
+        replica: &mut Replica,
+        host: &mut dyn Host,
+    ) -> Result<Progress, StopError> {
+        match &mut self.state {
+            State::Starting(first) => {
+                let first = std::mem::take(first);
+                self.begin_step(first, replica, host)
+            }
+            State::InStep(step) => {
+                let (server, followed) = (&*self.server, &mut self.followed);
+                match step.advance(&mut ServerOutlet { server, followed, replica, host }) {
+                    Ok(Stage::Released) => {
+                        self.state = State::AfterStep;
+                        Ok(Progress::Reached(Stage::Released))
+                    }
+                    Ok(stage) => Ok(Progress::Reached(stage)),
+                    Err(error) if error.is_full() => Ok(Progress::DiskFull(error, DISK_FULL_RETRY)),
+                    Err(error) => Err(error.into()),
+                }
+            }
+            State::AfterStep => {
+                self.state = State::Waiting;
+                require_running(replica, host.disk())?;
+                if self.inputs.is_empty() && !self.server.inbox.has_waiting() {
+                    self.server.budgets.grant_idle_time();
+                }
+                self.handle_events(replica, host)
+            }
+            State::Waiting => self.handle_events(replica, host),
+        }
+    }
+
+    /// Passes waiting inputs to the replica, and then a tick if one of its timers has expired.
+    fn handle_events(
+        &mut self,
+        replica: &mut Replica,
+        host: &mut dyn Host,
+    ) -> Result<Progress, StopError> {
+        if self.has_stopped {
+            return Ok(Progress::Stopped);
+        }
+        if self.inputs.is_empty() {
+            match self.server.inbox.take(self.server.limits.step_events) {
+                Some(events) if events.is_empty() => {
+                    let deadline = replica.next_deadline();
+                    if deadline > self.server.platform.now().instant {
+                        return Ok(Progress::Idle(deadline));
+                    }
+                }
+                Some(events) => self.queue_inputs(events, host)?,
+                None => {
+                    self.has_stopped = true;
+                    let effects = self.handle(Input::Stops, replica, host);
+                    return self.begin_step(effects, replica, host);
+                }
+            }
+            self.inputs.push_back(Input::Tick);
+        }
+        let mut effects = Effects::default();
+        while effects.answer_bytes() <= self.server.limits.step_result_bytes
+            && let Some(input) = self.inputs.pop_front()
+        {
+            let is_early = matches!(input, Input::Tick)
+                && replica.next_deadline() > self.server.platform.now().instant;
+            if !is_early {
+                effects.merge(self.handle(input, replica, host));
+            }
+        }
+        self.begin_step(effects, replica, host)
+    }
+
+    fn handle(&self, mut input: Input, replica: &mut Replica, host: &mut dyn Host) -> Effects {
+        let now = self.server.platform.now();
+        host.on_input(replica, now, &mut input);
+        let mut effects = replica.handle(now, input);
+        host.on_effects(replica, now, &mut effects);
+        effects
+    }
+
+    fn begin_step(
+        &mut self,
+        mut effects: Effects,
+        replica: &mut Replica,
+        host: &mut dyn Host,
+    ) -> Result<Progress, StopError> {
+        while let checked = self.server.check_or_submit(effects.take_checks())
+            && !checked.is_empty()
+        {
+            for verdict in checked {
+                effects.merge(self.handle(Input::BatchChecked(verdict), replica, host));
+            }
+        }
+        // Before anything is written: a newer binary continues in the epoch before.
+        require_version(replica.epoch())?;
+        if self.server.follow_epoch(replica.epoch()) {
+            host.on_epoch(replica);
+        }
+        // Reserved votes were sent before their records were synced.
+        let step = if self.has_stopped { Step::with_sync(effects) } else { Step::new(effects) };
+        self.state = State::InStep(step);
+        Ok(Progress::Reached(Stage::Handled))
+    }
+
+    fn queue_inputs(&mut self, events: Vec<Event>, host: &mut dyn Host) -> Result<(), StopError> {
+        host.on_events(events.len());
+        let (mut unverified, mut disconnected) = (Vec::new(), Vec::new());
+        for event in events {
+            match event {
+                Event::Unverified(from, message) => unverified.push((from, message)),
+                Event::Input(input @ Input::Disconnected(_)) => disconnected.push(input),
+                Event::Input(input) => self.inputs.push_back(input),
+                Event::SaveFailed(error) if error.is_full() => host.on_state_delayed(&error),
+                Event::SaveFailed(error) => return Err(error.into()),
+            }
+        }
+        self.verify(unverified);
+        // A connection closes after all of its messages.
+        self.inputs.extend(disconnected);
+        Ok(())
+    }
+
+    /// Checks the signatures of all messages together. After a bad signature, the sender's waiting
+    /// messages are dropped.
+    fn verify(&mut self, messages: Vec<(Remote, UnverifiedMessage)>) {
+        let (server, mut forgers) = (&self.server, BTreeSet::new());
+        for (from, verdict) in server.verifier().verify_messages(messages) {
+            match verdict {
+                Ok(message) => self.inputs.push_back(input_of(from, message)),
+                Err(reject) => {
+                    server.platform.count_rejected(principal_of(from), reject);
+                    forgers.insert(principal_of(from));
+                }
+            }
+        }
+        for forger in forgers {
+            server.budgets.punish_bad_signature(forger);
+            server.inbox.discard(forger.into());
+            if let Principal::Replica(id) = forger {
+                server.inbox.discard(Source::Relayed(id));
+            }
+        }
+    }
+}
+
+fn require_running(replica: &Replica, disk: &mut dyn Disk) -> Result<(), StopError> {
+    if replica.is_removed() {
+        return Err(StopError::Removed(replica.epoch().number()));
+    }
+    if *replica.participation() == Participation::Halted {
+        // At the next start, the peers may have forgotten the signatures that prove the loss.
+        if let Err(error) = disk.mark_rolled_back() {
+            tracing::error!(%error, "cannot mark the data directory: do not use it again");
+        }
+        return Err(StopError::RolledBack);
+    }
+    Ok(())
+}
+
+/// Passes the outputs of a step to the outboxes and workers, and charges clients for them.
+struct ServerOutlet<'a> {
+    server: &'a Server,
+    followed: &'a mut Option<(Epoch, u64)>,
+    replica: &'a Replica,
+    host: &'a mut dyn Host,
+}
+
+impl Outlet for ServerOutlet<'_> {
+    fn disk(&mut self) -> &mut dyn Disk {
+        self.host.disk()
+    }
+
+    fn send(&mut self, outgoing: Outgoing) {
+        let Server { budgets, inbox, outboxes, .. } = self.server;
+        match &outgoing {
+            Outgoing::Peer(.., message) => {
+                if let PeerMessage::Relay(request) = &**message {
+                    let cost = cost_of_message(wire::size(request)).plus(cost_of_signatures(1));
+                    budgets.charge_forwarding(request.body.client, cost);
+                }
+            }
+            Outgoing::Client(to, _) if !outboxes.is_connected(*to) => return,
+            Outgoing::Client(to, message) => {
+                let cost = cost_of_bytes(message.result_bytes());
+                if cost > Span::ZERO {
+                    budgets.charge(Source::Client(to.client), cost);
+                }
+            }
+            Outgoing::Reserved(view, up_to) => {
+                return inbox.put_urgent(Event::Input(Input::Reserved(*view, *up_to)));
+            }
+        }
+        self.host.on_send(outgoing, &mut |message| _ = outboxes.send(message));
+    }
+
+    fn answer(&mut self, answer: DeferredAnswer) {
+        self.server.submit_answer(answer);
+    }
+
+    fn report(&mut self, records: &[Record], notices: &[Notice]) {
+        let latest = (self.replica.epoch().number(), self.replica.agreed().changes);
+        if self.followed.replace(latest) != Some(latest) {
+            self.server.outboxes.exclude(self.replica.departed());
+            self.host.on_members(self.replica);
+        }
+        for notice in notices {
+            if let Notice::Worked(client, time) = notice {
+                self.server.budgets.charge(Source::Client(*client), *time);
+            }
+        }
+        self.host.on_release(self.replica, records, notices);
+    }
+}

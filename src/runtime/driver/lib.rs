@@ -1,0 +1,53 @@
+//! The server around a replica, without sockets, files, clocks or threads of its own.
+//!
+//! The node runs this code on real ones. The simulator runs the same code on simulated ones, and
+//! decides from its seed which part runs next.
+//!
+//! ```text
+//! frames ─▶ Server::receive ─▶ inbox ─▶ EventLoop ─▶ Replica
+//!             (budgets)          ▲         │ Step: append, sync, release
+//!                                │         ├─▶ Disk: log, states, archive
+//!                  Server::run_checks ◀────┤
+//! frames ◀─ outboxes ◀─┬───────────────────┤
+//!                      └─ Server::run_answers
+//! ```
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `step` | the order of appends, syncs and outputs (ST-1): the only part on which safety depends |
+//! | `event_loop` | turns events into inputs, and their effects into steps |
+//! | `server` | what the event loop shares with connections and workers |
+//! | `receive` | decodes and checks the frames of a connection |
+//! | `event`, `inbox` | waiting events, in a bounded queue for each source |
+//! | `budget` | limits the CPU time that each sender may cause |
+//! | `checks`, `answers` | workers for what would block the event loop |
+//! | `outboxes` | encodes and queues outgoing messages |
+//! | `limits` | the bounds of all queues |
+//! | `disk`, `platform` | what the caller provides |
+//!
+//! The event loop is a state machine, so its caller can look at the replica, or crash it, between any two
+//! stages. Connections and workers are futures that need no particular runtime.
+
+mod answers;
+mod budget;
+mod checks;
+mod disk;
+mod event;
+mod event_loop;
+mod inbox;
+mod limits;
+mod outboxes;
+mod platform;
+mod receive;
+mod server;
+mod step;
+
+pub use disk::Disk;
+pub use event_loop::{EventLoop, Host, Progress, StopError, require_version};
+pub use inbox::{Depth, Source};
+pub use limits::Limits;
+pub use outboxes::{OpenOutbox, Outboxes};
+pub use platform::{Platform, Sleep};
+pub use receive::ReceiveError;
+pub use server::Server;
+pub use step::{Outlet, Stage, Step};

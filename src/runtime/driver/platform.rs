@@ -1,0 +1,31 @@
+//! The clocks, threads and counters that a server gets from its caller.
+
+use quorate_core::types::{Principal, Span};
+use quorate_message::Reject;
+use quorate_replica::Now;
+use std::pin::Pin;
+
+pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+pub trait Platform: Send + Sync {
+    fn now(&self) -> Now;
+
+    /// CPU time used by the calling thread. It includes neither pauses nor the time of other processes.
+    fn cpu_time(&self) -> Span;
+
+    fn sleep(&self, span: Span) -> Sleep;
+
+    /// Lets the estimated time of some work pass, if only simulated time counts.
+    fn spend(&self, _work: Span) -> Sleep {
+        Box::pin(async {})
+    }
+
+    /// Runs work on another thread.
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
+
+    /// Counts a message that was rejected before it reached the replica.
+    fn count_rejected(&self, _from: Principal, _reject: Reject) {}
+
+    /// Counts a relayed request that exceeded its budget or queue.
+    fn count_dropped_relay(&self) {}
+}

@@ -1,0 +1,184 @@
+//! Takes the frames of a connection, checks everything but their signatures, and puts them into the inbox.
+//!
+//! The event loop checks the signatures of all waiting messages together. Large messages, and those
+//! with many signatures, are checked here, on other threads. Each message is charged to its
+//! sender's budget first; a sender over its budget must wait.
+//!
+//! The connection decides how a message is decoded: as a replica's, or as a client's. A message
+//! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
+//! only counted.
+
+use crate::budget::{cost_of_message, cost_of_reading, cost_of_signatures};
+use crate::event::{Event, input_of, principal_of};
+use crate::inbox::{Closed, Weight};
+use crate::{Server, Source};
+use bytes::Bytes;
+use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
+use quorate_message::{PeerMessage, Reject};
+use quorate_replica::{Input, Remote};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Estimated cost of answering a peer's query in the event loop, which may search a whole window.
+const QUERY_COST: Span = Span::microseconds(100);
+
+/// Why the server ends a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReceiveError {
+    #[error("it sent an invalid message: it runs another version, or is byzantine")]
+    Malformed,
+    #[error("it sent a bad signature: its keys are mixed up, or it is byzantine")]
+    BadSignature,
+    #[error("this node stops")]
+    Shutdown,
+}
+
+impl From<Closed> for ReceiveError {
+    fn from(_: Closed) -> ReceiveError {
+        ReceiveError::Shutdown
+    }
+}
+
+impl Server {
+    /// Runs a connection until it fails, or its principal sends a bad signature on any connection (LI-4).
+    ///
+    /// For each frame, `connection` calls [`Server::admit`] and then [`Server::receive`].
+    pub async fn supervise<E: From<ReceiveError>>(
+        &self,
+        from: Principal,
+        connection: impl Future<Output = Result<Infallible, E>>,
+    ) -> E {
+        let mut bad_signatures = self.budgets.bad_signatures(from);
+        let Err(reason) = tokio::select! {
+            biased;
+            _ = bad_signatures.changed() => Err(ReceiveError::BadSignature.into()),
+            result = connection => result,
+        };
+        if let Principal::Replica(id) = from {
+            let event = Event::Input(Input::Disconnected(id));
+            // This fails only if the server stops.
+            let _ = self.inbox.put(from.into(), event, Weight::default()).await;
+        }
+        reason
+    }
+
+    /// Charges for the system calls that read a frame, and waits until the sender is within its budgets.
+    pub async fn admit(&self, from: Principal, reads: usize) {
+        self.budgets.charge(from.into(), Span(reads as u64));
+        self.budgets.wait_within_budget(from.into()).await;
+        if let Principal::Client(id) = from {
+            self.budgets.wait_for_forwarding(id).await;
+        }
+    }
+
+    /// Puts the message of a frame into the inbox, and waits while the sender's queue is full.
+    pub async fn receive(&self, from: Remote, frame: Bytes) -> Result<(), ReceiveError> {
+        if let Remote::Replica(id) = from
+            && PeerMessage::is_relay(&frame)
+        {
+            return self.receive_relayed(id, frame).await;
+        }
+        let source = principal_of(from).into();
+        match self.check(source, from, frame).await {
+            Ok((event, weight)) => Ok(self.inbox.put(source, event, weight).await?),
+            Err(reject) => self.reject(source, reject),
+        }
+    }
+
+    /// Computes a response that does not involve the replica, at the client's expense.
+    pub async fn respond<T: Send + 'static>(
+        &self,
+        to: ClientId,
+        compute: impl FnOnce() -> (Bytes, T) + Send + 'static,
+    ) -> (Bytes, T) {
+        let (response, rest) = self.run_long_work(Source::Client(to), compute).await;
+        self.budgets.charge(Source::Client(to), cost_of_message(response.len()));
+        (response, rest)
+    }
+
+    /// Drops the request if the peer has relayed too many. While a request waits, this peer and others
+    /// relay it again.
+    async fn receive_relayed(&self, from: ReplicaId, frame: Bytes) -> Result<(), ReceiveError> {
+        self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
+        let source = Source::Relayed(from);
+        let is_accepted = self.budgets.excess(source).is_zero()
+            && match self.check(source, Remote::Replica(from), frame).await {
+                Ok((event, weight)) => self.inbox.try_put(source, event, weight)?,
+                Err(reject) => return self.reject(source, reject),
+            };
+        if !is_accepted {
+            self.platform.count_dropped_relay();
+        }
+        Ok(())
+    }
+
+    fn reject(&self, from: Source, reject: Reject) -> Result<(), ReceiveError> {
+        self.platform.count_rejected(from.principal(), reject);
+        match reject {
+            Reject::Malformed => Err(ReceiveError::Malformed),
+            Reject::BadSignature => Err(ReceiveError::BadSignature),
+            _ => Ok(()),
+        }
+    }
+
+    /// Decodes a message, checks it and charges its sender. The signatures of a small message are
+    /// left to the event loop, which checks them together with others.
+    async fn check(
+        &self,
+        from: Source,
+        sender: Remote,
+        frame: Bytes,
+    ) -> Result<(Event, Weight), Reject> {
+        let (bytes, principal) = (frame.len(), from.principal());
+        self.budgets.charge(from, cost_of_message(bytes));
+        let verifier = self.verifier();
+        let decode = move || match principal {
+            Principal::Replica(_) => verifier.decode_peer(&frame),
+            Principal::Client(_) => verifier.decode_client(&frame),
+        };
+        let message = if bytes <= self.limits.inline_bytes {
+            decode()?
+        } else {
+            self.run_long_work(from, decode).await?
+        };
+        if bytes <= self.limits.inline_bytes
+            && message.signatures() <= self.limits.inline_signatures
+        {
+            let query = if message.is_query() { QUERY_COST } else { Span::ZERO };
+            let work = cost_of_signatures(message.signatures()).plus(query);
+            self.budgets.charge(from, work);
+            let work = cost_of_message(0).plus(work);
+            return Ok((Event::Unverified(sender, message), Weight { bytes, work }));
+        }
+        let (verifier, budgets) = (self.verifier(), Arc::clone(&self.budgets));
+        let verify = move || {
+            let (_, verdict) = verifier.verify_messages(vec![((), message)]).remove(0);
+            // The budget is charged here, because the connection may be closed already.
+            if verdict.is_err() {
+                budgets.punish_bad_signature(principal);
+            }
+            verdict
+        };
+        let verified = self.run_long_work(from, verify).await?;
+        Ok((Event::Input(input_of(sender, verified)), Weight { bytes, work: cost_of_message(0) }))
+    }
+
+    /// Runs work on another thread and charges the sender for it. At most one piece of work runs
+    /// for each sender, even if the sender reconnects.
+    async fn run_long_work<T: Send + 'static>(
+        &self,
+        from: Source,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let budgets = Arc::clone(&self.budgets);
+        let permit = budgets.long_work_permit(from).await;
+        let (done, result) = oneshot::channel();
+        self.platform.spawn_blocking(Box::new(move || {
+            let result = budgets.measure(from, work);
+            drop(permit);
+            drop(done.send(result));
+        }));
+        result.await.expect("the work neither panics nor is aborted")
+    }
+}

@@ -1,0 +1,111 @@
+//! What the event loop shares with connections and workers.
+
+use crate::answers::Answers;
+use crate::budget::Budgets;
+use crate::checks::Checks;
+use crate::event::Event;
+use crate::inbox::Inbox;
+use crate::{Depth, Limits, Outboxes, Platform, Source};
+use quorate_core::crypto::Scheme;
+use quorate_core::sync::RwLock;
+use quorate_message::{ActiveEpoch, Verifier};
+use quorate_replica::Input;
+use quorate_storage::OnSaved;
+use std::sync::Arc;
+
+/// The queues and budgets of one replica. Any thread may use them.
+pub struct Server {
+    pub(crate) platform: Arc<dyn Platform>,
+    pub(crate) limits: Limits,
+    pub(crate) inbox: Arc<Inbox<Event>>,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) outboxes: Outboxes,
+    pub(crate) checks: Checks,
+    pub(crate) answers: Answers,
+    scheme: &'static dyn Scheme,
+    verifier: RwLock<Arc<Verifier<&'static dyn Scheme>>>,
+}
+
+impl Server {
+    pub fn new(
+        platform: Arc<dyn Platform>,
+        scheme: &'static dyn Scheme,
+        limits: Limits,
+        epoch: Arc<ActiveEpoch>,
+    ) -> Arc<Server> {
+        Arc::new(Server {
+            inbox: Arc::new(Inbox::new(&limits)),
+            budgets: Arc::new(Budgets::new(
+                Arc::clone(&platform),
+                &epoch.parameters,
+                epoch.committee(),
+            )),
+            outboxes: Outboxes::new(&limits),
+            checks: Checks::default(),
+            answers: Answers::new(limits.waiting_answers),
+            verifier: RwLock::new(Arc::new(Verifier::for_epoch(epoch, scheme))),
+            platform,
+            limits,
+            scheme,
+        })
+    }
+
+    /// The verifier of the replica's current epoch.
+    pub fn verifier(&self) -> Arc<Verifier<&'static dyn Scheme>> {
+        Arc::clone(&self.verifier.read())
+    }
+
+    /// Prepares for the messages of an epoch. Returns whether it is another one than before.
+    pub fn follow_epoch(&self, epoch: &Arc<ActiveEpoch>) -> bool {
+        let is_new = self.verifier.read().epoch().number() != epoch.number();
+        if is_new {
+            *self.verifier.write() = Arc::new(Verifier::for_epoch(Arc::clone(epoch), self.scheme));
+            self.budgets.follow(&epoch.parameters, epoch.committee());
+        }
+        is_new
+    }
+
+    pub fn outboxes(&self) -> &Outboxes {
+        &self.outboxes
+    }
+
+    /// The function with which the storage reports saved states.
+    pub fn on_saved(&self) -> OnSaved {
+        let inbox = Arc::clone(&self.inbox);
+        Box::new(move |result| {
+            inbox.put_urgent(match result {
+                Ok((seq, digest)) => Event::Input(Input::Saved(seq, digest)),
+                Err(error) => Event::SaveFailed(error),
+            });
+        })
+    }
+
+    /// Passes an input to the replica, ahead of all messages.
+    pub fn put_input(&self, input: Input) {
+        self.inbox.put_urgent(Event::Input(input));
+    }
+
+    /// Refuses further messages. The event loop stops when it has handled the waiting ones.
+    pub fn close(&self) {
+        self.inbox.close();
+    }
+
+    /// Waits until the event loop has something to do. Only its task may call this.
+    pub async fn wait_for_events(&self) {
+        self.inbox.wait_for_events().await;
+    }
+
+    /// Only the task of the event loop may call this.
+    pub async fn wait_until_closed(&self) {
+        self.inbox.wait_until_closed().await;
+    }
+
+    pub fn inbox_depth(&self) -> Depth {
+        self.inbox.depth()
+    }
+
+    /// The size of each waiting message, for checks that do not trust the counters.
+    pub fn inbox_sizes(&self) -> Vec<(Source, Vec<usize>)> {
+        self.inbox.sizes()
+    }
+}

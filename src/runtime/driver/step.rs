@@ -1,0 +1,100 @@
+//! Carries out the effects of a replica, in the order that ST-1 requires.
+//!
+//! No other code does: the node, the simulator and the tests of the protocol all use [`Step`].
+
+use crate::Disk;
+use quorate_replica::{DeferredAnswer, Effects, Notice, Outgoing, Outputs, Parts, Record};
+use quorate_storage::StorageError;
+use std::mem::take;
+
+/// Where the effects of a step go.
+pub trait Outlet {
+    fn disk(&mut self) -> &mut dyn Disk;
+    fn send(&mut self, outgoing: Outgoing);
+    fn answer(&mut self, answer: DeferredAnswer);
+    /// Reports what the step has done, just before its outputs leave.
+    fn report(&mut self, records: &[Record], notices: &[Notice]);
+}
+
+/// How far a step has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// The replica has handled the inputs. Nothing is written or sent.
+    Handled,
+    /// The epoch proofs are on disk, and the records wait for a sync. The messages that need none are sent.
+    Appended { has_sent: bool, will_sync: bool },
+    /// The outputs may leave.
+    Synced,
+    /// The step is complete.
+    Released,
+}
+
+/// The effects of some inputs. The next step must not begin before this one is released.
+pub struct Step {
+    stage: Stage,
+    parts: Parts,
+    /// None while the outputs wait for the sync.
+    outputs: Option<Outputs>,
+}
+
+impl Step {
+    /// The caller has taken the checks of the effects.
+    pub fn new(effects: Effects) -> Step {
+        let mut step = Step::with_sync(effects);
+        step.outputs = step.parts.after_sync.try_release();
+        step
+    }
+
+    /// A step that syncs even if no output needs it.
+    pub(crate) fn with_sync(effects: Effects) -> Step {
+        Step { stage: Stage::Handled, parts: effects.into_parts(), outputs: None }
+    }
+
+    /// Reaches the next stage. If the disk is full, the call can be repeated; other errors are final.
+    pub fn advance(&mut self, outlet: &mut dyn Outlet) -> Result<Stage, StorageError> {
+        self.stage = match self.stage {
+            Stage::Handled => self.append(outlet)?,
+            Stage::Appended { .. } => self.sync(outlet.disk())?,
+            Stage::Synced => self.release(outlet),
+            Stage::Released => Stage::Released,
+        };
+        Ok(self.stage)
+    }
+
+    fn append(&mut self, outlet: &mut dyn Outlet) -> Result<Stage, StorageError> {
+        let Parts { epoch_proofs, compaction, records, immediate, .. } = &mut self.parts;
+        // A start cannot verify the log of an epoch without its proof.
+        for (epoch, proof) in epoch_proofs {
+            outlet.disk().add_epoch_proof(*epoch, proof)?;
+        }
+        if compaction.is_some() || !records.is_empty() {
+            outlet.disk().append(compaction.take(), records)?;
+        }
+        let has_sent = !immediate.is_empty();
+        immediate.drain(..).for_each(|outgoing| outlet.send(outgoing));
+        Ok(Stage::Appended { has_sent, will_sync: self.outputs.is_none() })
+    }
+
+    fn sync(&mut self, disk: &mut dyn Disk) -> Result<Stage, StorageError> {
+        if self.outputs.is_none() {
+            let durable = disk.sync()?;
+            self.outputs = Some(take(&mut self.parts.after_sync).release(&durable));
+        }
+        Ok(Stage::Synced)
+    }
+
+    fn release(&mut self, outlet: &mut dyn Outlet) -> Stage {
+        let outputs = self.outputs.take().expect("the step is synced");
+        let Outputs { messages, answers, archive, archive_reads, saves, notices } = outputs;
+        outlet.report(&self.parts.records, &notices);
+        messages.into_iter().for_each(|outgoing| outlet.send(outgoing));
+        answers.into_iter().for_each(|answer| outlet.answer(answer));
+        outlet.disk().append_to_archive(archive, !saves.is_empty());
+        for read in archive_reads {
+            let answer = outlet.disk().read_archive(read);
+            outlet.answer(answer);
+        }
+        saves.into_iter().for_each(|save| outlet.disk().save(save));
+        Stage::Released
+    }
+}

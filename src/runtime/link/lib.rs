@@ -1,0 +1,9 @@
+//! The parts of a connection that need no socket. Replicas, clients and the simulator share them.
+
+mod backoff;
+pub mod limits;
+mod outbox;
+
+pub use backoff::Backoff;
+pub use limits::Limits;
+pub use outbox::{Outbox, Room};

@@ -1,0 +1,321 @@
+//! Runs the event loop on tokio. Makes connections, files and reports for operators follow the replica.
+
+use super::clock::Clock;
+use super::first_key::FirstKey;
+use super::incidents::Incidents;
+use super::interceptor::Interceptor;
+use super::metrics::Metrics;
+use super::monitor::{Monitor, milliseconds};
+use super::recorder::Recorder;
+use super::report;
+use super::{NodeError, Published};
+use quorate_config::FileFollower;
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{Epoch, Instant, Seq, Span};
+use quorate_driver::{Disk, EventLoop, Host, Progress, Server, Stage};
+use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
+use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections};
+use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
+use quorate_storage::{Storage, StorageError};
+use std::mem::{replace, take};
+use std::sync::Arc;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+/// Minimum time between two updates of the published status.
+const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
+
+/// The parts of a node that only the thread of its event loop uses.
+pub(super) struct NodeHost {
+    pub(super) server: Arc<Server>,
+    pub(super) storage: Storage,
+    pub(super) interceptor: Arc<dyn Interceptor>,
+    pub(super) peers: Arc<PeerConnections>,
+    pub(super) alarm: Alarm,
+    pub(super) clock: Clock,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) monitor: Monitor,
+    pub(super) incidents: Incidents,
+    pub(super) published: Arc<Published>,
+    pub(super) recorder: Arc<Recorder>,
+    pub(super) publish_due: Instant,
+    /// When the replica had handled the inputs of the current step.
+    pub(super) handled_at: Instant,
+    /// Why checkpoints cannot be written, if the disk is full or read-only.
+    pub(super) checkpoint_write_error: Option<DiskProblem>,
+    pub(super) is_disk_full: bool,
+    /// The file of the first voting key. The log has the key after the first step.
+    pub(super) first_key: Option<FirstKey>,
+    pub(super) epoch: Epoch,
+    pub(super) cluster_file: FileFollower,
+    pub(super) is_cluster_file_stale: bool,
+    /// This replica's permanent key.
+    pub(super) identity: PublicKey,
+    pub(super) endpoint: Endpoint,
+    /// The last change of clients that this node has followed.
+    pub(super) followed_clients: Option<Seq>,
+    /// The lowest read barrier since the start. Below it, the replica may not know all clients.
+    pub(super) first_barrier: Seq,
+}
+
+impl Host for NodeHost {
+    fn disk(&mut self) -> &mut dyn Disk {
+        &mut self.storage
+    }
+
+    fn on_events(&mut self, count: usize) {
+        self.metrics.step_events.observe(count as f64);
+    }
+
+    fn on_input(&mut self, replica: &Replica, now: Now, input: &mut Input) {
+        match input {
+            Input::Peer { message, .. } => self.interceptor.on_receive(message),
+            Input::Saved(..) => {
+                self.checkpoint_write_error = None;
+                self.metrics.checkpoints_written.inc();
+            }
+            _ => {}
+        }
+        self.monitor.on_input(now.instant, input);
+        self.recorder.on_input(replica.epoch().number(), input);
+    }
+
+    fn on_epoch(&mut self, replica: &Replica) {
+        (self.epoch, self.is_cluster_file_stale) = (replica.epoch().number(), true);
+        self.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
+    }
+
+    /// Connects to new members, and disconnects from those that left.
+    fn on_members(&mut self, replica: &Replica) {
+        self.endpoint.directory().set_replicas(replica.contacts(), replica.epoch());
+        self.peers.update_from_directory(&self.endpoint, None);
+        let peers = self.peers.all().into_iter().map(|peer| (peer.to(), Arc::clone(peer.outbox())));
+        self.server.outboxes().set_peers(peers.collect());
+    }
+
+    fn on_release(&mut self, replica: &Replica, records: &[Record], notices: &[Notice]) {
+        if take(&mut self.is_disk_full) {
+            tracing::info!("there is room on the disk again: the replica continues");
+        }
+        self.first_key.take().inspect(FirstKey::erase);
+        if take(&mut self.is_cluster_file_stale) {
+            self.update_cluster_file(replica);
+        }
+        self.follow_clients(replica);
+        if self.endpoint.directory().is_outdated() {
+            let barrier = replica.read_barrier().unwrap_or(self.first_barrier);
+            self.first_barrier = self.first_barrier.min(barrier);
+            self.endpoint.directory().set_outdated(replica.executed() < self.first_barrier);
+        }
+        self.monitor.on_records(self.handled_at, records);
+        self.recorder.on_effects(self.epoch, records, notices);
+        notices.iter().for_each(|notice| self.on_notice(replica, self.handled_at, notice));
+    }
+
+    fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {
+        self.interceptor.on_send(outgoing, &mut |message| {
+            self.recorder.on_send(self.epoch, &message);
+            send(message);
+        });
+    }
+
+    fn on_state_delayed(&mut self, error: &StorageError) {
+        tracing::error!(
+            %error,
+            "cannot write a checkpoint: the replica signs none until the disk has room, and retries \
+             by itself"
+        );
+        self.checkpoint_write_error = Some(report::disk_problem(error));
+    }
+}
+
+impl NodeHost {
+    /// Runs until the server is closed or an error stops the node.
+    pub(super) async fn run(
+        mut self,
+        mut replica: Replica,
+        first: Effects,
+    ) -> Result<(), NodeError> {
+        let result = self.run_steps(&mut replica, first).await;
+        let text = match &result {
+            Ok(()) => "stopped".to_owned(),
+            Err(error) => format!("stopped: {error}"),
+        };
+        self.publish_now(&replica, RunState::Stopped(text));
+        result
+    }
+
+    async fn run_steps(&mut self, replica: &mut Replica, first: Effects) -> Result<(), NodeError> {
+        let mut event_loop = EventLoop::new(Arc::clone(&self.server), first);
+        let mut sync_began = None;
+        loop {
+            match event_loop.advance(replica, self)? {
+                Progress::Idle(deadline) => self.wait_for_events(deadline).await,
+                Progress::Reached(Stage::Handled) => self.handled_at = self.clock.now().instant,
+                Progress::Reached(Stage::Appended { has_sent, will_sync }) => {
+                    // The sync blocks the connections, too.
+                    if has_sent {
+                        yield_now().await;
+                    }
+                    sync_began =
+                        (will_sync && self.storage.has_waiting()).then(std::time::Instant::now);
+                }
+                Progress::Reached(Stage::Synced) => {
+                    sync_began.inspect(|began| self.monitor.on_sync(began.elapsed().into()));
+                }
+                Progress::Reached(Stage::Released) => {
+                    self.send_delayed();
+                    // Lets the connections write this step's messages and read input for the next step.
+                    yield_now().await;
+                    self.publish_if_due(replica);
+                }
+                Progress::DiskFull(error, pause) => {
+                    self.wait_for_room(replica, error, pause).await?
+                }
+                Progress::Stopped => return Ok(()),
+            }
+        }
+    }
+
+    async fn wait_for_events(&mut self, deadline: Instant) {
+        let first = self.interceptor.next_deadline().map_or(deadline, |due| due.min(deadline));
+        tokio::select! {
+            biased;
+            () = self.server.wait_for_events() => return,
+            () = self.alarm.until(self.clock.at(first).map(tokio::time::Instant::from_std)) => {}
+        }
+        self.send_delayed();
+        yield_now().await;
+    }
+
+    fn send_delayed(&self) {
+        self.interceptor.on_tick(self.clock.now().instant, &mut |message| {
+            self.recorder.on_send(self.epoch, &message);
+            self.server.outboxes().send(message);
+        });
+    }
+
+    async fn wait_for_room(
+        &mut self,
+        replica: &mut Replica,
+        error: StorageError,
+        pause: Span,
+    ) -> Result<(), NodeError> {
+        if !replace(&mut self.is_disk_full, true) {
+            tracing::error!(
+                %error,
+                "cannot write the log: the replica pauses until the disk has room, and retries by itself"
+            );
+        }
+        self.publish_now(replica, RunState::Blocked(report::disk_problem(&error)));
+        match timeout(pause.into(), self.server.wait_until_closed()).await {
+            Ok(()) => Err(NodeError::DiskFullAtStop(error)),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Writes the epoch proofs to the cluster file, for the next start.
+    fn update_cluster_file(&mut self, replica: &Replica) {
+        let epoch = replica.epoch();
+        // With an earlier replica of the same number in its file, this one could not start.
+        let own = epoch.member(replica.id());
+        if own.is_none_or(|own| own.identity == self.identity)
+            && let Err(error) = self.cluster_file.follow(epoch, report::epoch_proofs_of(replica).0)
+        {
+            tracing::warn!("{error}");
+        }
+    }
+
+    /// Accepts the keys of new clients, and disconnects the clients that have lost a key. These connect
+    /// again if they may.
+    pub(super) fn follow_clients(&mut self, replica: &Replica) {
+        let state = replica.state();
+        let latest = state.last_client_change();
+        if self.followed_clients == Some(latest) {
+            return;
+        }
+        let changed = state.clients_since(self.followed_clients);
+        let are_all = self.followed_clients.is_none();
+        let ended = self.endpoint.directory().set_clients(changed, are_all);
+        for client in ended {
+            self.server.outboxes().disconnect(client);
+            self.endpoint.disconnect(client);
+        }
+        self.followed_clients = Some(latest);
+    }
+
+    fn on_notice(&mut self, replica: &Replica, now: Instant, notice: &Notice) {
+        self.monitor.on_notice(now, notice, replica.epoch());
+        self.incidents.on_notice(notice, replica);
+        if matches!(notice, Notice::Evidence(_) | Notice::BeganEpoch(..)) {
+            self.published.set_evidence(self.incidents.evidence(replica));
+        }
+        if matches!(notice, Notice::Entered(_)) {
+            self.publish_due = now;
+        }
+        if matches!(notice, Notice::TransferDone(_)) {
+            // After a divergence, the previous state may have had other clients.
+            self.followed_clients = None;
+        }
+    }
+
+    fn publish_if_due(&mut self, replica: &Replica) {
+        let now = self.clock.now().instant;
+        if now >= self.publish_due {
+            self.publish_due = now.plus(PUBLISH_INTERVAL);
+            if self.incidents.refresh(replica) {
+                self.published.set_evidence(self.incidents.evidence(replica));
+            }
+            self.publish_now(replica, RunState::Running);
+        }
+    }
+
+    fn publish_now(&mut self, replica: &Replica, run_state: RunState) {
+        let clocks = self.clock.now();
+        let now = clocks.instant;
+        let primary = replica.epoch().committee().primary(replica.view()).0;
+        self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
+        let mut status = Status {
+            run_state,
+            checkpoint_write_error: self.checkpoint_write_error,
+            next_deadline_ms: milliseconds(replica.next_deadline().since(now)),
+            view_change_timer: replica.complaint_due().map(|due| TimerStatus {
+                suspected_primary: primary,
+                next_view: replica.view().next().0,
+                expires_in_ms: milliseconds(due.since(now)),
+            }),
+            last_view_change: self.monitor.last_view_change(now),
+            peers: self.peers(now),
+            sync_ms: self.monitor.median_sync().map(milliseconds),
+            diverged_at: self.incidents.diverged_at(),
+            ..report::status_of(replica, self.published.cluster(), primary, clocks)
+        };
+        status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
+        self.monitor.record_progress(now, &status);
+        self.monitor.report_foreign_key(&status);
+        self.published.set_status(status);
+    }
+
+    fn peers(&self, now: Instant) -> Vec<PeerStatus> {
+        let peer = |connection: &Arc<quorate_net::PeerConnection>| {
+            let latest = self.monitor.latest_from(connection.to());
+            let reach = connection.state();
+            PeerStatus {
+                id: connection.to().0,
+                connected: reach == ConnectionState::Connected,
+                reason: match reach {
+                    ConnectionState::Unreachable(why)
+                    | ConnectionState::Refused(why)
+                    | ConnectionState::KeyRefused(why) => Some(why.to_string()),
+                    ConnectionState::Connected | ConnectionState::Dialing => None,
+                },
+                last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
+                behind_ms: latest.behind.map(milliseconds),
+                view: latest.status.map(|(view, ..)| view),
+                executed: latest.status.map(|(_, executed, _)| executed),
+                stable: latest.status.map(|(.., stable)| stable),
+            }
+        };
+        self.peers.all().iter().map(peer).collect()
+    }
+}

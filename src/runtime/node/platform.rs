@@ -1,0 +1,82 @@
+//! Gives the server real clocks and threads.
+
+use super::NodeError;
+use super::clock::Clock;
+use super::metrics::Metrics;
+use super::start::thread_error;
+use quorate_core::types::{Principal, Span};
+use quorate_driver::{Platform, Sleep};
+use quorate_message::Reject;
+use quorate_replica::Now;
+use rustix::time::{ClockId, clock_gettime};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+pub(super) struct System {
+    pub(super) clock: Clock,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+impl Platform for System {
+    fn now(&self) -> Now {
+        self.clock.now()
+    }
+
+    fn cpu_time(&self) -> Span {
+        cpu_time()
+    }
+
+    fn sleep(&self, span: Span) -> Sleep {
+        Box::pin(tokio::time::sleep(span.into()))
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        tokio::task::spawn_blocking(work);
+    }
+
+    fn count_rejected(&self, from: Principal, reject: Reject) {
+        self.metrics.count_rejected(from.into(), reject);
+    }
+
+    fn count_dropped_relay(&self) {
+        self.metrics.dropped_relayed_requests.inc();
+    }
+}
+
+fn cpu_time() -> Span {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().into()
+}
+
+/// Runs a worker on a thread of its own. The returned future ends if the worker panics, and stops the
+/// worker when it is dropped.
+pub(super) fn start_worker(
+    name: String,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> Result<impl Future<Output = ()>, NodeError> {
+    let (mut running, ended) = oneshot::channel::<()>();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        runtime.expect("timers need no resources").block_on(async {
+            tokio::select! {
+                () = work => {}
+                () = running.closed() => {}
+            }
+        });
+    };
+    std::thread::Builder::new().name(name).spawn(run).map_err(thread_error)?;
+    Ok(async { _ = ended.await })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A sender pays nothing while the machine is paused or runs other processes.
+    #[test]
+    fn pause_takes_no_cpu_time() {
+        let (before, pause) = (cpu_time(), Span::milliseconds(200));
+        std::thread::sleep(pause.into());
+        assert!(cpu_time().minus(before) < pause);
+    }
+}

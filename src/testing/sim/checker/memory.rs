@@ -1,0 +1,118 @@
+//! Checks that a replica, its queues and its results stay within the limits in `docs/threat-model.md` (LI-1).
+
+use super::{Checker, Invariant, Observation};
+use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId};
+use quorate_driver::{Limits, Source};
+use quorate_link::Room;
+use quorate_message::Parameters;
+use quorate_replica::{Effects, Outgoing, Remote, Replica};
+use std::collections::BTreeMap;
+
+/// Results of 100 ms of work and one more batch, without its last request.
+const MAX_RESULT_BYTES: usize = 12_500_000 + 25_000_000;
+
+/// Answers that may wait for each process beyond the limit of its client.
+const RESERVED_ANSWERS: usize = 4;
+
+impl Checker {
+    pub fn check_bound(&mut self, id: ReplicaId, name: &str, count: usize, bound: usize) {
+        if count > bound {
+            self.fail(
+                Invariant::Bounds,
+                format!("{id:?} holds {count} {name}; the limit is {bound}"),
+            );
+        }
+    }
+
+    /// Checks the bytes of results that one input has caused, and returns them.
+    pub fn check_results(&mut self, id: ReplicaId, replica: &Replica, effects: &Effects) -> usize {
+        let results = effects.messages().map(|outgoing| match outgoing {
+            Outgoing::Client(_, message) => message.result_bytes(),
+            _ => 0,
+        });
+        let (bytes, of_request) =
+            (results.sum(), replica.epoch().parameters.client_kept_bytes as usize);
+        self.check_bound(id, "bytes of results", bytes, MAX_RESULT_BYTES + of_request);
+        bytes
+    }
+
+    /// One frame may exceed the limit of bytes.
+    pub fn check_queue(&mut self, id: ReplicaId, name: &str, sizes: &[usize], room: Room) {
+        let (frames, bytes) = (sizes.len(), sizes.iter().sum::<usize>());
+        if frames > room.frames || frames > 1 && bytes > room.bytes {
+            let problem =
+                format!("the {name} at {id:?} has {frames} frames of {bytes} bytes, but {room:?}");
+            self.fail(Invariant::Bounds, problem);
+        }
+    }
+
+    pub fn check_inbox(&mut self, id: ReplicaId, queues: &[(Source, Vec<usize>)], limits: &Limits) {
+        let mut of_clients = Vec::new();
+        for (source, sizes) in queues {
+            self.check_queue(id, "inbox of a source", sizes, limits.inbox);
+            of_clients.extend(sizes.iter().filter(|_| matches!(source, Source::Client(_))));
+        }
+        let room = Room { frames: usize::MAX, bytes: limits.inbox_client_bytes };
+        self.check_queue(id, "inbox of all clients", &of_clients, room);
+    }
+
+    pub fn check_client_outboxes(
+        &mut self,
+        id: ReplicaId,
+        outboxes: &[(ClientProcess, Vec<usize>)],
+        limits: &Limits,
+    ) {
+        let mut totals = BTreeMap::<ClientId, usize>::new();
+        for (to, sizes) in outboxes {
+            self.check_queue(id, "outbox of a process", sizes, limits.process_outbox);
+            let unchecked = limits.client_outbox_bytes / 256;
+            *totals.entry(to.client).or_default() +=
+                sizes.iter().sum::<usize>().saturating_sub(unchecked);
+        }
+        let most = totals.into_values().max().unwrap_or(0);
+        self.check_bound(id, "bytes for one client", most, limits.client_outbox_bytes);
+    }
+
+    pub fn check_waiting_answers(
+        &mut self,
+        id: ReplicaId,
+        waiting: &[(Remote, usize, Instant)],
+        limits: &Limits,
+    ) {
+        for (to, ..) in waiting {
+            let siblings = waiting.iter().filter(|(other, ..)| match (to, other) {
+                (Remote::Client(to), Remote::Client(other)) => to.client == other.client,
+                _ => to == other,
+            });
+            let count = siblings.map(|(_, count, _)| count.saturating_sub(RESERVED_ANSWERS)).sum();
+            self.check_bound(id, "answers for one recipient", count, limits.waiting_answers);
+        }
+    }
+
+    pub(super) fn check_bounds(&mut self, id: ReplicaId, now: &Observation) {
+        let held = &now.held;
+        let guarded = if now.may_vote { held.signed_votes } else { 0 };
+        let configuration = self.configuration(self.epoch_of(id));
+        let Parameters { checkpoint_interval, window, client_window, .. } =
+            configuration.parameters;
+        let n = configuration.members.len() as u64;
+        let clients = self.cluster.clients.len() as u64;
+        let checkpoints = window / checkpoint_interval + 3;
+        let bounds = [
+            ("slots", held.slots, window),
+            ("prepared certificates", held.prepared, window),
+            ("decided entries", held.decided, window),
+            ("batches", held.batches, 3 * window),
+            ("entries of the vote guard", guarded, 4 * window + 2),
+            ("view-changes", held.view_changes, n),
+            ("waiting requests", held.waiting, 2 * 4 * client_window * clients + 2 * n),
+            ("requested batches", held.wanted, 3 * window),
+            ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
+            ("evidence", held.evidence, 64),
+            ("waiting reads", held.queries, 1_024 * clients),
+        ];
+        for (name, count, bound) in bounds {
+            self.check_bound(id, name, count, bound as usize);
+        }
+    }
+}

@@ -1,0 +1,577 @@
+//! Simulates a replica's disk: the real storage code on a simulated file system.
+//!
+//! It also records which data the storage reported as durable. The checker relies on that, and each
+//! start must find it again.
+//!
+//! The state database is slow, so only some disks have it. The others use [`StatesInMemory`].
+
+mod archive;
+#[cfg(test)]
+mod tests;
+
+use super::checker::OnDisk;
+use archive::Archived;
+use quorate_core::crypto::VotingSecret;
+use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
+use quorate_core::types::{Digest, Epoch, Seq};
+use quorate_driver::Disk as _;
+use quorate_message::{EpochProof, LedgerRecord};
+use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
+use quorate_state::Tree;
+use quorate_storage::file_system::FileSystem;
+use quorate_storage::log::Log;
+use quorate_storage::simulated::{SimulatedFiles, StatesInMemory, set_aside};
+use quorate_storage::{Found, Identity, OnSaved, Options, Storage, StorageError, Worker};
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::path::Path;
+use std::sync::Arc;
+
+/// One in this many disks has the real store of states.
+const STORES_EVERY: u64 = 6;
+
+/// Sizes of a log segment in bytes; each disk draws one.
+const SEGMENT_BYTES: [u64; 3] = [4 << 10, 16 << 10, 64 << 10];
+
+/// One in this many disks writes each record in its own frame, with its own sync. So a crash can
+/// separate records that were appended together.
+const SINGLE_RECORDS_EVERY: u64 = 8;
+
+/// Upper limits for the operations before a crash. A sync takes few, writing a state takes many.
+const MAX_OPERATIONS: [u64; 3] = [8, 40, 400];
+
+/// Upper limit for the syncs before one fails.
+const MAX_SYNCS: u64 = 4;
+
+const DIRECTORY: &str = "/data";
+
+/// Sizes of the archive in bytes; each disk draws one.
+const LEDGER_BYTES: [u64; 5] = [0, 8 << 10, 64 << 10, 1 << 30, 1 << 30];
+
+/// A simulated disk of one replica.
+pub struct Disk {
+    files: SimulatedFiles,
+    options: Options,
+    /// None if the disk has the state database.
+    states_in_memory: Option<StatesInMemory>,
+    open: Option<Open>,
+    /// Data that the storage reported as durable.
+    durable: DurableData,
+    /// Appended data that is not synced.
+    unsynced: Vec<Appended>,
+    /// The latest epoch whose proof is durable.
+    proven: Epoch,
+    archived: Archived,
+    is_marked_rolled_back: bool,
+    pub slow: bool,
+    is_full: bool,
+    is_failing: bool,
+    /// States that remain after the next crash, if the disk ignores syncs now.
+    remaining_states: Option<BTreeMap<Seq, Tree>>,
+    /// Whether a saved state may be damaged.
+    lost_state: bool,
+}
+
+/// What a running process has.
+struct Open {
+    identity: Identity,
+    /// None after a shutdown.
+    storage: Option<Storage>,
+    /// States to write whose result was not reported yet.
+    saving: BTreeMap<Seq, Tree>,
+    /// States that were just reported as saved.
+    saved: Arc<Mutex<Vec<(Seq, Digest)>>>,
+    /// Whether a sync of the log has failed.
+    is_torn: bool,
+}
+
+/// Log records and saved states.
+#[derive(Clone, Default)]
+struct DurableData {
+    records: Vec<Record>,
+    /// Stable checkpoint at which the log begins.
+    below: Seq,
+    states: BTreeMap<Seq, Tree>,
+}
+
+#[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are records")]
+enum Appended {
+    Record(Record),
+    Compaction(Compaction),
+}
+
+impl quorate_driver::Disk for Disk {
+    fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
+        self.storage().add_epoch_proof(epoch, proof)?;
+        self.proven = epoch;
+        Ok(())
+    }
+
+    fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        self.storage().append(compaction.clone(), records)?;
+        self.unsynced.extend(compaction.map(Appended::Compaction));
+        self.unsynced.extend(records.iter().cloned().map(Appended::Record));
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<Durable, StorageError> {
+        let result = self.storage().sync();
+        self.process().is_torn = result.is_err();
+        if result.is_ok() && self.has_unsynced() {
+            self.durable.apply(take(&mut self.unsynced));
+        }
+        result
+    }
+
+    fn save(&mut self, save: Save) {
+        // Later states were wrong.
+        self.durable.states.split_off(&save.seq.next());
+        self.process().saving.insert(save.seq, save.tree.clone());
+        self.archived.expect_write();
+        self.storage().save(save);
+    }
+
+    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
+        records.iter().for_each(|record| self.archived.append(record));
+        self.storage().append_to_archive(records, is_checkpoint);
+    }
+
+    fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        self.storage().read_archive(read)
+    }
+
+    fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
+        self.storage().mark_rolled_back()?;
+        self.is_marked_rolled_back = !self.ignores_syncs();
+        Ok(())
+    }
+}
+
+impl Disk {
+    pub fn new(random: &mut Random) -> Disk {
+        let segment_bytes = random.pick(&SEGMENT_BYTES).copied().unwrap_or(SEGMENT_BYTES[0]);
+        let frame_bytes = if random.below(SINGLE_RECORDS_EVERY) == 0 { 1 } else { usize::MAX };
+        let ledger_bytes = random.pick(&LEDGER_BYTES).copied().unwrap_or(0);
+        Disk {
+            states_in_memory: (random.below(STORES_EVERY) > 0).then(StatesInMemory::default),
+            files: SimulatedFiles::new(random.any()),
+            options: Options {
+                segment_bytes,
+                frame_bytes,
+                cache_bytes: 1 << 20,
+                ledger_bytes,
+                has_threads: false,
+            },
+            open: None,
+            durable: DurableData::default(),
+            unsynced: Vec::new(),
+            proven: Epoch::FIRST,
+            archived: Archived::new(ledger_bytes),
+            is_marked_rolled_back: false,
+            slow: false,
+            is_full: false,
+            is_failing: false,
+            remaining_states: None,
+            lost_state: false,
+        }
+    }
+
+    fn process(&mut self) -> &mut Open {
+        self.open.as_mut().expect("only a running process uses its disk")
+    }
+
+    fn storage(&mut self) -> &mut dyn quorate_driver::Disk {
+        self.process().storage.as_mut().expect("the process has not shut down")
+    }
+
+    fn open_storage(&self) -> Option<&Storage> {
+        self.open.as_ref()?.storage.as_ref()
+    }
+
+    /// Opens the storage for a new process. `recover` first sets all existing data aside.
+    pub fn open(
+        &mut self,
+        identity: Identity,
+        recover: bool,
+        on_saved: OnSaved,
+    ) -> Result<Found, StorageError> {
+        (self.files, self.open) = (self.files.restart(), None);
+        if recover {
+            (self.archived, self.is_marked_rolled_back) =
+                (Archived::new(self.options.ledger_bytes), false);
+            set_aside(&self.files, Path::new(DIRECTORY))?;
+            (self.durable, self.lost_state, self.unsynced, self.proven) = Default::default();
+        }
+        let saved = Arc::<Mutex<Vec<_>>>::default();
+        let results = Arc::clone(&saved);
+        let on_saved: OnSaved = Box::new(move |result| {
+            results.lock().extend(result.as_ref().ok().copied());
+            on_saved(result);
+        });
+        let (storage, found) = self.open_files(identity, on_saved)?;
+        assert!(!self.is_marked_rolled_back, "a start accepts a disk that was rolled back (ST-5)");
+        let (storage, saving) = (Some(storage), BTreeMap::new());
+        self.open = Some(Open { identity, storage, saving, saved, is_torn: false });
+        Ok(found)
+    }
+
+    fn open_files(
+        &self,
+        identity: Identity,
+        on_saved: OnSaved,
+    ) -> Result<(Storage, Found), StorageError> {
+        let (path, options) = (Path::new(DIRECTORY), self.options.clone());
+        match &self.states_in_memory {
+            Some(states) => states.open(&self.files, path, identity, options, on_saved),
+            None => {
+                Storage::open_on(Arc::new(self.files.clone()), path, identity, options, on_saved)
+            }
+        }
+    }
+
+    fn open_log(
+        &self,
+        files: &SimulatedFiles,
+        identity: Identity,
+    ) -> Result<(Log, DurableData), StorageError> {
+        let directory = Path::new(DIRECTORY).join("log");
+        let opened = Log::open(Arc::new(files.clone()), &directory, identity, &self.options);
+        let (log, found) = opened?;
+        let (records, below) = (found.records, found.below);
+        Ok((log, DurableData { records, below, states: BTreeMap::new() }))
+    }
+
+    /// Takes the found data as the durable data from now on.
+    ///
+    /// Returns a description of durable data that was not found.
+    pub fn adopt(&mut self, found: &Found) -> Option<String> {
+        let below = self.durable.below_of(&self.unsynced, &found.records);
+        let lost_state = self.durable.states.iter().find(|(seq, tree)| {
+            let is_there =
+                found.states.get(seq).is_some_and(|found| found.digest() == tree.digest());
+            Some(**seq) >= below && !is_there && !self.lost_state
+        });
+        let lost = match (below, lost_state) {
+            (None, _) => Some("log records".to_owned()),
+            (Some(_), Some((seq, _))) => Some(format!("the state at {seq:?}")),
+            _ if (found.epoch_proofs.len() as u64) < self.proven.0 => Some("an epoch proof".into()),
+            _ => None,
+        };
+        self.proven = Epoch(found.epoch_proofs.len() as u64);
+        let archive =
+            self.open_storage().filter(|_| !self.is_failing).map(|it| it.archive().reader());
+        let lost = lost.or(self.archived.adopt(archive));
+        let (records, states) = (found.records.clone(), found.states.clone());
+        self.durable = DurableData { records, states, below: below.unwrap_or_default() };
+        self.unsynced.clear();
+        lost
+    }
+
+    /// Returns the data that would survive a crash now, as the disk reported it.
+    pub fn durable_data(&self) -> OnDisk<'_> {
+        OnDisk {
+            records: self.durable.records.iter().collect(),
+            states: &self.durable.states,
+            lost_state: self.lost_state,
+        }
+    }
+
+    /// Returns a description of the durable data that a start would miss after a power failure now.
+    pub fn probe(&mut self, random: &mut Random) -> Option<String> {
+        let identity = self.open.as_ref().filter(|_| !self.lost_state)?.identity;
+        self.settle_archive();
+        let mut copy = self.copy(random);
+        match copy.open(identity, false, Box::new(drop)) {
+            Ok(found) => copy.adopt(&found),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    /// Whether the disk has the real store of states.
+    pub fn has_store(&self) -> bool {
+        self.states_in_memory.is_none()
+    }
+
+    /// Whether a saved state may be damaged.
+    pub fn may_lack_state(&self) -> bool {
+        self.lost_state
+    }
+
+    /// Whether appended data is not synced.
+    pub fn has_unsynced(&self) -> bool {
+        !self.unsynced.is_empty()
+    }
+
+    pub fn ignores_syncs(&self) -> bool {
+        self.remaining_states.is_some()
+    }
+
+    /// Whether the process has just ended within a file operation.
+    pub fn has_crashed(&self) -> bool {
+        self.open.is_some() && self.files.has_ended()
+    }
+
+    pub fn has_work(&self, worker: Worker) -> bool {
+        self.open_storage().is_some_and(|storage| storage.has_work(worker))
+    }
+
+    pub fn work(&mut self, worker: Worker) {
+        if self.has_work(worker) {
+            self.process().storage.iter_mut().for_each(|storage| storage.work(worker));
+            self.record_writes(worker == Worker::Archive);
+        }
+    }
+
+    fn record_writes(&mut self, of_archive: bool) {
+        if of_archive {
+            let is_healthy = !(self.is_full || self.is_failing || self.ignores_syncs());
+            self.archived.write(is_healthy, self.files.has_ended());
+        }
+        let Some(open) = &mut self.open else { return };
+        for (seq, digest) in take(&mut *open.saved.lock()) {
+            if let Some(tree) = open.saving.remove(&seq).filter(|tree| tree.digest() == digest) {
+                self.durable.states.insert(seq, tree);
+            }
+        }
+    }
+
+    fn settle_archive(&mut self) {
+        if !self.has_work(Worker::Archive) {
+            self.archived.on_idle();
+        }
+    }
+
+    /// Lets the workers finish, for a shutdown in good order.
+    pub fn close(&mut self) {
+        assert!(!self.has_unsynced(), "a replica stops without a sync of its log");
+        self.process().storage = None;
+        self.record_writes(true);
+    }
+
+    /// Ends the process, with each of its threads at any file operation. The power may fail too, and
+    /// the next starts may crash.
+    ///
+    /// Returns whether the process ended between the syncs of one written state.
+    pub fn crash(&mut self, random: &mut Random) -> bool {
+        let is_in_commit = self.open_storage().is_some()
+            && random.in_thousand(600)
+            && self.interrupt_threads(random);
+        self.files = self.files.restart();
+        let Some(Open { identity, is_torn, .. }) = self.open.take() else { return false };
+        if is_torn && self.remaining_states.is_none() {
+            self.check_torn_write(identity);
+        }
+        let remaining_states = self.remaining_states.take();
+        if remaining_states.is_some() {
+            self.files.lose_power(0);
+        } else {
+            self.may_lose_power(random);
+        }
+        while random.in_thousand(200) {
+            self.files = self.files.restart();
+            self.plan_crash(random);
+            drop(self.open_files(identity, Box::new(drop)));
+            self.may_lose_power(random);
+        }
+        if is_torn || remaining_states.is_some() {
+            self.find_remaining(identity, remaining_states);
+        }
+        is_in_commit
+    }
+
+    /// The threads use different files, so their order does not matter.
+    fn interrupt_threads(&mut self, random: &mut Random) -> bool {
+        let (files, mut is_in_commit) = (self.files.clone(), false);
+        self.settle_archive();
+        for worker in Worker::ALL {
+            let syncs = files.syncs();
+            files.interrupt_after(draw_operations(random), || self.work(worker));
+            is_in_commit |= worker == Worker::States && files.has_ended() && files.syncs() > syncs;
+        }
+        // Often between a write and its sync.
+        let operations = if random.in_thousand(500) { 1 } else { draw_operations(random) };
+        drop(files.interrupt_after(operations, || self.sync()));
+        is_in_commit
+    }
+
+    /// Checks that the log is readable whichever sectors of its last write are lost.
+    fn check_torn_write(&self, identity: Identity) {
+        let is_good = |seed, kept| {
+            let files = self.files.copy(seed);
+            files.lose_power(kept);
+            files.fail_sync(None);
+            files.fail_operation(None);
+            files.set_free(None, false);
+            let opened = self.open_log(&files.restart(), identity);
+            opened.is_ok_and(|(_, found)| {
+                self.durable.below_of(&self.unsynced, &found.records).is_some()
+            })
+        };
+        // A disk may be damaged for other reasons.
+        if is_good(0, 0) && is_good(0, 1_000) {
+            assert!((1..16).all(|seed| is_good(seed, 600)), "a torn write damages the log");
+        }
+    }
+
+    /// Ends the process within one of its next operations.
+    pub fn plan_crash(&self, random: &mut Random) {
+        self.files.end_after(draw_operations(random));
+    }
+
+    fn may_lose_power(&self, random: &mut Random) {
+        if random.in_thousand(700) {
+            self.files.lose_power(random.pick(&[0, 500, 900]).copied().unwrap_or(0));
+        }
+    }
+
+    /// Finds out which data remained after a crash within a sync, or on a disk that ignored syncs.
+    ///
+    /// Data that a correct disk lost is not removed from the expected data. The next start will
+    /// report it.
+    fn find_remaining(
+        &mut self,
+        identity: Identity,
+        remaining_states: Option<BTreeMap<Seq, Tree>>,
+    ) {
+        let files = self.files.copy(0);
+        files.fail_sync(None);
+        files.fail_operation(None);
+        let Ok((_, found)) = self.open_log(&files, identity) else { return };
+        let is_whole = self.durable.below_of(&self.unsynced, &found.records).is_some();
+        if is_whole || remaining_states.is_some() {
+            let states =
+                remaining_states.unwrap_or_else(|| std::mem::take(&mut self.durable.states));
+            self.durable = DurableData { states, ..found };
+            self.unsynced.clear();
+        }
+    }
+
+    /// Copies the durable data, as a backup does.
+    pub fn copy(&self, random: &mut Random) -> Disk {
+        let files = self.files.copy(random.any());
+        files.lose_power(0);
+        files.fail_sync(None);
+        files.fail_operation(None);
+        files.set_free(None, false);
+        let states = self.remaining_states.as_ref().unwrap_or(&self.durable.states).clone();
+        Disk {
+            files,
+            options: self.options.clone(),
+            states_in_memory: self.states_in_memory.clone(),
+            open: None,
+            durable: DurableData { states, ..self.durable.clone() },
+            unsynced: self.unsynced.clone(),
+            proven: self.proven,
+            archived: self.archived.clone(),
+            is_marked_rolled_back: self.is_marked_rolled_back,
+            is_full: false,
+            is_failing: false,
+            slow: false,
+            remaining_states: None,
+            lost_state: self.lost_state,
+        }
+    }
+
+    /// Makes the disk ignore syncs until the next crash. `false` syncs everything and ends that.
+    pub fn ignore_syncs(&mut self, ignores: bool) {
+        self.remaining_states = ignores
+            .then(|| self.remaining_states.take().unwrap_or_else(|| self.durable.states.clone()));
+        self.files.ignore_syncs(ignores);
+    }
+
+    /// Makes one of the next syncs or other operations fail.
+    pub fn fail(&mut self, random: &mut Random) {
+        self.is_failing = true;
+        match random.below(3) {
+            0 => self.files.fail_operation(Some(random.below(MAX_OPERATIONS[1]))),
+            _ => self.files.fail_sync(Some(random.below(MAX_SYNCS))),
+        }
+    }
+
+    /// Ends all planned failures.
+    pub fn stop_failing(&mut self) {
+        self.is_failing = false;
+        self.files.end_after(u64::MAX);
+        self.files.fail_sync(None);
+        self.files.fail_operation(None);
+    }
+
+    /// Fills the disk, or frees it.
+    pub fn fill(&mut self, is_full: bool, random: &mut Random) {
+        self.is_full = is_full;
+        let free = is_full.then_some(0);
+        self.files.set_free(free, is_full && random.in_thousand(300));
+    }
+
+    pub fn corrupt_log(&self) {
+        self.files.corrupt(&Path::new(DIRECTORY).join("log"));
+    }
+
+    /// Damages the store of states, or deletes the newest state.
+    pub fn corrupt_states(&mut self) {
+        self.lost_state = true;
+        self.files = self.files.restart();
+        match &self.states_in_memory {
+            Some(states) => states.lose_newest(&self.files, Path::new(DIRECTORY)),
+            None => self.files.corrupt(&Path::new(DIRECTORY).join("states.redb")),
+        }
+    }
+
+    /// Removes the store of states. If that fails, the next start refuses it again.
+    pub fn remove_states(&mut self) {
+        self.lost_state = true;
+        let path = Path::new(DIRECTORY).join("states.redb");
+        drop(self.files.remove(&path));
+    }
+}
+
+/// The secret of the voting keys; none in a new log.
+pub fn voting_secret(records: &[Record]) -> Option<&VotingSecret> {
+    records.iter().rev().find_map(|record| match record {
+        Record::VotingSecret(secret) => Some(secret),
+        _ => None,
+    })
+}
+
+fn draw_operations(random: &mut Random) -> u64 {
+    let most = random.pick(&MAX_OPERATIONS).copied().unwrap_or(MAX_OPERATIONS[0]);
+    random.below(most)
+}
+
+impl DurableData {
+    fn apply(&mut self, appended: Vec<Appended>) {
+        appended.into_iter().for_each(|entry| self.add(entry));
+        self.states = self.states.split_off(&self.below);
+    }
+
+    fn add(&mut self, entry: Appended) {
+        match entry {
+            Appended::Record(record) => self.records.push(record),
+            Appended::Compaction(Compaction { below, begins_epoch, head }) => {
+                let is_kept = |seq| seq > below && !begins_epoch;
+                self.records.retain(|record| record.seq().is_some_and(is_kept));
+                self.records.splice(0..0, head);
+                self.below = below;
+            }
+        }
+    }
+
+    /// Returns where a log with these records begins.
+    ///
+    /// The log may hold some of the appended data, in order. Returns none if it holds anything
+    /// else.
+    fn below_of(&self, appended: &[Appended], found: &[Record]) -> Option<Seq> {
+        let mut data = DurableData { states: BTreeMap::new(), ..self.clone() };
+        let mut appended = appended.iter().cloned();
+        while data.records != found {
+            data.add(appended.next()?);
+        }
+        Some(data.below)
+    }
+}

@@ -1,0 +1,156 @@
+//! Draws the costs and limits of a run: the speed of links, the size of queues, and loads that fill them.
+
+use super::draw::one_of;
+use super::{ClientAttack, CrashPoint, Fault, GOOD_NETWORK, Plan};
+use crate::Options;
+use quorate_core::random::Random;
+use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_driver::Limits;
+use quorate_link::Room;
+use quorate_message::Parameters;
+use quorate_replica::{Remote, Settings};
+
+/// Random runs with connections, per thousand.
+const WITH_TCP: u64 = 250;
+
+/// Random runs with small queues, per thousand.
+const WITH_SMALL_QUEUES: u64 = 300;
+
+/// Runs with [`ClientAttack::AmplifiesReads`] whose requests have their real size, per thousand. They are slow.
+const FULL_SIZE: u64 = 50;
+
+/// The access of a host to the network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Link {
+    /// Mbit/s in each direction.
+    pub mbits: u64,
+    /// A segment takes the sum of both hosts' latencies.
+    pub latency: Span,
+}
+
+impl Link {
+    const FAST: Link = Link { mbits: 1_000, latency: Span::microseconds(500) };
+
+    pub fn time_for(self, bytes: usize) -> Span {
+        Span((8 * bytes as u64).div_ceil(self.mbits))
+    }
+
+    pub fn bytes_in(self, span: Span) -> usize {
+        (span.0 * self.mbits / 8) as usize
+    }
+}
+
+/// A network of connections.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tcp {
+    /// The links of the replicas, repeated if there are more of these.
+    pub replicas: Vec<Link>,
+    pub clients: Link,
+    pub limits: quorate_link::Limits,
+}
+
+impl Tcp {
+    /// Healing makes all links fast: the protocol does not promise progress on slow ones.
+    pub fn link_of(&self, host: Remote, is_healed: bool) -> Link {
+        match host {
+            _ if is_healed => Link::FAST,
+            Remote::Replica(id) => self.replicas[usize::from(id.0) % self.replicas.len()],
+            Remote::Client(_) => self.clients,
+        }
+    }
+}
+
+pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
+    if random.in_thousand(300) {
+        plan.limits.inline_batch_signatures = random.below(3) as usize;
+    }
+    if let Some(mbits) = options.link_mbits {
+        return put_on_slow_links(plan, mbits);
+    }
+    // The other kinds of runs need exact control of the messages.
+    if options.directed || options.control.is_some() || plan.is_busy {
+        return;
+    }
+    if plan.hostile.contains(&ClientAttack::AmplifiesReads)
+        && !plan.large_values
+        && random.in_thousand(FULL_SIZE)
+    {
+        let Parameters { bundle_operations, batch_items, client_sessions, .. } =
+            Parameters::default();
+        let client_window = 16 * bundle_operations;
+        plan.parameters = Parameters {
+            bundle_operations,
+            batch_items,
+            client_sessions,
+            client_window,
+            ..plan.parameters
+        };
+    } else if random.in_thousand(WITH_SMALL_QUEUES) {
+        shrink_queues(random, plan);
+    }
+    if plan.twins.is_none() && plan.healed_network == GOOD_NETWORK && random.in_thousand(WITH_TCP) {
+        add_connections(random, plan);
+    }
+    for _ in 0..random.below(2) {
+        let span = Span(random.between(1, 200_000));
+        add_fault(random, plan, |id| Fault::CrashAt(id, CrashPoint::FileOperation, span));
+    }
+    plan.faults.sort();
+}
+
+fn add_fault(random: &mut Random, plan: &mut Plan, fault: impl Fn(ReplicaId) -> Fault) {
+    let id = ReplicaId(random.below(plan.replicas.into()) as u16);
+    plan.faults.push((Instant(random.below(plan.heals_at.0)), fault(id)));
+}
+
+fn shrink_queues(random: &mut Random, plan: &mut Plan) {
+    plan.peer_outbox = Room { frames: one_of(random, &[128, 1_024]), bytes: 256 << 10 };
+    plan.limits = Limits {
+        step_events: one_of(random, &[8, 512]),
+        step_result_bytes: one_of(random, &[0, 500, 1 << 20]),
+        inbox: Room { frames: one_of(random, &[4, 16]), bytes: one_of(random, &[2_000, 20_000]) },
+        inbox_client_bytes: one_of(random, &[1_000, 10_000]),
+        process_outbox: Room { frames: 32, bytes: 32 << 10 },
+        client_outbox_bytes: one_of(random, &[48 << 10, 1 << 20]),
+        waiting_answers: one_of(random, &[4, 16]),
+        inline_bytes: one_of(random, &[500, 2_000, 64 << 10]),
+        inline_signatures: one_of(random, &[2, 8, 32]),
+        ..plan.limits
+    };
+}
+
+fn add_connections(random: &mut Random, plan: &mut Plan) {
+    let (timeout, kinds) =
+        (Span::milliseconds(one_of(random, &[700, 2_000, 10_000])).into(), random.between(1, 4));
+    let limits = quorate_link::Limits {
+        replica_idle_timeout: timeout,
+        message_timeout: timeout,
+        ..Default::default()
+    };
+    let mut link = || Link {
+        mbits: one_of(random, &[1, 5, 10, 100, 1_000]),
+        latency: Span(one_of(random, &[200, 2_000, 10_000, 50_000])),
+    };
+    plan.tcp =
+        Some(Tcp { replicas: (0..kinds).map(|_| link()).collect(), clients: link(), limits });
+    for _ in 0..random.below(4) {
+        add_fault(random, plan, Fault::ResetConnections);
+    }
+    if !plan.large_values && random.in_thousand(300) {
+        let bytes = random.between(10_000, 40_000) as usize;
+        add_fault(random, plan, |_| Fault::LargePut(bytes));
+    }
+}
+
+/// Correct replicas with the default settings, a light load, and one put of 1 MB.
+fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
+    let (link, limits) = (Link { mbits, ..Link::FAST }, quorate_link::Limits::default());
+    plan.tcp = Some(Tcp { replicas: vec![link], clients: link, limits });
+    (plan.parameters, plan.settings) = (Parameters::default(), Settings::default());
+    (plan.limits, plan.retry_interval) =
+        (Limits::DEFAULT, quorate_session::Settings::default().retry_interval);
+    (plan.byzantine_behaviours, plan.twins, plan.hostile, plan.changes) = Default::default();
+    (plan.has_party, plan.has_lock, plan.starves_threads, plan.max_step_delay) = Default::default();
+    plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
+    plan.heals_at = Instant(40_000_000);
+}

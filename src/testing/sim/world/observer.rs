@@ -1,0 +1,181 @@
+//! Shows the checker everything that passes the event loop, at the moment in which it does.
+
+use crate::checker::{Checker, Vote};
+use crate::disk::Disk;
+use quorate_byzantine::ByzantineReplica;
+use quorate_core::types::{Epoch, ReplicaId, Span};
+use quorate_driver::{Host, Limits};
+use quorate_message::{
+    EpochProof, LedgerRecord, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer,
+};
+use quorate_replica::{
+    ArchiveRead, Compaction, DeferredAnswer, Durable, Effects, Input, Notice, Now, Outgoing,
+    Participation, Record, Replica, Save,
+};
+use quorate_storage::StorageError;
+
+/// Simulated CPU time for an input, a record or a message: about that of a signature.
+const ITEM_WORK: Span = Span::microseconds(20);
+
+/// Bytes of batches and results that take a microsecond.
+const BYTES_PER_MICROSECOND: usize = 500;
+
+/// What the current step has done so far.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) notices: Vec<Notice>,
+    /// CPU time that has not passed yet.
+    pub(super) work: Span,
+    pub(super) inputs: usize,
+    pub(super) sent: usize,
+    pub(super) has_records: bool,
+    pub(super) compacts: bool,
+    pub(super) has_synced: bool,
+    /// Whether it has given work to the archive or the state writer.
+    pub(super) has_writes: bool,
+    pub(super) is_state_delayed: bool,
+    result_bytes: usize,
+    /// A vote that the current input shows, and that the disk lacks.
+    forgotten: Option<Vote>,
+}
+
+pub(super) struct Observer<'a> {
+    pub(super) id: ReplicaId,
+    pub(super) checker: &'a mut Checker,
+    pub(super) disk: &'a mut Disk,
+    pub(super) byzantine: Option<&'a mut ByzantineReplica>,
+    pub(super) limits: &'a Limits,
+    pub(super) observed: &'a mut Observed,
+}
+
+impl Observer<'_> {
+    fn on_start_answer(
+        &mut self,
+        replica: &Replica,
+        from: ReplicaId,
+        answer: &VerifiedStartAnswer,
+    ) {
+        if matches!(replica.participation(), Participation::Starting { nonce, .. } if *nonce == answer.nonce)
+        {
+            self.checker.record_start_answer(self.id, from);
+            if !self.observed.has_records && !self.disk.has_unsynced() {
+                let on_disk = self.disk.durable_data();
+                self.observed.forgotten =
+                    self.checker.vote_missing_on_disk(self.id, from, answer, &on_disk);
+            }
+        }
+    }
+}
+
+impl Host for Observer<'_> {
+    fn disk(&mut self) -> &mut dyn quorate_driver::Disk {
+        self
+    }
+
+    fn on_input(&mut self, replica: &Replica, _: Now, input: &mut Input) {
+        match input {
+            Input::Peer { from, epoch, message } => {
+                self.byzantine.iter_mut().for_each(|byzantine| byzantine.hear(message));
+                if let VerifiedPeerMessage::StartAnswer(answer) = &**message
+                    && *epoch == replica.epoch().number()
+                {
+                    self.on_start_answer(replica, *from, answer);
+                }
+            }
+            Input::Client { from, message } => {
+                self.checker.record_client_query(self.id, *from, message)
+            }
+            // It may belong to the previous input.
+            Input::BatchChecked(_) => return,
+            _ => {}
+        }
+        self.observed.inputs += 1;
+        let (bytes, limit) = (self.observed.result_bytes, self.limits.step_result_bytes);
+        self.checker.check_bound(self.id, "bytes of results before a further input", bytes, limit);
+    }
+
+    fn on_effects(&mut self, replica: &Replica, now: Now, effects: &mut Effects) {
+        let result_bytes = self.checker.check_results(self.id, replica, effects);
+        effects.preview_answers();
+        self.checker.check_step(self.id, replica, effects);
+        self.checker.inspect(self.id, replica, now);
+        if effects.notices().contains(&Notice::MayVote) {
+            self.checker.check_stable_state(self.id, replica.stable(), &self.disk.durable_data());
+        }
+        if let Some(vote) = self.observed.forgotten.take()
+            && *replica.participation() != Participation::Halted
+        {
+            self.checker.fail_ignored_rollback(self.id, &vote);
+        }
+        let batch_bytes = effects.records().iter().map(|record| match record {
+            Record::PrePrepare(_, Some(batch)) | Record::Prepared(_, Some(batch)) => batch.size(),
+            _ => 0,
+        });
+        let of_bytes = (result_bytes + batch_bytes.sum::<usize>()) / BYTES_PER_MICROSECOND;
+        let items = 1 + effects.records().len() + effects.messages().count();
+        self.observed.work.0 += ITEM_WORK.times(items as u64).0 + of_bytes as u64;
+        self.observed.result_bytes += result_bytes;
+        self.observed.has_records |= !effects.records().is_empty();
+        self.observed.notices.extend_from_slice(effects.notices());
+    }
+
+    fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {
+        let on_disk = || self.disk.durable_data();
+        self.checker.check_output(self.id, &outgoing, on_disk);
+        if !matches!(&outgoing, Outgoing::Peer(.., it) if !matches!(**it, PeerMessage::Status(_))) {
+            self.checker.check_consequence(self.id, "a result or status", on_disk);
+        }
+        self.observed.sent += 1;
+        send(outgoing);
+    }
+
+    fn on_state_delayed(&mut self, _: &StorageError) {
+        self.observed.is_state_delayed = true;
+    }
+}
+
+impl quorate_driver::Disk for Observer<'_> {
+    fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
+        self.disk.add_epoch_proof(epoch, proof)
+    }
+
+    fn append(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        if let Some(compaction) = &compaction {
+            self.checker.check_erased_secrets(self.id, &compaction.head);
+            self.checker.record_compaction(self.id);
+            self.observed.compacts = true;
+        }
+        self.disk.append(compaction, records)
+    }
+
+    fn sync(&mut self) -> Result<Durable, StorageError> {
+        self.observed.has_synced |= self.disk.has_unsynced();
+        self.disk.sync()
+    }
+
+    fn save(&mut self, save: Save) {
+        self.checker.check_consequence(self.id, "a state", || self.disk.durable_data());
+        self.observed.has_writes = true;
+        self.disk.save(save);
+    }
+
+    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
+        for record in &records {
+            self.checker.check_archived(self.id, record, || self.disk.durable_data());
+            self.observed.has_writes = true;
+        }
+        self.disk.append_to_archive(records, is_checkpoint);
+    }
+
+    fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        self.disk.read_archive(read)
+    }
+
+    fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
+        self.disk.mark_rolled_back()
+    }
+}
