@@ -145,7 +145,7 @@ impl Writer {
         self.open = None;
         let Shared { files, directory, .. } = &*self.shared;
         if !files.exists(directory)? {
-            files.create_directory(directory)?;
+            crate::ensure_directory(&**files, directory).map_err(io::Error::other)?;
         }
         while self.bytes() + segment_bytes > self.max_bytes
             || files.free_bytes(directory)? < MIN_FREE_BYTES
