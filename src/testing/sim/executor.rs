@@ -98,6 +98,10 @@ impl<K: Ord + Copy + Send + Sync + 'static> Executor<K> {
         self.wake(name);
     }
 
+    pub fn has(&self, name: K) -> bool {
+        self.tasks.contains_key(&name)
+    }
+
     pub fn wake(&self, name: K) {
         self.platform.0.lock().woken.insert(name);
     }

@@ -84,6 +84,7 @@ struct Open {
     saved: Arc<Mutex<Vec<(Seq, Digest)>>>,
     /// Whether a sync of the log has failed.
     is_torn: bool,
+    will_crash: bool,
 }
 
 /// Log records and saved states.
@@ -217,7 +218,8 @@ impl Disk {
         let (storage, found) = self.open_files(identity, on_saved)?;
         assert!(!self.is_marked_rolled_back, "a start accepts a disk that was rolled back (ST-5)");
         let (storage, saving) = (Some(storage), BTreeMap::new());
-        self.open = Some(Open { identity, storage, saving, saved, is_torn: false });
+        self.open =
+            Some(Open { identity, storage, saving, saved, is_torn: false, will_crash: false });
         Ok(found)
     }
 
@@ -314,7 +316,7 @@ impl Disk {
 
     /// Whether the process has just ended within a file operation.
     pub fn has_crashed(&self) -> bool {
-        self.open.is_some() && self.files.has_ended()
+        self.open.as_ref().is_some_and(|open| open.will_crash) && self.files.has_ended()
     }
 
     pub fn has_work(&self, worker: Worker) -> bool {
@@ -420,7 +422,8 @@ impl Disk {
     }
 
     /// Ends the process within one of its next operations.
-    pub fn plan_crash(&self, random: &mut Random) {
+    pub fn plan_crash(&mut self, random: &mut Random) {
+        self.open.iter_mut().for_each(|open| open.will_crash = true);
         self.files.end_after(draw_operations(random));
     }
 

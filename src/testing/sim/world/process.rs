@@ -138,6 +138,7 @@ impl World {
             }
         } else if loop_due <= self.now {
             self.advance(host);
+            return true;
         } else {
             let due = process.jobs.keys().next().map_or(loop_due, |(at, _)| loop_due.min(*at));
             self.wake_at(host, due);
@@ -245,10 +246,12 @@ impl World {
             }
             Ok(Progress::Idle(deadline)) => {
                 process.state = LoopState::Idle(deadline);
-                let server = Arc::clone(&process.server);
-                process
-                    .executor
-                    .spawn(Thread::Inbox, async move { server.wait_for_events().await });
+                if !process.executor.has(Thread::Inbox) {
+                    let server = Arc::clone(&process.server);
+                    process
+                        .executor
+                        .spawn(Thread::Inbox, async move { server.wait_for_events().await });
+                }
             }
             Ok(Progress::DiskFull(_, pause)) => {
                 self.coverage.count("fault no room on disk");
