@@ -217,6 +217,7 @@ def main():
     parser.add_argument("--seeds", type=int, default=1000, help="maximum seeds for each bug [1000]")
     parser.add_argument("--search", type=int, default=200, help="schedules in each of two searches [200]")
     parser.add_argument("--seconds", type=int, default=600, help="maximum time of each simulation [600]")
+    parser.add_argument("--no-tests", action="store_true", help="run only the simulator")
     parser.add_argument("names", nargs="*", metavar="NAME", help="names of bugs [all]")
     options = parser.parse_args()
     names = options.names or sorted(patch.stem for patch in PATCHES.glob("*.patch"))
@@ -246,10 +247,10 @@ def main():
         if not result:
             missed.append(name)
         print(f"{name:<52} {time.monotonic() - began:4.0f} s  {result or 'NOT FOUND'}", flush=True)
-    if missed:
+    if missed and not options.no_tests:
         build("test", "--no-run", "--tests")
-    unseen = 0
-    for name in missed:
+    unseen = len(missed) if options.no_tests else 0
+    for name in [] if options.no_tests else missed:
         test = failed_test(numbers[name])
         unseen += test is None
         print(f"{name:<52} {test or 'NO TEST FAILS'}", flush=True)
