@@ -1,0 +1,24 @@
+name: Long tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tests, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/micromamba
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/long ${{ matrix.part }}
