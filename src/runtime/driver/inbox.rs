@@ -295,6 +295,8 @@ impl<T> Queues<T> {
             }
         }
         step.exhausted.into_iter().for_each(|source| self.turns_of(source).push_back(source));
+        let is_counted = (self.depth, self.clients_bytes) != Default::default();
+        assert_eq!(is_counted, self.has_turns(), "the counters follow the queues");
         taken
     }
 

@@ -101,9 +101,13 @@ impl Archive {
 
     /// Reads all records from the data directory of a stopped replica, without changing it.
     pub fn inspect(data: &Path) -> Vec<LedgerRecord> {
+        Archive::inspect_on(&ReadOnly, data)
+    }
+
+    pub fn inspect_on(files: &dyn FileSystem, data: &Path) -> Vec<LedgerRecord> {
         let directory = data.join(DIRECTORY);
-        let segments = segment::list(&ReadOnly, &directory).into_keys();
-        segments.flat_map(|first| segment::records(&ReadOnly, &directory, first)).collect()
+        let segments = segment::list(files, &directory).into_keys();
+        segments.flat_map(|first| segment::records(files, &directory, first)).collect()
     }
 
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon

@@ -105,6 +105,6 @@ impl StateStore for Store {
     }
 
     fn reopen(&mut self) -> Result<(), StorageError> {
-        Ok(())
+        self.commit(self.current.clone())
     }
 }

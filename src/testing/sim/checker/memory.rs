@@ -1,7 +1,7 @@
 //! Checks that a replica, its queues and its results stay within the limits in `docs/threat-model.md` (LI-1).
 
 use super::{Checker, Invariant, Observation};
-use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId};
+use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId, Span};
 use quorate_driver::{Limits, Source};
 use quorate_link::Room;
 use quorate_message::Parameters;
@@ -13,6 +13,8 @@ const MAX_RESULT_BYTES: usize = 12_500_000 + 25_000_000;
 
 /// Answers that may wait for each process beyond the limit of its client.
 const RESERVED_ANSWERS: usize = 4;
+
+const MAX_ANSWER_AGE: Span = Span::seconds(2);
 
 impl Checker {
     pub fn check_bound(&mut self, id: ReplicaId, name: &str, count: usize, bound: usize) {
@@ -71,6 +73,17 @@ impl Checker {
         }
         let most = totals.into_values().max().unwrap_or(0);
         self.check_bound(id, "bytes for one client", most, limits.client_outbox_bytes);
+    }
+
+    /// Each waiting answer keeps an old state in memory. Call this when the worker has just run.
+    pub fn check_age_of_answers(
+        &mut self,
+        id: ReplicaId,
+        waiting: &[(Remote, usize, Instant)],
+        now: Instant,
+    ) {
+        let old = waiting.iter().filter(|(.., since)| now.since(*since) > MAX_ANSWER_AGE);
+        self.check_bound(id, "queues with expired answers", old.count(), 0);
     }
 
     pub fn check_waiting_answers(

@@ -3,11 +3,13 @@
 //! On a healthy disk, a batch is durable once the writer has run after a checkpoint. It stays until later
 //! records take about half of `ledger_bytes`.
 
+use super::DIRECTORY;
 use quorate_core::types::Seq;
 use quorate_core::wire;
 use quorate_message::{LedgerRecord, LedgerResponse};
 use quorate_replica::ArchiveRange;
-use quorate_storage::ArchiveReader;
+use quorate_storage::simulated::SimulatedFiles;
+use quorate_storage::{Archive, ArchiveReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
@@ -56,30 +58,50 @@ impl Archived {
         self.is_due = false;
     }
 
-    /// The writer sleeps, so it claims to have written all that was due.
-    pub(super) fn on_idle(&mut self) {
-        if self.is_due {
-            self.write(true, false);
-        }
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due && self.max_bytes > 0
+    }
+
+    /// Whether a follower would be told to ask again for the last queued batch.
+    pub(super) fn is_pending(&self, reader: &ArchiveReader) -> bool {
+        self.queued.keys().next_back().is_some_and(|seq| count_served(reader, *seq) == Some(0))
     }
 
     /// Describes a batch that a start does not find. There is no reader if reads may fail.
-    pub(super) fn adopt(&mut self, reader: Option<ArchiveReader>) -> Option<String> {
+    pub(super) fn adopt(
+        &mut self,
+        reader: Option<ArchiveReader>,
+        files: &SimulatedFiles,
+    ) -> Option<String> {
         (self.queued, self.is_due) = Default::default();
         self.durable
             .retain(|_, before| reader.is_some() && self.appended - *before < self.max_bytes / 3);
         let (reader, mut found) = (reader?, BTreeSet::new());
         for seq in self.durable.keys() {
-            let (after, last) = (seq.previous(), Seq(u64::MAX));
-            if !found.contains(seq)
-                && let LedgerResponse::Records(records) =
-                    reader.read(ArchiveRange { after, last, certified: last, bytes: usize::MAX })
-            {
-                found.extend((seq.0..).map(Seq).take(records.len()));
+            if !found.contains(seq) {
+                found.extend((seq.0..).map(Seq).take(count_served(&reader, *seq).unwrap_or(0)));
             }
         }
+        // A rescue must find them, too (RS-1).
+        let rescued =
+            Archive::inspect_on(files, DIRECTORY.as_ref()).into_iter().filter_map(|record| {
+                match record {
+                    LedgerRecord::Decided(certificate, _) => Some(certificate.seq()),
+                    _ => None,
+                }
+            });
+        let found = BTreeSet::from_iter(rescued.filter(|seq| found.contains(seq)));
         let lost = self.durable.keys().copied().find(|seq| !found.contains(seq));
         self.durable.retain(|seq, _| found.contains(seq));
         lost.map(|seq| format!("the archived batch {seq:?}"))
+    }
+}
+
+/// How many batches a follower gets from this one on. None if it is gone.
+fn count_served(reader: &ArchiveReader, first: Seq) -> Option<usize> {
+    let (after, last) = (first.previous(), Seq(u64::MAX));
+    match reader.read(ArchiveRange { after, last, certified: last, bytes: usize::MAX }) {
+        LedgerResponse::Records(records) => Some(records.len()),
+        _ => None,
     }
 }

@@ -15,6 +15,7 @@ use quorate_core::crypto::VotingSecret;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Digest, Epoch, Seq};
+use quorate_core::wire;
 use quorate_driver::Disk as _;
 use quorate_message::{EpochProof, LedgerRecord};
 use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// One in this many disks has the real store of states.
 const STORES_EVERY: u64 = 6;
@@ -65,6 +67,8 @@ pub struct Disk {
     archived: Archived,
     is_marked_rolled_back: bool,
     pub slow: bool,
+    /// Decides during which writes a nearly full disk is full.
+    pub shortages: Option<Random>,
     is_full: bool,
     is_failing: bool,
     /// States that remain after the next crash, if the disk ignores syncs now.
@@ -85,6 +89,9 @@ struct Open {
     /// Whether a sync of the log has failed.
     is_torn: bool,
     will_crash: bool,
+    /// A duty that the storage has neglected.
+    neglect: Option<&'static str>,
+    has_state_error: Arc<AtomicBool>,
 }
 
 /// Log records and saved states.
@@ -105,7 +112,7 @@ enum Appended {
 
 impl quorate_driver::Disk for Disk {
     fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
-        self.storage().add_epoch_proof(epoch, proof)?;
+        self.with_shortage(300, |disk| disk.storage().add_epoch_proof(epoch, proof))?;
         self.proven = epoch;
         Ok(())
     }
@@ -122,17 +129,24 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn sync(&mut self) -> Result<Durable, StorageError> {
-        let result = self.storage().sync();
+        let begins_epoch = self
+            .unsynced
+            .iter()
+            .any(|it| matches!(it, Appended::Compaction(it) if it.begins_epoch));
+        let result =
+            self.with_shortage(if begins_epoch { 500 } else { 5 }, |disk| disk.storage().sync());
         self.process().is_torn = result.is_err();
         if result.is_ok() && self.has_unsynced() {
+            let previous = begins_epoch.then(|| self.durable.records.clone());
             self.durable.apply(take(&mut self.unsynced));
+            previous.into_iter().for_each(|records| self.check_new_epoch(records));
         }
         result
     }
 
     fn save(&mut self, save: Save) {
-        // Later states were wrong.
-        self.durable.states.split_off(&save.seq.next());
+        // Other states from this number on were wrong.
+        self.durable.states.retain(|seq, tree| *seq < save.seq || tree.digest() == save.digest);
         self.process().saving.insert(save.seq, save.tree.clone());
         self.archived.expect_write();
         self.storage().save(save);
@@ -176,6 +190,7 @@ impl Disk {
             archived: Archived::new(ledger_bytes),
             is_marked_rolled_back: false,
             slow: false,
+            shortages: None,
             is_full: false,
             is_failing: false,
             remaining_states: None,
@@ -210,16 +225,26 @@ impl Disk {
             (self.durable, self.lost_state, self.unsynced, self.proven) = Default::default();
         }
         let saved = Arc::<Mutex<Vec<_>>>::default();
-        let results = Arc::clone(&saved);
+        let has_state_error = Arc::<AtomicBool>::default();
+        let (results, has_failed) = (Arc::clone(&saved), Arc::clone(&has_state_error));
         let on_saved: OnSaved = Box::new(move |result| {
             results.lock().extend(result.as_ref().ok().copied());
+            has_failed.fetch_or(result.as_ref().is_err_and(|it| !it.is_full()), Ordering::Relaxed);
             on_saved(result);
         });
         let (storage, found) = self.open_files(identity, on_saved)?;
         assert!(!self.is_marked_rolled_back, "a start accepts a disk that was rolled back (ST-5)");
         let (storage, saving) = (Some(storage), BTreeMap::new());
-        self.open =
-            Some(Open { identity, storage, saving, saved, is_torn: false, will_crash: false });
+        self.open = Some(Open {
+            identity,
+            storage,
+            saving,
+            saved,
+            is_torn: false,
+            will_crash: false,
+            neglect: None,
+            has_state_error,
+        });
         Ok(found)
     }
 
@@ -268,7 +293,7 @@ impl Disk {
         self.proven = Epoch(found.epoch_proofs.len() as u64);
         let archive =
             self.open_storage().filter(|_| !self.is_failing).map(|it| it.archive().reader());
-        let lost = lost.or(self.archived.adopt(archive));
+        let lost = lost.or(self.archived.adopt(archive, &self.files));
         let (records, states) = (found.records.clone(), found.states.clone());
         self.durable = DurableData { records, states, below: below.unwrap_or_default() };
         self.unsynced.clear();
@@ -287,7 +312,6 @@ impl Disk {
     /// Returns a description of the durable data that a start would miss after a power failure now.
     pub fn probe(&mut self, random: &mut Random) -> Option<String> {
         let identity = self.open.as_ref().filter(|_| !self.lost_state)?.identity;
-        self.settle_archive();
         let mut copy = self.copy(random);
         match copy.open(identity, false, Box::new(drop)) {
             Ok(found) => copy.adopt(&found),
@@ -325,27 +349,79 @@ impl Disk {
 
     pub fn work(&mut self, worker: Worker) {
         if self.has_work(worker) {
-            self.process().storage.iter_mut().for_each(|storage| storage.work(worker));
-            self.record_writes(worker == Worker::Archive);
+            self.with_shortage(400, |disk| {
+                disk.process().storage.iter_mut().for_each(|storage| storage.work(worker));
+                disk.record_writes(worker == Worker::Archive);
+            });
+        }
+    }
+
+    /// With this chance per thousand, a nearly full disk is full during the write.
+    fn with_shortage<T>(&mut self, chance: u64, write: impl FnOnce(&mut Disk) -> T) -> T {
+        let random = self.shortages.as_mut().filter(|_| !self.is_full);
+        let Some(mut random) = random.and_then(|it| it.in_thousand(chance).then(|| it.fork()))
+        else {
+            return write(self);
+        };
+        self.fill(true, &mut random);
+        let result = write(self);
+        self.fill(false, &mut random);
+        result
+    }
+
+    /// The log of a new epoch needs that epoch's proof, and no file may keep the previous secret (EP-2).
+    fn check_new_epoch(&mut self, mut previous: Vec<Record>) {
+        if Record::epoch_of(&self.durable.records) > self.proven {
+            self.process().neglect = Some("has the log of an epoch without its proof");
+        }
+        previous.retain(|record| !self.durable.records.contains(record));
+        let Some(secret) = voting_secret(&previous).filter(|_| self.is_readable()) else { return };
+        let (secret, log) = (wire::encode(secret), Path::new(DIRECTORY).join("log"));
+        let paths = self.files.paths().into_iter().filter(|path| path.starts_with(&log));
+        let has_secret = |bytes: Vec<u8>| {
+            bytes.windows(secret.len()).any(|it| it[0] == secret[0] && it == secret)
+        };
+        if paths.flat_map(|path| self.files.read(&path)).any(has_secret) {
+            self.process().neglect = Some("keeps the voting secret of an earlier epoch");
+        }
+    }
+
+    /// Whether no operation is planned to fail.
+    fn is_readable(&self) -> bool {
+        !self.is_failing && self.open.as_ref().is_some_and(|open| !open.will_crash)
+    }
+
+    /// Describes work that the storage should have done, and that none of its workers will do.
+    pub fn find_neglect(&mut self) -> Option<&'static str> {
+        let open = self.open.as_mut()?;
+        let storage = open.storage.as_ref()?;
+        let may_save =
+            storage.has_work(Worker::States) || open.has_state_error.load(Ordering::Relaxed);
+        if !open.saving.is_empty() && !may_save {
+            Some("has dropped a state")
+        } else if self.archived.is_due() && !storage.has_work(Worker::Archive) {
+            Some("does not write its archive after a checkpoint")
+        } else {
+            open.neglect.take()
         }
     }
 
     fn record_writes(&mut self, of_archive: bool) {
         if of_archive {
             let is_healthy = !(self.is_full || self.is_failing || self.ignores_syncs());
+            let reader = self.open_storage().map(|it| it.archive().reader());
+            if !is_healthy && reader.is_some_and(|reader| self.archived.is_pending(&reader)) {
+                self.process().neglect = Some("lets followers wait for a batch that it has lost");
+            }
             self.archived.write(is_healthy, self.files.has_ended());
         }
         let Some(open) = &mut self.open else { return };
         for (seq, digest) in take(&mut *open.saved.lock()) {
             if let Some(tree) = open.saving.remove(&seq).filter(|tree| tree.digest() == digest) {
                 self.durable.states.insert(seq, tree);
+                // A full backlog drops the oldest states.
+                open.saving = open.saving.split_off(&seq);
             }
-        }
-    }
-
-    fn settle_archive(&mut self) {
-        if !self.has_work(Worker::Archive) {
-            self.archived.on_idle();
         }
     }
 
@@ -390,7 +466,6 @@ impl Disk {
     /// The threads use different files, so their order does not matter.
     fn interrupt_threads(&mut self, random: &mut Random) -> bool {
         let (files, mut is_in_commit) = (self.files.clone(), false);
-        self.settle_archive();
         for worker in Worker::ALL {
             let syncs = files.syncs();
             files.interrupt_after(draw_operations(random), || self.work(worker));
@@ -473,6 +548,7 @@ impl Disk {
             proven: self.proven,
             archived: self.archived.clone(),
             is_marked_rolled_back: self.is_marked_rolled_back,
+            shortages: None,
             is_full: false,
             is_failing: false,
             slow: false,
@@ -499,7 +575,7 @@ impl Disk {
 
     /// Ends all planned failures.
     pub fn stop_failing(&mut self) {
-        self.is_failing = false;
+        (self.is_failing, self.shortages) = (false, None);
         self.files.end_after(u64::MAX);
         self.files.fail_sync(None);
         self.files.fail_operation(None);

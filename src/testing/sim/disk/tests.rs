@@ -19,6 +19,13 @@ fn start(disk: &mut Disk) -> Option<String> {
     disk.adopt(&found)
 }
 
+/// CP-5: a transfer replaces it by a state with the same number. Simulated replicas never diverge.
+fn save_diverged_state(disk: &mut Disk, mut tree: Tree, seq: Seq) {
+    (0..9u64).for_each(|key| _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq));
+    disk.save(Save { seq, digest: tree.digest(), tree });
+    disk.work(Worker::States);
+}
+
 /// Runs a random operation of a replica, or a random fault.
 fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
     let saved = disk.durable.states.keys().next_back().copied();
@@ -34,6 +41,9 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
         }
         5..=7 => drop(disk.sync()),
         8 | 9 => {
+            if random.in_thousand(100) {
+                save_diverged_state(disk, tree.clone(), Seq(seq));
+            }
             let value = vec![1; 1 + random.below(9_000) as usize];
             tree.put(&random.below(9).to_le_bytes(), value.into(), Seq(seq));
             disk.save(Save { seq: Seq(seq), digest: tree.digest(), tree: tree.clone() });

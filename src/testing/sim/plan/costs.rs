@@ -16,8 +16,8 @@ const WITH_TCP: u64 = 250;
 /// Random runs with small queues, per thousand.
 const WITH_SMALL_QUEUES: u64 = 300;
 
-/// Runs with [`ClientAttack::AmplifiesReads`] whose requests have their real size, per thousand. They are slow.
-const FULL_SIZE: u64 = 50;
+/// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are slow.
+const FULL_SIZE: u64 = 10;
 
 /// The access of a host to the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,10 +71,8 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     if options.directed || options.control.is_some() || plan.is_busy {
         return;
     }
-    if plan.hostile.contains(&ClientAttack::AmplifiesReads)
-        && !plan.large_values
-        && random.in_thousand(FULL_SIZE)
-    {
+    if plan.replicas == 4 && !plan.large_values && random.in_thousand(FULL_SIZE) {
+        plan.hostile = vec![ClientAttack::AmplifiesReads];
         let Parameters { bundle_operations, batch_items, client_sessions, .. } =
             Parameters::default();
         let client_window = 16 * bundle_operations;
@@ -87,6 +85,7 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
         };
     } else if random.in_thousand(WITH_SMALL_QUEUES) {
         shrink_queues(random, plan);
+        plan.hostile.extend(random.in_thousand(100).then_some(ClientAttack::ReadsNothing));
     }
     if plan.twins.is_none() && plan.healed_network == GOOD_NETWORK && random.in_thousand(WITH_TCP) {
         add_connections(random, plan);
@@ -94,6 +93,9 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     for _ in 0..random.below(2) {
         let span = Span(random.between(1, 200_000));
         add_fault(random, plan, |id| Fault::CrashAt(id, CrashPoint::FileOperation, span));
+    }
+    if random.in_thousand(200) {
+        add_fault(random, plan, Fault::NearlyFillDisk);
     }
     plan.faults.sort();
 }

@@ -53,6 +53,8 @@ pub enum Fault {
     FailSync(ReplicaId),
     /// Fills a disk for a time.
     FillDisk(ReplicaId, Span),
+    /// Makes a disk full during single writes, above all the rare kinds.
+    NearlyFillDisk(ReplicaId),
     SlowDisk(ReplicaId),
 
     /// Disconnects these replicas from the others.
@@ -123,6 +125,7 @@ impl Fault {
             | Fault::FailSync(id)
             | Fault::FillDisk(id, _)
             | Fault::SlowDisk(id)
+            | Fault::NearlyFillDisk(id)
             | Fault::ResetConnections(id)
             | Fault::ClockJump(id, _)
             | Fault::WallRate(id, _)

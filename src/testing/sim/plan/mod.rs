@@ -71,9 +71,15 @@ pub enum ClientAttack {
     OpensSessions,
     /// Stores a large value, and then orders a burst of reads of it, in many sessions.
     AmplifiesReads,
+    /// Sends queries from many processes, none of which reads from its connection.
+    ReadsNothing,
+    /// Sends bursts of requests with bad signatures.
+    ForgesSignatures,
 }
 
-pub const CLIENT_ATTACKS: [ClientAttack; 12] = [
+pub const CLIENT_ATTACKS: [ClientAttack; 14] = [
+    ClientAttack::ReadsNothing,
+    ClientAttack::ForgesSignatures,
     ClientAttack::AmplifiesReads,
     ClientAttack::Repeats,
     ClientAttack::RepeatsForever,

@@ -2,12 +2,14 @@
 
 use super::replicas::DiskStatus;
 use super::{Host, World};
+use crate::checker::Invariant;
 use crate::plan::CrashPoint;
 use quorate_core::types::Span;
 use quorate_storage::StorageError;
 
-/// Writes after which a copy of the disk loses power, per thousand.
-const PROBED: u64 = 5;
+/// How often a copy of the disk loses power, per thousand.
+pub(super) const RARELY: u64 = 2;
+pub(super) const OFTEN: u64 = 25;
 
 impl World {
     /// Shows the checker a log that was just synced, unless the disk has lost data.
@@ -16,14 +18,19 @@ impl World {
         if node.disk_status == DiskStatus::Intact {
             self.checker.check_promises(node.id, || node.disk.durable_data());
         }
-        self.probe_disk(host);
     }
 
-    /// Now and then, checks what a start after a power failure would find. Real crashes are too rare.
-    pub(super) fn probe_disk(&mut self, host: Host) {
+    /// Checks the storage after a write. With this chance, also checks what a start after a power
+    /// failure would find: real crashes are too rare.
+    pub(super) fn check_disk(&mut self, host: Host, chance: u64) {
         let node = &mut self.nodes[host];
-        if node.disk_status == DiskStatus::Intact
-            && node.random.in_thousand(PROBED)
+        if node.disk_status != DiskStatus::Intact {
+            return;
+        }
+        if let Some(problem) = node.disk.find_neglect() {
+            self.checker
+                .fail(Invariant::Durability, format!("the storage of {:?} {problem}", node.id));
+        } else if node.random.in_thousand(chance)
             && let Some(lost) = node.disk.probe(&mut node.random)
         {
             self.checker.fail_lost_data(node.id, &lost);

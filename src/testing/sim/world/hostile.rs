@@ -15,6 +15,8 @@ use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
 use quorate_message::{ClientMessage, Command, Request, Signed};
+use quorate_replica::Remote;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Number of times that a hostile client attacks.
@@ -31,6 +33,13 @@ const CHEAP_VALUE_BYTES: usize = 12_000;
 
 /// Sessions of a burst of reads.
 const BURST: u128 = 24;
+
+/// The processes that read nothing.
+const DEAF: Range<u128> = 1_000..1_032;
+
+pub(super) fn is_deaf(remote: Remote) -> bool {
+    matches!(remote, Remote::Client(it) if DEAF.contains(&it.process.0))
+}
 
 pub(super) struct Hostile {
     id: ClientId,
@@ -146,6 +155,13 @@ impl World {
                     self.send_hostile_request(nth, 1, 0, "", &all);
                 }
             }
+            ClientAttack::ReadsNothing => self.send_unread_queries(nth),
+            ClientAttack::ForgesSignatures => {
+                let to = self.hostile[nth].random.pick(&all).copied();
+                (1..=FLOOD).for_each(|first| {
+                    self.send_hostile_request(nth, first, 0, "forged", to.as_slice())
+                });
+            }
             ClientAttack::Vanishes => {
                 let to = self.hostile[nth].random.pick(&all).copied();
                 self.send_hostile_request(nth, number, 0, "once", to.as_slice());
@@ -179,6 +195,26 @@ impl World {
             }
         }
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
+    }
+
+    /// One replica gets queries with small responses from many processes, and another one expensive queries.
+    fn send_unread_queries(&mut self, nth: usize) {
+        let (client, operation) =
+            (self.hostile[nth].id, Blob::from(KvOperation::get(b"none").to_bytes()));
+        self.checker.record_query(&operation);
+        for (index, process) in DEAF.chain(DEAF).map(ProcessId).enumerate() {
+            let number = RequestNumber(self.order);
+            let read = Rc::new(ClientMessage::Read(number, operation.clone()));
+            self.send_to_replica(ClientProcess { client, process }, ReplicaId(1), &read);
+            if index % 8 == 0 {
+                let from = ClientProcess { client, process: ProcessId(DEAF.start) };
+                self.send_to_replica(
+                    from,
+                    ReplicaId(2),
+                    &Rc::new(ClientMessage::Prove(number, operation.clone())),
+                );
+            }
+        }
     }
 
     /// Sends a quorum read or a proved read, within or beyond the client's rights.
@@ -249,11 +285,13 @@ impl World {
             acknowledged: RequestNumber(acknowledged),
             operations: vec![operation; count].into(),
         };
-        if hostile.attack != ClientAttack::Unlisted {
+        let is_forged = hostile.attack == ClientAttack::ForgesSignatures;
+        if hostile.attack != ClientAttack::Unlisted && !is_forged {
             self.checker.record_request(&body);
         }
         let from = body.process();
-        let request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
+        let mut request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
+        request.signature.0[0] ^= u8::from(is_forged);
         let message = Rc::new(ClientMessage::Request(request));
         to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
     }

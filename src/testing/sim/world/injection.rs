@@ -80,6 +80,7 @@ impl World {
             | Fault::IgnoreSyncs(_)
             | Fault::FailSync(_)
             | Fault::FillDisk(..)
+            | Fault::NearlyFillDisk(_)
             | Fault::SlowDisk(_) => self.inject_disk_fault(host, fault),
             Fault::ClockJump(_, jump) => self.nodes[host].clock.jump(self.now, *jump),
             Fault::WallRate(_, rate) => self.nodes[host].clock.set_wall_rate(self.now, *rate),
@@ -167,6 +168,10 @@ impl World {
             Fault::FillDisk(_, span) => {
                 self.nodes[host].fill_disk(true);
                 self.schedule_after(*span, Task::FreeDiskSpace { host });
+            }
+            Fault::NearlyFillDisk(_) => {
+                let node = &mut self.nodes[host];
+                node.disk.shortages = Some(node.random.fork());
             }
             _ => self.nodes[host].disk.slow = true,
         }

@@ -34,6 +34,8 @@ pub(super) struct Observed {
     /// Whether it has given work to the archive or the state writer.
     pub(super) has_writes: bool,
     pub(super) is_state_delayed: bool,
+    /// Outputs of the replica, minus those that the driver has passed on.
+    pub(super) withheld: isize,
     result_bytes: usize,
     /// A vote that the current input shows, and that the disk lacks.
     forgotten: Option<Vote>,
@@ -114,9 +116,14 @@ impl Host for Observer<'_> {
         let of_bytes = (result_bytes + batch_bytes.sum::<usize>()) / BYTES_PER_MICROSECOND;
         let items = 1 + effects.records().len() + effects.messages().count();
         self.observed.work.0 += ITEM_WORK.times(items as u64).0 + of_bytes as u64;
+        self.observed.withheld += effects.count_outputs() as isize;
         self.observed.result_bytes += result_bytes;
         self.observed.has_records |= !effects.records().is_empty();
         self.observed.notices.extend_from_slice(effects.notices());
+    }
+
+    fn on_release(&mut self, _: &Replica, _: &[Record], notices: &[Notice]) {
+        self.observed.withheld -= notices.len() as isize;
     }
 
     fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {
@@ -125,6 +132,7 @@ impl Host for Observer<'_> {
         if !matches!(&outgoing, Outgoing::Peer(.., it) if !matches!(**it, PeerMessage::Status(_))) {
             self.checker.check_consequence(self.id, "a result or status", on_disk);
         }
+        self.observed.withheld -= isize::from(matches!(outgoing, Outgoing::Peer(..)));
         self.observed.sent += 1;
         send(outgoing);
     }
@@ -159,6 +167,7 @@ impl quorate_driver::Disk for Observer<'_> {
 
     fn save(&mut self, save: Save) {
         self.checker.check_consequence(self.id, "a state", || self.disk.durable_data());
+        self.observed.withheld -= 1;
         self.observed.has_writes = true;
         self.disk.save(save);
     }
@@ -166,6 +175,7 @@ impl quorate_driver::Disk for Observer<'_> {
     fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
         for record in &records {
             self.checker.check_archived(self.id, record, || self.disk.durable_data());
+            self.observed.withheld -= 1;
             self.observed.has_writes = true;
         }
         self.disk.append_to_archive(records, is_checkpoint);

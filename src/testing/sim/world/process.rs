@@ -1,13 +1,15 @@
 //! Runs a replica's process: the real event loop, connections and workers, in an order that the seed decides.
 
+use super::disks::{OFTEN, RARELY};
 use super::observer::{Observed, Observer};
-use super::socket::Socket;
+use super::socket::{Penalties, Socket};
 use super::{Host, Task, World};
 use crate::executor::{Executor, Request};
 use crate::plan::CrashPoint;
 use quorate_core::types::{Instant, Principal, ReplicaId, Span};
 use quorate_driver::{EventLoop, Progress, Server, Stage, StopError};
 use quorate_link::Outbox;
+use quorate_message::Reject;
 use quorate_replica::{Effects, Input, Notice, Outgoing, Remote};
 use quorate_storage::Worker;
 use std::cell::RefCell;
@@ -51,6 +53,7 @@ pub(super) struct Process {
     observed: Observed,
     pub(super) sockets: BTreeMap<Remote, Rc<RefCell<Socket>>>,
     pub(super) peers: BTreeMap<ReplicaId, Arc<Outbox>>,
+    pub(super) penalties: Rc<Penalties>,
     /// Messages of the answer worker that the checker has not seen.
     answered: Rc<RefCell<Vec<Outgoing>>>,
     jobs: BTreeMap<(Instant, u64), Job>,
@@ -77,6 +80,7 @@ impl Process {
         });
         Process {
             event_loop: EventLoop::new(server.clone(), first),
+            penalties: Rc::new(Penalties::new(executor.platform())),
             server,
             executor,
             state: LoopState::Busy(Instant(0)),
@@ -138,7 +142,6 @@ impl World {
             }
         } else if loop_due <= self.now {
             self.advance(host);
-            return true;
         } else {
             let due = process.jobs.keys().next().map_or(loop_due, |(at, _)| loop_due.min(*at));
             self.wake_at(host, due);
@@ -189,6 +192,9 @@ impl World {
                     self.add_job(host, delay, Job::Run(work));
                 }
                 Request::CountRejected(from, reject) => {
+                    if reject == Reject::BadSignature {
+                        self.expect_penalty(host, from);
+                    }
                     if let Principal::Replica(from) = from {
                         self.checker.check_rejection(self.nodes[host].id, from, reject);
                     }
@@ -209,7 +215,13 @@ impl World {
             }
             (Thread::Inbox, true, LoopState::Idle(_)) => process.state = LoopState::Busy(self.now),
             (Thread::Answers, ..) if !node.disk.has_crashed() => {
-                for outgoing in process.answered.take() {
+                let answered = process.answered.take();
+                if !answered.is_empty() {
+                    let (waiting, now) =
+                        (process.server.waiting_answers(), node.clock.read(self.now));
+                    self.checker.check_age_of_answers(node.id, &waiting, now.instant);
+                }
+                for outgoing in answered {
                     self.checker.check_output(node.id, &outgoing, || node.disk.durable_data());
                 }
                 self.flush_outboxes(host, usize::MAX);
@@ -336,6 +348,10 @@ impl World {
         node.first_secret = None;
         let step = take(&mut process.observed);
         process.observed.work = step.work;
+        if step.withheld != 0 {
+            self.checker
+                .fail_progress(format!("a step of {:?} lost {} outputs", node.id, step.withheld));
+        }
         if step.is_state_delayed {
             self.coverage.count("fault no room for states");
         }
@@ -349,6 +365,7 @@ impl World {
             self.flush_outboxes(host, usize::MAX);
         }
         if step.has_synced || step.has_writes {
+            self.check_disk(host, if step.compacts { OFTEN } else { RARELY });
             self.schedule_writes(host);
         }
     }
@@ -374,7 +391,7 @@ impl World {
         let Some(process) = &mut node.running else { return };
         process.writing.remove(&worker);
         node.disk.work(worker);
-        self.probe_disk(host);
+        self.check_disk(host, RARELY);
         if worker == Worker::States {
             self.crash_if_armed(host, CrashPoint::StateWritten);
         }

@@ -1,5 +1,6 @@
 //! Starts replicas from their disks, and kills them.
 
+use super::disks::OFTEN;
 use super::network::Packet;
 use super::observer::{Observed, Observer};
 use super::process::Process;
@@ -231,6 +232,7 @@ impl World {
                 let text = if recover { "starts without data" } else { "starts" };
                 self.record(id, || (now.0 > 0).then(|| Event::Heal(Some(id), text.into())));
                 self.reach_stage(host, Stage::Started);
+                self.check_disk(host, if now.0 > 0 { 1_000 } else { OFTEN });
                 self.connect_peers(host);
                 self.wake_at(host, now);
             }

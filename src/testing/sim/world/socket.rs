@@ -1,12 +1,13 @@
 //! Connects a process to the simulated network: feeds its connections, and empties its outboxes.
 
+use super::hostile::is_deaf;
 use super::network::Packet;
 use super::process::Thread;
 use super::{Host, World};
 use bytes::Bytes;
-use quorate_core::types::Principal;
+use quorate_core::types::{Instant, Principal, Span};
 use quorate_core::wire;
-use quorate_driver::{ReceiveError, Server};
+use quorate_driver::{Platform, ReceiveError, Server};
 use quorate_link::Outbox;
 use quorate_replica::Remote;
 use std::cell::RefCell;
@@ -30,6 +31,25 @@ pub(super) struct Socket {
     outbox: Option<Arc<Outbox>>,
 }
 
+/// A bad signature silences its sender at least this long (LI-4).
+const MIN_PENALTY: Span = Span::seconds(1);
+
+/// Until when a server must not admit each sender.
+pub(super) struct Penalties {
+    clock: Arc<dyn Platform>,
+    until: RefCell<BTreeMap<Principal, Instant>>,
+}
+
+impl Penalties {
+    pub(super) fn new(clock: Arc<dyn Platform>) -> Penalties {
+        Penalties { clock, until: RefCell::default() }
+    }
+
+    fn is_silenced(&self, sender: Principal) -> bool {
+        self.until.borrow().get(&sender).is_some_and(|until| self.clock.now().instant < *until)
+    }
+}
+
 /// The world wakes the task when it changes the socket.
 async fn read(socket: &RefCell<Socket>) -> Result<Bytes, ReceiveError> {
     poll_fn(|_| {
@@ -46,11 +66,17 @@ async fn read(socket: &RefCell<Socket>) -> Result<Bytes, ReceiveError> {
     .await
 }
 
-async fn serve(server: Arc<Server>, from: Remote, socket: Rc<RefCell<Socket>>) {
+async fn serve(
+    server: Arc<Server>,
+    from: Remote,
+    socket: Rc<RefCell<Socket>>,
+    penalties: Rc<Penalties>,
+) {
     let receive_all = async |principal| -> Result<Infallible, ReceiveError> {
         loop {
             let frame = read(&socket).await?;
             server.admit(principal, 1).await;
+            assert!(!penalties.is_silenced(principal), "{principal} pays no penalty (LI-4)");
             server.receive(from, frame).await?;
         }
     };
@@ -76,9 +102,10 @@ impl World {
         if process.sockets.get(&from).is_none_or(|socket| socket.borrow().is_closed) {
             let socket = Rc::default();
             process.sockets.insert(from, Rc::clone(&socket));
-            process
-                .executor
-                .spawn(Thread::Connection(from), serve(process.server.clone(), from, socket));
+            process.executor.spawn(
+                Thread::Connection(from),
+                serve(process.server.clone(), from, socket, process.penalties.clone()),
+            );
         }
         let mut socket = process.sockets[&from].borrow_mut();
         if self.plan.tcp.is_some() || socket.unread_bytes < MAX_UNREAD_BYTES {
@@ -89,6 +116,16 @@ impl World {
         drop(socket);
         process.executor.wake(Thread::Connection(from));
         self.run_process(to);
+    }
+
+    pub(super) fn expect_penalty(&self, host: Host, sender: Principal) {
+        if let Some(process) = &self.nodes[host].running {
+            process
+                .penalties
+                .until
+                .borrow_mut()
+                .insert(sender, self.now_of(host).instant.plus(MIN_PENALTY));
+        }
     }
 
     /// Ends an incoming connection after its unread frames.
@@ -132,7 +169,7 @@ impl World {
             }
         };
         process.peers.iter().for_each(|(to, outbox)| take(Remote::Replica(*to), outbox));
-        for (to, socket) in &process.sockets {
+        for (to, socket) in process.sockets.iter().filter(|(to, _)| !is_deaf(**to)) {
             socket.borrow().outbox.iter().for_each(|outbox| take(*to, outbox));
         }
         // All recipients of a message share its frame, which is decoded only once.
