@@ -68,7 +68,7 @@ impl Step {
             outlet.disk().add_epoch_proof(*epoch, proof)?;
         }
         if compaction.is_some() || !records.is_empty() {
-            outlet.disk().append(compaction.take(), records)?;
+            outlet.disk().append(compaction.clone(), records)?;
         }
         let has_sent = !immediate.is_empty();
         immediate.drain(..).for_each(|outgoing| outlet.send(outgoing));

@@ -31,6 +31,11 @@ impl Platform for System {
         Box::pin(tokio::time::sleep(span.into()))
     }
 
+    /// Lets a busy worker notice that the node stops.
+    fn spend(&self, _: Span) -> Sleep {
+        Box::pin(tokio::task::consume_budget())
+    }
+
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(work);
     }
