@@ -36,6 +36,8 @@ pub struct Options {
     pub behaviour: Option<String>,
     /// Whether to record a line for each event.
     pub trace: bool,
+    /// Whether to record what the guards of the proof refer to.
+    pub proof_trace: bool,
     /// Records this part of the run for a diagram.
     pub record: Option<recording::Keep>,
     /// Breaks an assumption on purpose, to test the checker.
@@ -44,6 +46,8 @@ pub struct Options {
     pub link_mbits: Option<u64>,
     /// Whether to run a directed schedule.
     pub directed: bool,
+    /// Whether the directed schedule restarts replicas while their votes are open.
+    pub restarts: bool,
     /// Seeds of the changes to the directed schedule, in order.
     pub changes: Vec<u64>,
 }
@@ -118,6 +122,8 @@ pub struct Report {
     pub violation: Option<Violation>,
     /// One line for each event, if [`Options::trace`] is set.
     pub trace: Vec<String>,
+    /// JSON lines, if [`Options::proof_trace`] is set.
+    pub proof_trace: Vec<String>,
     /// The messages and events, if [`Options::record`] is set.
     pub recording: Option<recording::Recording>,
     /// The plan that the seed decided.

@@ -48,6 +48,7 @@ impl Checker {
 
     /// Checks the certificates that a replica writes to its log.
     pub(super) fn check_record(&mut self, id: ReplicaId, record: &Record) {
+        self.export_append(id, record);
         let epoch = self.epoch_of(id);
         match record {
             Record::Prepared(certificate, _) => self.check_prepared(id, epoch, certificate),

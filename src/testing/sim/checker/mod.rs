@@ -25,6 +25,7 @@
 //! | `history` | answers to clients match that history |
 //! | `acceptance` | clients accept only what enough members have told them |
 //! | `risks` | recognises steps towards a fork, for the search |
+//! | `proof_trace` | exports the run, for the guards of the proof |
 
 mod acceptance;
 mod certificates;
@@ -39,6 +40,7 @@ mod members;
 mod memory;
 mod primaries;
 mod promises;
+mod proof_trace;
 mod replay;
 mod risks;
 mod sessions;
@@ -226,6 +228,7 @@ pub struct Checker {
     receipts: BTreeSet<(ReplicaId, ClientId, u64, u64, Digest, Digest)>,
     checked: BTreeSet<Digest>,
     replay: Replay,
+    proof_trace: Option<proof_trace::ProofTrace>,
     /// Operations as clients saw them, by key.
     pub histories: BTreeMap<Blob, Vec<Event>>,
     /// The first violation.
@@ -287,6 +290,7 @@ impl Checker {
             receipts: BTreeSet::new(),
             checked: BTreeSet::new(),
             replay,
+            proof_trace: None,
             histories: BTreeMap::new(),
             violation: None,
         };
@@ -602,6 +606,7 @@ impl Checker {
 
     /// Checks a vote in an output of its signer.
     fn check_exposed(&mut self, vote: &Vote, on_disk: &OnDisk<'_>) {
+        self.export_vote(vote, on_disk);
         let Vote { by: from, epoch, .. } = *vote;
         self.unexposed.entry(from).or_default().remove(vote);
         self.record_epoch_of_sent(vote);
@@ -630,6 +635,7 @@ impl Checker {
     }
 
     fn check_notice(&mut self, id: ReplicaId, notice: &Notice) {
+        self.export_notice(id, notice);
         match notice {
             Notice::Decided(seq, digest, view) => {
                 self.record_decision_in_view(id, view.0, *seq, *digest);

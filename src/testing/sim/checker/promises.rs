@@ -37,7 +37,8 @@ impl Checker {
     }
 
     /// Checks after a sync that the log still accounts for all votes that the replica has sent (ST-3).
-    pub fn check_promises<'a>(&mut self, id: ReplicaId, on_disk: impl FnOnce() -> OnDisk<'a>) {
+    pub fn check_promises<'a>(&mut self, id: ReplicaId, on_disk: impl Fn() -> OnDisk<'a>) {
+        self.export_sync(id, &on_disk);
         let Some(promises) = self.promises.get_mut(&id).filter(|known| known.is_weakened) else {
             return;
         };

@@ -73,6 +73,9 @@ struct Simulate {
     /// Run one schedule, by the name that a search printed
     #[arg(long, value_name = "NAME", value_parser = parse_schedule, group = "single")]
     schedule: Option<Schedule>,
+    /// Make the schedule restart replicas while their votes are open
+    #[arg(long, requires = "schedule")]
+    restarts: bool,
     /// Number of replicas [default: chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(4..=16))]
     replicas: Option<u16>,
@@ -92,6 +95,9 @@ struct Simulate {
     /// Draw the run as a space-time diagram, in one self-contained HTML file
     #[arg(long, value_name = "FILE", requires = "single")]
     html: Option<PathBuf>,
+    /// Write the votes, logs and restarts as JSON lines, for tests/search/proof
+    #[arg(long, value_name = "FILE", requires = "single")]
+    proof_trace: Option<PathBuf>,
     /// Search for a smaller run with the same failure
     #[arg(long)]
     shrink: bool,
@@ -161,6 +167,12 @@ impl Simulate {
             note!("quorate-sim: cannot write {path} ({error}): choose another file with --html");
             return ExitCode::from(CANNOT_WRITE);
         }
+        if let Some(path) = &self.proof_trace
+            && let Err(error) = std::fs::write(path, sum.proof_trace.join("\n"))
+        {
+            note!("quorate-sim: cannot write {} ({error}): choose another file", path.display());
+            return ExitCode::from(CANNOT_WRITE);
+        }
         ExitCode::from(exit_code(&sum, &missing))
     }
 
@@ -220,6 +232,8 @@ impl Simulate {
             behaviour: self.behaviour.clone(),
             trace: self.trace,
             link_mbits: self.link_mbits,
+            proof_trace: self.proof_trace.is_some(),
+            restarts: self.restarts,
             control: self.control.map(|assumption| match assumption {
                 ViolatedAssumption::Equivocators => Control::Equivocators,
                 ViolatedAssumption::LyingDisks => Control::LyingDisks,
@@ -284,6 +298,9 @@ impl Simulate {
         } else {
             format!("quorate-sim --seed {} --trace", options.seed)
         };
+        if self.restarts {
+            command += " --restarts";
+        }
         if let Some(replicas) = self.replicas {
             command += &format!(" --replicas {replicas}");
         }

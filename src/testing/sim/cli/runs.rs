@@ -37,6 +37,7 @@ pub struct Sum {
     requests: Vec<u64>,
     /// Faults, events and messages that occurred.
     pub coverage: Coverage,
+    pub proof_trace: Vec<String>,
     /// The failure with the lowest seed.
     pub failure: Option<Failure>,
 }
@@ -59,6 +60,7 @@ impl Sum {
         self.messages.push(report.messages);
         self.requests.push(report.requests);
         self.coverage.merge(&report.coverage);
+        self.proof_trace.extend_from_slice(&report.proof_trace);
     }
 
     fn fail(&mut self, failure: Failure) {

@@ -8,6 +8,7 @@ mod direct;
 mod draw;
 mod fault;
 mod phase;
+mod restarts;
 
 pub use change::{ClientEdit, MemberChange};
 pub use costs::{Link, Tcp};
@@ -192,6 +193,9 @@ impl Plan {
         if options.directed {
             direct::direct(&mut random, &mut plan);
             plan.changes = change::draw_changes(options.seed, &plan, DIRECTED_CHANGES_END);
+            if options.restarts {
+                restarts::restart_with_open_votes(&mut plan);
+            }
             for change in &options.changes {
                 direct::mutate(&mut Random::new(*change), &mut plan);
             }

@@ -207,7 +207,8 @@ impl World {
         let genesis = genesis(&plan);
         let honest = (0..plan.replicas).map(ReplicaId).filter(|id| plan.twins != Some(*id));
         let mut world = World {
-            checker: Checker::new(&genesis, honest.collect(), Box::new(plan.signatures)),
+            checker: Checker::new(&genesis, honest.collect(), Box::new(plan.signatures))
+                .with_proof_trace(options.proof_trace),
             links: Links::new(random.fork(), &plan),
             collusion: Arc::new(Mutex::new(Collusion::new(&mut random))),
             connections: tcp::Connections::default(),

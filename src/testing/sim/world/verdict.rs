@@ -97,6 +97,7 @@ impl World {
             coverage: self.coverage,
             reached: self.reached,
             digest: self.digest,
+            proof_trace: self.checker.take_proof_trace(),
             violation: self.checker.violation,
             trace: self.trace.unwrap_or_default(),
             recording: self.recording,
