@@ -5,7 +5,6 @@ mod check;
 mod epochs;
 mod replica_set;
 mod scenarios;
-mod views;
 mod voting_keys;
 
 use scenarios::Scenario;

@@ -1,4 +1,4 @@
-//! Scenarios for the hand-over between epochs, and for views.
+//! Scenarios for the hand-over between epochs.
 
 use super::Scenario;
 use crate::check::Expected::{self, Holds, Violates};
@@ -6,7 +6,6 @@ use crate::epochs::{
     Change, Epochs, FaultBound, NO_FALSE_REPLY, NO_SECOND_COMMIT, NO_STALE_READ, ONE_DECISION,
     PROGRESS, Rules, describe,
 };
-use crate::views::{self, Views};
 
 /// Four members of two epochs. Each epoch may have two conflicting batches.
 ///
@@ -86,7 +85,6 @@ fn service() -> Vec<Scenario> {
         may_repair: false,
         ..PROGRESSING
     };
-    let views = Views { lost_disks: 2, return_in_same_epoch: false };
     vec![
         scenario("clients", CLIENTS, Holds),
         scenario("agreement-first", first, Holds),
@@ -95,7 +93,6 @@ fn service() -> Vec<Scenario> {
         scenario("progress", PROGRESSING, Holds),
         scenario("progress-three-epochs", three, Holds),
         scenario("progress-seven", SEVEN, Holds),
-        Scenario::new("views", views, Holds, views::describe),
     ]
 }
 
@@ -111,14 +108,12 @@ fn limits() -> Vec<Scenario> {
     let read = Epochs { bound: FaultBound::WithoutReads, ..CLIENTS };
     let erasure = without(AGREEMENT, |rules| rules.erase_keys = false);
     let new_key = without(DISKS, |rules| rules.new_key_after_loss = false);
-    let next_epoch = Views { lost_disks: 1, return_in_same_epoch: true };
     vec![
         scenario("limit-late-key", late, Violates(ONE_DECISION)),
         scenario("limit-long-read", read, Violates(NO_FALSE_REPLY)),
         scenario("limit-two-links", Epochs { min_links: 2, ..SEVEN }, Violates(PROGRESS)),
         scenario("without-erasure", erasure, Violates(ONE_DECISION)),
         scenario("without-new-key", new_key, Violates(NO_SECOND_COMMIT)),
-        Scenario::new("without-next-epoch", next_epoch, Violates(ONE_DECISION), views::describe),
     ]
 }
 
