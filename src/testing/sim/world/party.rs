@@ -84,7 +84,8 @@ impl Party {
         let known = self.known.entry(sender.epoch.number()).or_default();
         let earlier = known.earlier_votes.range((after.next(), View::FIRST, ReplicaId(0))..);
         let mut messages = Vec::from_iter(earlier.take(4).map(|(_, vote)| vote.clone()));
-        let quorum = sender.committee().quorum();
+        // It also tries with one signature too few.
+        let quorum = sender.committee().quorum() - usize::from(self.random.in_thousand(200));
         for (&(seq, view, digest), votes) in
             known.votes.range_mut((after.next(), None, Digest::default())..).take(8)
         {
