@@ -14,6 +14,10 @@ pub trait FileSystem: Send + Sync {
     fn create(&self, path: &Path) -> io::Result<Box<dyn Handle>>;
     /// Opens an existing file.
     fn open(&self, path: &Path) -> io::Result<Box<dyn Handle>>;
+    /// Opens an existing file, which may be read-only.
+    fn open_to_read(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        self.open(path)
+    }
     /// Reads a whole file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Whether a file or directory exists.
@@ -64,6 +68,10 @@ impl FileSystem for OsFileSystem {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(OpenOptions::new().read(true).write(true).open(path)?))
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        Ok(Box::new(File::open(path)?))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

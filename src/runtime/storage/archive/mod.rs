@@ -9,8 +9,7 @@ mod tests;
 mod writer;
 
 use super::Options;
-use super::file_system::FileSystem;
-use super::read_only::ReadOnly;
+use super::file_system::{FileSystem, OsFileSystem};
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::Seq;
 use quorate_core::wire;
@@ -101,7 +100,7 @@ impl Archive {
 
     /// Reads all records from the data directory of a stopped replica, without changing it.
     pub fn inspect(data: &Path) -> Vec<LedgerRecord> {
-        Archive::inspect_on(&ReadOnly, data)
+        Archive::inspect_on(&OsFileSystem, data)
     }
 
     pub fn inspect_on(files: &dyn FileSystem, data: &Path) -> Vec<LedgerRecord> {

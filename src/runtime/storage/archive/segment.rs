@@ -35,9 +35,21 @@ fn first_of(name: &str) -> Option<Seq> {
 /// The size of each segment, by its first batch.
 pub(super) fn list(files: &dyn FileSystem, directory: &Path) -> BTreeMap<Seq, u64> {
     let segments = files.names(directory).into_iter().flatten().filter_map(|name| {
-        Some((first_of(&name)?, files.open(&directory.join(name)).ok()?.length().ok()?))
+        let first = first_of(&name)?;
+        // An unreadable segment must still be deleted in its turn.
+        let length = files.open_to_read(&directory.join(name)).and_then(|file| file.length());
+        Some((first, length.unwrap_or(1)))
     });
     segments.collect()
+}
+
+/// Whether a record is a batch, and its number. None if the archive keeps no such records.
+fn position_of(record: &LedgerRecord) -> Option<(bool, Seq)> {
+    match record {
+        LedgerRecord::Decided(certificate, _) => Some((true, certificate.seq())),
+        LedgerRecord::Checkpoint(certificate) => Some((false, certificate.seq())),
+        _ => None,
+    }
 }
 
 /// Replaces the content of `frame` by the frame of a record.
@@ -64,7 +76,7 @@ fn read_into(
     range: ArchiveRange,
     records: &mut Vec<LedgerRecord>,
 ) -> Option<()> {
-    let file = files.open(path).ok()?;
+    let file = files.open_to_read(path).ok()?;
     let mut file = BufferedFile { length: file.length().ok()?, file, start: 0, buffer: Vec::new() };
     let (mut reached, mut bytes, mut next) = (range.after, 0, 0);
     loop {
@@ -86,7 +98,9 @@ fn read_into(
         let body = file.read(body, next)?;
         bytes += body.len();
         let is_intact = crc32fast::hash(body) == checksum;
-        records.push(is_intact.then(|| wire::decode(body, wire::MAX_BYTES).ok()).flatten()?);
+        let record = is_intact.then(|| wire::decode(body, wire::MAX_BYTES).ok()).flatten()?;
+        // The checksum does not cover the header.
+        records.push((position_of(&record) == Some((is_batch, seq))).then_some(record)?);
     }
 }
 

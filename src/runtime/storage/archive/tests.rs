@@ -75,3 +75,25 @@ fn unwritable_directory_only_loses_the_batches() {
     std::fs::write(data.path().join("ledger"), b"not a directory").expect("a writable disk");
     assert_eq!(reach(&write(data.path(), 1 << 20, 1..=10), 0, 99), 0);
 }
+
+/// The checksum does not cover the header. A follower would take the replica for a liar.
+#[test]
+fn batch_with_a_damaged_number_is_not_served_as_another() {
+    let data = tempfile::tempdir().expect("a directory");
+    let reader = write(data.path(), 1 << 20, 2..=3);
+    let path = segment::path(&data.path().join("ledger"), Seq(2));
+    let mut bytes = std::fs::read(&path).expect("a segment");
+    bytes[1] ^= 1;
+    std::fs::write(&path, bytes).expect("a writable disk");
+    assert_eq!(reach(&reader, 2, 99), 2);
+}
+
+#[test]
+fn segment_that_cannot_be_opened_is_still_deleted() {
+    let data = tempfile::tempdir().expect("a directory");
+    write(data.path(), 1 << 20, 5..=6);
+    let path = segment::path(&data.path().join("ledger"), Seq(1));
+    std::os::unix::fs::symlink("nowhere", &path).expect("a writable disk");
+    write(data.path(), 0, 7..=7);
+    assert!(!path.is_symlink());
+}

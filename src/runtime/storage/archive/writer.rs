@@ -93,6 +93,8 @@ impl Writer {
                 "cannot keep executed batches, so followers of the ledger need other replicas: \
                  check the disk and its free space"
             ),
+            // Nothing was written.
+            Ok(()) if self.open.is_none() => return,
             Ok(()) if self.is_failing => tracing::info!("keeping executed batches again"),
             _ => {}
         }
