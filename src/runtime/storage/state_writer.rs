@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Minimum interval between attempts while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two attempts, the thread waits this many times as long as the last one took: it reads all states.
+/// Between two attempts, the thread waits this many times as long as it took to reopen, which reads all states.
 const RETRY_FACTOR: u32 = 10;
 
 /// The thread pauses after this much work.
@@ -90,7 +90,13 @@ impl StateWriter {
         has_thread: bool,
     ) -> StateWriter {
         let queue = Arc::new(Queue::default());
-        let mut writer = Writer { states, on_saved, is_full: false, has_reported: false };
+        let mut writer = Writer {
+            states,
+            on_saved,
+            is_full: false,
+            has_reported: false,
+            reopened_in: Duration::ZERO,
+        };
         if !has_thread {
             return StateWriter { queue, worker: Worker::Caller(Box::new(writer)) };
         }
@@ -234,15 +240,16 @@ struct Writer {
     is_full: bool,
     /// Whether a failed write was reported. The next successful write is then reported, too.
     has_reported: bool,
+    /// How long the last attempt took to open the database again.
+    reopened_in: Duration,
 }
 
 impl Writer {
     /// Does jobs until the queue is closed and empty.
     fn run(&mut self, queue: &Queue) {
         while queue.wait_for_jobs() {
-            let began = Instant::now();
             self.work(queue, true);
-            let pause = RETRY_INTERVAL.max(began.elapsed() * RETRY_FACTOR);
+            let pause = RETRY_INTERVAL.max(self.reopened_in * RETRY_FACTOR);
             // At shutdown, unwritten states may be lost: the replica has not voted for them.
             if self.is_full && !queue.wait_for_retry(pause) {
                 return;
@@ -255,7 +262,9 @@ impl Writer {
         let jobs = queue.state.lock().backlog.take(MAX_JOBS);
         let mut throttle = (may_pause && !self.is_full).then(|| Throttle::new(queue, &jobs));
         let mut pause = || throttle.iter_mut().for_each(Throttle::pause_if_due);
+        let began = Instant::now();
         let opened = if self.is_full { self.states.reopen() } else { Ok(()) };
+        self.reopened_in = began.elapsed();
         let mut saved = jobs.iter().filter_map(|job| match job {
             Job::Save(save) => Some((save.seq, save.digest)),
             Job::Forget(_) => None,
