@@ -90,6 +90,7 @@ const READS: &[&str] = &[
     "fault connection timed out",
     "fault ResetConnections",
     "fault LargePut",
+    "fault CorruptArchive",
     "fault NearlyFillDisk",
     "ledger batch followed",
     "ledger has a gap",

@@ -58,6 +58,14 @@ impl Archived {
         self.is_due = false;
     }
 
+    pub(super) fn forget(&mut self) {
+        self.durable.clear();
+    }
+
+    pub(super) fn must_have(&self, seq: Seq) -> bool {
+        self.durable.get(&seq).is_some_and(|before| self.appended - before < self.max_bytes / 3)
+    }
+
     pub(super) fn is_due(&self) -> bool {
         self.is_due && self.max_bytes > 0
     }
@@ -74,8 +82,12 @@ impl Archived {
         files: &SimulatedFiles,
     ) -> Option<String> {
         (self.queued, self.is_due) = Default::default();
-        self.durable
-            .retain(|_, before| reader.is_some() && self.appended - *before < self.max_bytes / 3);
+        let kept = self
+            .durable
+            .clone()
+            .into_iter()
+            .filter(|(seq, _)| reader.is_some() && self.must_have(*seq));
+        self.durable = kept.collect();
         let (reader, mut found) = (reader?, BTreeSet::new());
         for seq in self.durable.keys() {
             if !found.contains(seq) {

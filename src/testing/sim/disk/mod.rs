@@ -17,7 +17,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{Digest, Epoch, Seq};
 use quorate_core::wire;
 use quorate_driver::Disk as _;
-use quorate_message::{EpochProof, LedgerRecord};
+use quorate_message::{EpochProof, LedgerRecord, LedgerResponse};
 use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
 use quorate_state::Tree;
 use quorate_storage::file_system::FileSystem;
@@ -89,6 +89,8 @@ struct Open {
     /// Whether a sync of the log has failed.
     is_torn: bool,
     will_crash: bool,
+    /// The batch that a follower has just not got from the archive, and the response.
+    unserved: Arc<Mutex<Option<(Seq, LedgerResponse)>>>,
     /// A duty that the storage has neglected.
     neglect: Option<&'static str>,
     has_state_error: Arc<AtomicBool>,
@@ -158,7 +160,15 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
-        self.storage().read_archive(read)
+        let reader = self.open_storage().expect("the process runs").archive().reader();
+        let unserved = Arc::clone(&self.process().unserved);
+        read.answer(move |range| {
+            let response = reader.read(range);
+            if !matches!(&response, LedgerResponse::Records(records) if !records.is_empty()) {
+                *unserved.lock() = Some((range.after.next(), response.clone()));
+            }
+            response
+        })
     }
 
     fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
@@ -242,6 +252,7 @@ impl Disk {
             saved,
             is_torn: false,
             will_crash: false,
+            unserved: Arc::default(),
             neglect: None,
             has_state_error,
         });
@@ -389,6 +400,18 @@ impl Disk {
     /// Whether no operation is planned to fail.
     fn is_readable(&self) -> bool {
         !self.is_failing && self.open.as_ref().is_some_and(|open| !open.will_crash)
+    }
+
+    /// Checks the latest response from the archive.
+    pub fn check_unserved(&mut self) {
+        let unserved = self.process().unserved.lock().take();
+        let is_wrong = unserved.is_some_and(|(seq, response)| match response {
+            LedgerResponse::Gone => self.is_readable() && self.archived.must_have(seq),
+            _ => !self.has_work(Worker::Archive),
+        });
+        if is_wrong {
+            self.process().neglect = Some("withholds an archived batch from a follower");
+        }
     }
 
     /// Describes work that the storage should have done, and that none of its workers will do.
@@ -586,6 +609,11 @@ impl Disk {
         self.is_full = is_full;
         let free = is_full.then_some(0);
         self.files.set_free(free, is_full && random.in_thousand(300));
+    }
+
+    pub fn corrupt_archive(&mut self) {
+        self.archived.forget();
+        self.files.corrupt(&Path::new(DIRECTORY).join("ledger"));
     }
 
     pub fn corrupt_log(&self) {

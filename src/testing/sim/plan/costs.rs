@@ -92,10 +92,18 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     }
     for _ in 0..random.below(2) {
         let span = Span(random.between(1, 200_000));
-        add_fault(random, plan, |id| Fault::CrashAt(id, CrashPoint::FileOperation, span));
+        let point = if random.in_thousand(700) {
+            CrashPoint::FileOperation
+        } else {
+            CrashPoint::WritingState
+        };
+        add_fault(random, plan, |id| Fault::CrashAt(id, point, span));
     }
     if random.in_thousand(200) {
         add_fault(random, plan, Fault::NearlyFillDisk);
+    }
+    if plan.has_party && random.in_thousand(200) {
+        add_fault(random, plan, Fault::CorruptArchive);
     }
     plan.faults.sort();
 }

@@ -45,6 +45,8 @@ pub enum Fault {
     RestoreBackup(ReplicaId),
     /// Damages the middle of the log and crashes the replica.
     CorruptLog(ReplicaId),
+    /// Damages the archive and restarts the replica.
+    CorruptArchive(ReplicaId),
     /// Damages the latest saved state and crashes the replica.
     CorruptState(ReplicaId),
     /// Makes a disk ignore syncs and report success, until the next crash.
@@ -125,6 +127,7 @@ impl Fault {
             | Fault::FailSync(id)
             | Fault::FillDisk(id, _)
             | Fault::SlowDisk(id)
+            | Fault::CorruptArchive(id)
             | Fault::NearlyFillDisk(id)
             | Fault::ResetConnections(id)
             | Fault::ClockJump(id, _)

@@ -81,6 +81,7 @@ impl World {
             | Fault::FailSync(_)
             | Fault::FillDisk(..)
             | Fault::NearlyFillDisk(_)
+            | Fault::CorruptArchive(_)
             | Fault::SlowDisk(_) => self.inject_disk_fault(host, fault),
             Fault::ClockJump(_, jump) => self.nodes[host].clock.jump(self.now, *jump),
             Fault::WallRate(_, rate) => self.nodes[host].clock.set_wall_rate(self.now, *rate),
@@ -147,6 +148,11 @@ impl World {
                 self.kill(host, "damaged log");
                 self.mark_data_lost(host);
                 self.nodes[host].disk.corrupt_log();
+            }
+            Fault::CorruptArchive(_) => {
+                self.kill(host, "damaged archive");
+                self.nodes[host].disk.corrupt_archive();
+                self.start(host, false);
             }
             Fault::CorruptState(_) => {
                 self.kill(host, "damaged state");

@@ -17,6 +17,7 @@ use quorate_kv::KvOperation;
 use quorate_message::{
     AdminVote, Body, ChangeProposal, Checkpoint, ClientMessage, Commit, Endorsement, Fetch,
     LedgerQuery, LedgerRecord, LedgerResponse, PeerMessage, PrePrepare, Prepare, Signed, ToClient,
+    ViewChange,
 };
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -31,6 +32,7 @@ struct Knowledge {
     votes: Votes,
     /// Pre-prepares and prepares.
     earlier_votes: BTreeMap<(Seq, View, ReplicaId), PeerMessage>,
+    view_changes: BTreeMap<(View, ReplicaId), Signed<ViewChange>>,
 }
 
 pub(super) struct Party {
@@ -53,6 +55,9 @@ impl Visitor for Knowledge {
         } else if T::TAG == Checkpoint::TAG {
             let Checkpoint { seq, digest, by } = recode(&signed.body);
             self.votes.entry((seq, None, digest)).or_default().insert(by, signature);
+        } else if T::TAG == ViewChange::TAG {
+            let body: ViewChange = recode(&signed.body);
+            self.view_changes.insert((body.view, body.by), Signed { body, signature });
         } else if T::TAG == Prepare::TAG {
             let body @ Prepare { view, seq, by, .. } = recode(&signed.body);
             self.earlier_votes
@@ -84,6 +89,9 @@ impl Party {
         let known = self.known.entry(sender.epoch.number()).or_default();
         let earlier = known.earlier_votes.range((after.next(), View::FIRST, ReplicaId(0))..);
         let mut messages = Vec::from_iter(earlier.take(4).map(|(_, vote)| vote.clone()));
+        messages.extend(
+            known.view_changes.values().rev().take(3).cloned().map(PeerMessage::ViewChange),
+        );
         // It also tries with one signature too few.
         let quorum = sender.committee().quorum() - usize::from(self.random.in_thousand(200));
         for (&(seq, view, digest), votes) in

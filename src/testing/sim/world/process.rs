@@ -215,6 +215,7 @@ impl World {
             }
             (Thread::Inbox, true, LoopState::Idle(_)) => process.state = LoopState::Busy(self.now),
             (Thread::Answers, ..) if !node.disk.has_crashed() => {
+                node.disk.check_unserved();
                 let answered = process.answered.take();
                 if !answered.is_empty() {
                     let (waiting, now) =
@@ -335,7 +336,11 @@ impl World {
         }
         let node = &mut self.nodes[host];
         if will_sync && node.disk.has_unsynced() {
-            let (min, max) = if node.disk.slow { (5_000, 40_000) } else { (50, 2_000) };
+            let (min, max) = match node.disk.slow {
+                true if node.random.in_thousand(10) => (500_000, 3_000_000),
+                true => (5_000, 40_000),
+                false => (50, 2_000),
+            };
             let delay = Span(node.random.between(min, max));
             self.block_loop(host, delay);
         }

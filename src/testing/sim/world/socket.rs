@@ -116,6 +116,10 @@ impl World {
         drop(socket);
         process.executor.wake(Thread::Connection(from));
         self.run_process(to);
+        // Queues grow most while no step ends.
+        if self.messages.is_multiple_of(64) {
+            self.check_queues(to);
+        }
     }
 
     pub(super) fn expect_penalty(&self, host: Host, sender: Principal) {

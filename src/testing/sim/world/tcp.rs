@@ -18,6 +18,11 @@ const SPARE_BUFFER_BYTES: usize = 32 << 10;
 /// Time between two checks for timeouts, resets and attempts to connect.
 const CHECK_INTERVAL: Span = Span::milliseconds(20);
 
+const MIN_RETRANSMISSION: Span = Span::milliseconds(200);
+
+/// Three round trips: TCP, TLS and the hello.
+const HANDSHAKE_LATENCIES: u64 = 6;
+
 /// Who has dialled, and whom. Only connections of clients carry frames in both directions.
 pub(super) type Ends = (Remote, ReplicaId);
 
@@ -38,6 +43,10 @@ struct Connection {
     open: Option<(Instant, [u64; 2])>,
     backoff: Backoff,
     dial_at: Instant,
+    /// No bytes flow before this time: the end of the handshake, or the next retransmission.
+    flows_from: Instant,
+    /// The pause between retransmissions. It doubles during an outage.
+    retransmission: Span,
 }
 
 #[derive(Default)]
@@ -92,7 +101,11 @@ impl World {
     fn is_reachable(&self, (from, to): Ends) -> bool {
         let is_up = |id| !self.nodes[host_of(id)].is_dark;
         let is_linked = match from {
-            Remote::Replica(from) => is_up(from) && !self.links.cut.contains(&(from, to)),
+            Remote::Replica(from) => {
+                // Acknowledgements need the other direction.
+                is_up(from)
+                    && [(from, to), (to, from)].iter().all(|link| !self.links.cut.contains(link))
+            }
             Remote::Client(from) => !self.links.cut_clients.contains(&(from.client, to)),
         };
         is_linked && is_up(to) && self.links.holds_until <= self.now
@@ -127,6 +140,9 @@ impl World {
     fn send_segments(&mut self, path @ (from, to): Path) {
         let ends = ends_of(path);
         let Some(since) = self.open_since(ends).filter(|_| self.is_reachable(ends)) else { return };
+        if self.now < self.connections.all[&ends].flows_from {
+            return;
+        }
         let [sender, receiver] =
             [from, to].map(|end| self.tcp().link_of(end, self.healed.is_some()));
         let latency = sender.latency.plus(receiver.latency);
@@ -233,7 +249,7 @@ impl World {
                     self.coverage.count("fault connection timed out");
                     self.reset_connection(ends);
                 }
-                Some(_) => {}
+                Some(_) => self.retransmit(ends),
             }
             paths_of(ends).for_each(|path| self.send_segments(path));
         }
@@ -242,6 +258,16 @@ impl World {
             self.flush_outboxes(host, usize::MAX);
         }
         self.schedule_after(CHECK_INTERVAL, Task::CheckConnections);
+    }
+
+    fn retransmit(&mut self, ends: Ends) {
+        let is_reachable = self.is_reachable(ends);
+        let connection = self.connections.all.get_mut(&ends).expect("a known connection");
+        if connection.flows_from <= self.now {
+            let doubled = connection.retransmission.times(2).max(MIN_RETRANSMISSION);
+            connection.retransmission = if is_reachable { Span::ZERO } else { doubled };
+            connection.flows_from = self.now.plus(connection.retransmission);
+        }
     }
 
     fn has_timed_out(&self, path: Path, opened: Instant) -> bool {
@@ -262,11 +288,14 @@ impl World {
         };
         let is_accepted = is_listed && self.is_running(host_of(to)) && self.is_reachable(ends);
         let processes = self.processes_of(ends);
+        let [near, far] = [from, Remote::Replica(to)]
+            .map(|end| self.tcp().link_of(end, self.healed.is_some()).latency);
         let connection = self.connections.all.get_mut(&ends).expect("a known connection");
         if !is_dialling {
             *connection = Connection::default();
         } else if connection.dial_at <= self.now && is_accepted {
             connection.open = Some((self.now, processes));
+            connection.flows_from = self.now.plus(near.plus(far).times(HANDSHAKE_LATENCIES));
             self.resize_outbox(ends, Room::PEER);
         } else if connection.dial_at <= self.now {
             let pause = connection.backoff.next_pause(Span::ZERO, self.links.random.any());
