@@ -182,6 +182,9 @@ impl Disk {
     pub fn new(random: &mut Random) -> Disk {
         let segment_bytes = random.pick(&SEGMENT_BYTES).copied().unwrap_or(SEGMENT_BYTES[0]);
         let frame_bytes = if random.below(SINGLE_RECORDS_EVERY) == 0 { 1 } else { usize::MAX };
+        // Then most syncs span several segments.
+        let segment_bytes =
+            if frame_bytes == 1 && random.in_thousand(200) { 1 << 10 } else { segment_bytes };
         let ledger_bytes = random.pick(&LEDGER_BYTES).copied().unwrap_or(0);
         Disk {
             states_in_memory: (random.below(STORES_EVERY) > 0).then(StatesInMemory::default),

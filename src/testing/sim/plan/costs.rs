@@ -73,6 +73,8 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     }
     if plan.replicas == 4 && !plan.large_values && random.in_thousand(FULL_SIZE) {
         plan.hostile = vec![ClientAttack::AmplifiesReads];
+        // So the burst arrives together, and fills a batch.
+        (plan.network, plan.settings.pipeline) = (GOOD_NETWORK, plan.settings.pipeline.min(3));
         let Parameters { bundle_operations, batch_items, client_sessions, .. } =
             Parameters::default();
         let client_window = 16 * bundle_operations;

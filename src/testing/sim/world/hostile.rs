@@ -32,7 +32,7 @@ const FLOOD: u64 = 40;
 const CHEAP_VALUE_BYTES: usize = 12_000;
 
 /// Sessions of a burst of reads.
-const BURST: u128 = 24;
+const BURST: u128 = 48;
 
 /// The processes that read nothing.
 const DEAF: Range<u128> = 1_000..1_032;
@@ -248,7 +248,7 @@ impl World {
         let mut count = 1;
         let operation = match hostile.attack {
             ClientAttack::AmplifiesReads if value.is_empty() => {
-                count = self.plan.parameters.bundle_operations as usize;
+                count = (self.plan.parameters.bundle_operations as usize).div_ceil(2);
                 KvOperation::get(format!("hostile{nth}").as_bytes()).to_bytes().into()
             }
             ClientAttack::ProbesRights if is_command => {
