@@ -393,3 +393,19 @@ fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
         "the old secret is on disk after a crash at these operations: {kept:?}"
     );
 }
+
+/// The segment of the sync's first frame is deleted immediately, so it protects no later one.
+#[test]
+fn vote_in_the_first_sync_of_an_epoch_keeps_its_segment() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    let compaction = |begins_epoch| Compaction { below: Seq(10), begins_epoch, head: vec![] };
+    log.append(None, &[vote(1)]).expect("the log runs");
+    log.append(Some(&compaction(true)), &[vote(50)]).expect("the log runs");
+    while segments(&files) < 3 {
+        write(&mut log, &[note(1)]);
+    }
+    log.append(Some(&compaction(false)), &[]).expect("the log runs");
+    log.sync().expect("the disk works");
+    assert_eq!(records(&files), [vote(50)]);
+}

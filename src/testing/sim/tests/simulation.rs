@@ -58,7 +58,14 @@ fn every_byzantine_behaviour_is_tolerated() {
 
 #[test]
 fn same_seed_gives_same_run() {
-    for seed in [42, 1_000] {
+    let has_everything = |seed: &u64| {
+        let plan = Plan::of(&Options { seed: *seed, ..Options::default() });
+        plan.replicas == 4
+            && plan.tcp.is_some()
+            && plan.has_party
+            && plan.limits.inline_bytes < 1_000
+    };
+    for seed in [42, (1..).find(has_everything).expect("such a plan")] {
         let record = Some(sim::recording::Keep::End);
         let traced = run(Options { seed, trace: true, record, ..Options::default() });
         let again = run(Options { seed, ..Options::default() });
@@ -110,5 +117,15 @@ fn plan_without_faults_can_be_run() {
         let report = sim::run_plan(plan, &options);
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(report.coverage.0.keys().all(|what| !what.starts_with("behaviour")));
+    }
+}
+
+#[test]
+fn large_value_crosses_each_fast_link_once() {
+    let options =
+        Options { seed: 1, replicas: Some(4), link_mbits: Some(1_000), ..Options::default() };
+    let counts = run(options).coverage.0;
+    for bytes in ["bytes needed", "bytes sent"] {
+        assert!((3_000_000..3_500_000).contains(&counts[bytes]), "{bytes}: {}", counts[bytes]);
     }
 }
