@@ -162,11 +162,8 @@ impl World {
         };
         let mut frames = Vec::new();
         let mut take = |to, outbox: &Outbox| {
-            while self.can_write(host, to)
-                && let taken = outbox.try_take()
-                && !taken.is_empty()
-            {
-                frames.extend(taken.into_iter().map(|frame| (to, frame)));
+            while outbox.depth().0 > 0 && self.can_write(host, to) {
+                frames.extend(outbox.try_take().into_iter().map(|frame| (to, frame)));
                 if self.plan.tcp.is_some() {
                     break;
                 }

@@ -138,6 +138,9 @@ impl World {
 
     /// Sends as much as the receiver's window allows.
     fn send_segments(&mut self, path @ (from, to): Path) {
+        if self.connections.streams.get(&path).is_none_or(|stream| stream.unsent == 0) {
+            return;
+        }
         let ends = ends_of(path);
         let Some(since) = self.open_since(ends).filter(|_| self.is_reachable(ends)) else { return };
         if self.now < self.connections.all[&ends].flows_from {
