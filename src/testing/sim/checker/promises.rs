@@ -15,12 +15,16 @@ pub(super) struct Promises {
     pub(super) inherited: Option<(u64, u64)>,
     /// Whether the next sync may take something back.
     is_weakened: bool,
+    /// The most records that shared a step with a compaction. They stay until the next one, even if they are old.
+    pub(super) spared_records: u64,
 }
 
 impl Checker {
-    /// Records that a replica compacts its log.
-    pub fn record_compaction(&mut self, id: ReplicaId) {
-        self.promises.entry(id).or_default().is_weakened = true;
+    /// Records that a replica compacts its log, and appends this many records in the same step.
+    pub fn record_compaction(&mut self, id: ReplicaId, records: usize) {
+        let promises = self.promises.entry(id).or_default();
+        promises.is_weakened = true;
+        promises.spared_records = promises.spared_records.max(records as u64);
     }
 
     /// Checks that a reservation still covers the votes that an earlier crash may have lost (OP-4).

@@ -154,7 +154,7 @@ impl quorate_driver::Disk for Observer<'_> {
     ) -> Result<(), StorageError> {
         if let Some(compaction) = &compaction {
             self.checker.check_erased_secrets(self.id, &compaction.head);
-            self.checker.record_compaction(self.id);
+            self.checker.record_compaction(self.id, records.len());
             self.observed.compacts = true;
         }
         self.disk.append(compaction, records)

@@ -334,7 +334,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.checked.insert(A);
         let (vote, states) = (prepare(1, 0, 1, A), BTreeMap::new());
         send(checker, 1, &vote, &[prepare_record(&vote)]);
-        checker.record_compaction(r(1));
+        checker.record_compaction(r(1), 0);
         assert_eq!(checker.violation, None);
         checker.check_promises(r(1), || OnDisk {
             records: vec![],
