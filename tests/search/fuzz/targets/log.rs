@@ -11,6 +11,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_replica::Record;
 use quorate_storage::{Identity, Options, Storage, StorageError};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use tempfile::TempDir;
@@ -38,6 +39,8 @@ fn valid_log() -> &'static ValidLog {
     LOG.get_or_init(|| {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.expect("a directory");
+        let private = fs::Permissions::from_mode(0o700);
+        fs::set_permissions(directory.path(), private).expect("our own directory");
         let (mut storage, _) = open(directory.path()).expect("a new directory");
         let mut records = Vec::new();
         for number in 0..40u64 {
