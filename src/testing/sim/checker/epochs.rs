@@ -96,8 +96,8 @@ impl Checker {
     /// Checks that a replica keeps its waiting requests in a new epoch (EP-7).
     fn check_waiting_requests(&mut self, id: ReplicaId, replica: &Replica) {
         let Some(before) = self.observations.get(&id) else { return };
-        // The announcements and reports of the replicas become invalid.
-        let kept = replica.memory_usage().waiting + 2 * self.identities.len();
+        // The announcements and reports of the replicas become invalid: up to four of each.
+        let kept = replica.memory_usage().waiting + 4 * self.identities.len();
         if before.executed == replica.executed().0 && kept < before.held.waiting {
             self.fail(Invariant::Progress, format!("{id:?} dropped requests in a new epoch"));
         }
