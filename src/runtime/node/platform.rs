@@ -77,6 +77,17 @@ pub(super) fn start_worker(
 mod tests {
     use super::*;
 
+    /// The node fails when this future ends.
+    #[tokio::test]
+    async fn panic_of_a_worker_is_noticed() {
+        let (trigger, triggered) = oneshot::channel::<()>();
+        let work = async { triggered.await.expect("on purpose") };
+        let mut ended = Box::pin(start_worker("worker".into(), work).expect("a thread"));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut ended).await.is_err());
+        drop(trigger);
+        ended.await;
+    }
+
     /// A sender pays nothing while the machine is paused or runs other processes.
     #[test]
     fn pause_takes_no_cpu_time() {
