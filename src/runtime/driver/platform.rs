@@ -15,7 +15,7 @@ pub trait Platform: Send + Sync {
 
     fn sleep(&self, span: Span) -> Sleep;
 
-    /// Lets the estimated time of some work pass, if only simulated time counts.
+    /// Follows each piece of a worker's work. The simulator lets its estimated time pass here.
     fn spend(&self, _work: Span) -> Sleep {
         Box::pin(async {})
     }

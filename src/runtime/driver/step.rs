@@ -1,6 +1,6 @@
 //! Carries out the effects of a replica, in the order that ST-1 requires.
 //!
-//! No other code does: the node, the simulator and the tests of the protocol all use [`Step`].
+//! The node, the simulator and the tests of the protocol all use [`Step`].
 
 use crate::Disk;
 use quorate_replica::{DeferredAnswer, Effects, Notice, Outgoing, Outputs, Parts, Record};
