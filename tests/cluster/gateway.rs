@@ -248,7 +248,7 @@ async fn next_response(responses: &mut tonic::Streaming<pb::WatchResponse>) -> p
     within("a response", responses.message()).await.expect("no error").expect("an open stream")
 }
 
-/// A watch that learned of other keys' revisions only when its query times out, after 8 seconds, would not
+/// A watch that learned of other keys' revisions only with each grant, after 3 seconds, would not
 /// finish these rounds in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compaction() {
@@ -261,7 +261,7 @@ async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compacti
     assert!(!next_response(&mut responses).await.canceled);
     let (mut kv, mut latest) = (KvClient::new(gateway), 0);
     within("the watch follows each revision", async {
-        for _ in 0..TEST_TIMEOUT.as_secs() / 8 + 2 {
+        for _ in 0..TEST_TIMEOUT.as_secs() / 3 + 2 {
             latest = revision(kv.put(put("other", "")).await.expect("written").into_inner().header);
             until("the watch reports the revision", async || {
                 send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));

@@ -42,6 +42,7 @@ mod recipes;
 mod restore;
 mod sessions;
 mod stalls;
+mod streams;
 mod support;
 mod timers;
 mod torture;

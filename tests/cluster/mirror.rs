@@ -9,6 +9,7 @@ use quorate_gateway::{Gateway, Options, Security};
 use quorate_testkit::Cluster;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
@@ -21,10 +22,14 @@ struct Served {
 
 impl Served {
     async fn new(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Served {
+        Served::with(cluster, client, Options { mirror_bytes, ..Options::default() }).await
+    }
+
+    async fn with(cluster: &Cluster, client: usize, options: Options) -> Served {
         let builder = cluster.client_builder(client).expect("a client");
         let id = builder.directory().cluster();
         let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-        let gateway = Gateway::new(client, id, Options { mirror_bytes, ..Options::default() });
+        let gateway = Gateway::new(client, id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (address, server) = (listener.local_addr().expect("it has one"), gateway.clone());
         tokio::spawn(async move { server.serve(listener, Security::Plain).await });
@@ -119,7 +124,7 @@ async fn reads_through_two_gateways_see_each_write_and_never_go_back() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// Batches of several revisions make the feed's queries overlap.
+/// Batches of several revisions arrive while checks overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
     let cluster = start().await;
@@ -231,4 +236,38 @@ async fn data_above_the_limit_is_read_partly_from_the_mirror() {
     assert!(gateway.metric("misses_total") >= misses + 20);
     assert!((LIMIT / 2..=LIMIT).contains(&gateway.metric("bytes")));
     cluster.shutdown().await.expect("a regular end");
+}
+
+/// Without replicas, only a read that needs no check is answered.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maximum_age() {
+    let cluster = start().await;
+    let mut gateways = Vec::new();
+    for serializable_age in [Some(Duration::from_secs(3_600)), Some(Duration::from_millis(1)), None]
+    {
+        gateways.push(
+            Served::with(&cluster, 0, Options { serializable_age, ..Options::default() }).await,
+        );
+    }
+    let (patient, request) = (&gateways[0], pb::RangeRequest { serializable: true, ..get("a") });
+    patient.read_from_mirror(&request).await;
+    for _ in 0..40 {
+        let written = patient.put("a", "").await;
+        assert_eq!(patient.read(&request).await.expect("read").kvs[0].mod_revision, written);
+    }
+    for gateway in &gateways {
+        gateway.read_from_mirror(&request).await;
+    }
+    cluster.shutdown().await.expect("a regular end");
+    let is_answered = async |gateway: &Served, request| {
+        let response =
+            tokio::time::timeout(Duration::from_millis(200), gateway.read(request)).await;
+        response.is_ok_and(|response| response.is_ok())
+    };
+    let linearizable = get("a");
+    assert!(!is_answered(patient, &linearizable).await);
+    assert!(
+        !is_answered(&gateways[1], &request).await && !is_answered(&gateways[2], &request).await
+    );
+    assert_eq!(patient.read(&request).await.expect("read").kvs[0].version, 40);
 }

@@ -8,6 +8,7 @@ use crate::signals::Stops;
 use clap::Args;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::size::Size;
+use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Options, Security, ServeError};
 use quorate_node::internal::Log;
 use std::net::SocketAddr;
@@ -36,6 +37,10 @@ pub struct Serve {
     /// Memory for a verified copy of the data, which speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
+    /// Answer serializable reads from the mirror, with data that is at most this old, e.g. 1s [default: they are
+    /// linearizable]
+    #[arg(long, value_name = "DURATION")]
+    serializable_age: Option<Span>,
     /// TLS server certificate, in PEM format
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
@@ -83,6 +88,7 @@ impl Serve {
                 advertise: self.advertise.clone(),
                 has_json: self.http_api,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),
+                serializable_age: self.serializable_age.map(Into::into),
             };
             let client = KeyValueClient::new(client);
             let gateway = Gateway::new(client.clone(), cluster, options);

@@ -7,16 +7,17 @@
 use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
 use super::errors;
+use super::previous::{Interest, PreviousValues};
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode, Watch};
 use quorate_core::sync::Mutex;
 use quorate_kv::{Content, Event, KvRefusal, Range};
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::time::Instant;
 
 /// Maximum memory of the changes in a feed.
 const MAX_FEED_BYTES: usize = 32 << 20;
@@ -28,12 +29,12 @@ const CHANGE_OVERHEAD: usize = 640;
 pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;
 
 /// Maximum watches of all clients that read the history at the same time.
-const MAX_HISTORIES: usize = 64;
+pub(super) const MAX_HISTORIES: usize = 64;
 
-/// Maximum queries for later changes that overlap with the current one.
-const MAX_PREFETCHES: usize = 16;
+/// Time after which a feed stops fetching previous values that no watch needs.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Minimum lifetime of a feed. Replicas keep its last query for ten seconds, so short watches must share feeds.
+/// Minimum lifetime of a feed, so that short watches share it.
 const MIN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Pause after a failure.
@@ -107,15 +108,6 @@ pub(super) enum Missing {
     Forbidden,
 }
 
-/// The next events of a watch, and the last revision that they cover.
-type Fetched = Result<(Vec<Event>, u64), Error>;
-
-/// A watch that starts at a revision which the feed has not reached yet. Dropping this stops it.
-struct Prefetch {
-    after: u64,
-    first: oneshot::Receiver<(Watch, Fetched)>,
-}
-
 #[derive(Default)]
 struct Recent {
     /// All later changes, up to `through`, are here.
@@ -123,40 +115,16 @@ struct Recent {
     through: u64,
     changes: VecDeque<Change>,
     bytes: usize,
-    /// The highest revision that the store is known to have reached.
-    reached: u64,
-    /// The changes up to this revision have been requested.
-    requested: u64,
-    /// In the order of their revisions.
-    prefetches: VecDeque<Prefetch>,
+    previous: PreviousValues,
     is_forbidden: bool,
-}
-
-impl Recent {
-    /// The prefetch that continues exactly where the changes end. Without one, the revision up to which the
-    /// current watch must fetch.
-    fn next_query(&mut self) -> ControlFlow<Prefetch, u64> {
-        let through = self.through;
-        self.prefetches.retain(|prefetch| prefetch.after >= through);
-        if let Some(prefetch) = self.prefetches.pop_front() {
-            if prefetch.after == through {
-                return ControlFlow::Break(prefetch);
-            }
-            let until = prefetch.after;
-            self.prefetches.push_front(prefetch);
-            return ControlFlow::Continue(until);
-        }
-        self.requested = self.reached;
-        ControlFlow::Continue(self.reached)
-    }
 }
 
 /// The latest changes of a range of keys.
 pub(super) struct Feed {
     keys: KeyRange,
     recent: Mutex<Recent>,
-    /// Starts a watch of the keys after a revision.
-    watch_after: Box<dyn Fn(u64) -> Watch + Send + Sync>,
+    /// Tells the task that a watch needs other previous values.
+    requested: Arc<Notify>,
     /// Dropping this stops the task that adds the changes.
     _stop: oneshot::Sender<()>,
 }
@@ -166,27 +134,23 @@ impl Feed {
         &self.keys
     }
 
-    /// Requests all changes up to a revision that the store has reached. The query does not wait for earlier ones,
-    /// so the changes arrive after one round trip.
-    pub(super) fn catch_up_to(&self, revision: u64) {
-        let mut recent = self.recent.lock();
-        recent.reached = recent.reached.max(revision);
-        // The current watch always asks for at least the next revision.
-        let after = recent.requested.max(recent.through.saturating_add(1));
-        if revision <= after || recent.prefetches.len() >= MAX_PREFETCHES {
-            return;
-        }
-        let (mut sender, first) = oneshot::channel();
-        recent.requested = revision;
-        recent.prefetches.push_back(Prefetch { after, first });
-        let mut watch = (self.watch_after)(after);
-        watch.catch_up_to(revision);
-        tokio::spawn(async move {
-            tokio::select! {
-                fetched = watch.next_revisions() => drop(sender.send((watch, fetched))),
-                () = sender.closed() => {}
-            }
-        });
+    /// Makes the feed fetch the previous values of these keys from now on.
+    pub(super) fn request_previous(&self, keys: &KeyRange) -> Arc<Interest> {
+        let Recent { previous, through, .. } = &mut *self.recent.lock();
+        self.requested.notify_one();
+        previous.request(keys, *through)
+    }
+
+    /// A watch that continues the changes, and the version of its previous values.
+    fn watch(&self, client: &KeyValueClient) -> (Watch, u64) {
+        let Recent { previous, through, .. } = &*self.recent.lock();
+        let watch = client.watch_after(self.keys.clone(), *through).following_revisions();
+        (watch.with_previous_of(previous.ranges()), previous.version())
+    }
+
+    fn clean_up(&self) {
+        let Recent { previous, through, .. } = &mut *self.recent.lock();
+        previous.clean_up(*through);
     }
 
     /// All changes up to this revision are known.
@@ -218,8 +182,12 @@ impl Feed {
         Ok(Found { changes, through: recent.through, is_cut: false })
     }
 
-    fn add(&self, changes: Vec<Change>, through: u64) {
+    /// Adds the changes from a watch, unless they may lack previous values that were requested since its start.
+    fn add(&self, changes: Vec<Change>, through: u64, version: u64) {
         let mut recent = self.recent.lock();
+        if version != recent.previous.version() {
+            return;
+        }
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
@@ -242,7 +210,9 @@ impl Feed {
 
     /// Begins again after a revision.
     fn restart(&self, after: u64) {
-        *self.recent.lock() = Recent { after, through: after, ..Recent::default() };
+        let mut recent = self.recent.lock();
+        let previous = std::mem::take(&mut recent.previous);
+        *recent = Recent { after, through: after, previous, ..Recent::default() };
     }
 
     /// Ends the feed, because the cluster has refused its keys.
@@ -260,7 +230,7 @@ pub(super) struct Feeds {
     client: KeyValueClient,
     feeds: Mutex<Vec<Weak<Feed>>>,
     news: watch::Sender<()>,
-    /// Limits the tasks that read the history for watches. The client library allows some hundred queries.
+    /// Limits the tasks that read the history for watches. The client library allows some hundred watches.
     pub(super) histories: Arc<Semaphore>,
 }
 
@@ -287,7 +257,7 @@ impl Feeds {
     /// A feed with the changes of these keys from now on. `latest` is the latest revision.
     ///
     /// If the gateway may not read all keys, the feed has the shortest prefix that it may read. So there is about
-    /// one feed for each of its rights: each feed sends a query for each revision.
+    /// one feed for each of its rights: each feed receives messages for each revision.
     pub(super) async fn of(&self, keys: &KeyRange, latest: u64) -> Result<Arc<Feed>, Error> {
         if let Some(feed) = self.find(keys) {
             return Ok(feed);
@@ -299,11 +269,8 @@ impl Feeds {
         }
         let recent = Recent { after: latest, through: latest, ..Recent::default() };
         let (stop, stopped) = oneshot::channel();
-        let (client, watched) = (self.client.clone(), range.clone());
-        let watch_after =
-            Box::new(move |after| client.watch_after(watched.clone(), after).following_revisions());
-        let feed =
-            Arc::new(Feed { keys: range, recent: Mutex::new(recent), watch_after, _stop: stop });
+        let (recent, requested) = (Mutex::new(recent), Arc::default());
+        let feed = Arc::new(Feed { keys: range, recent, requested, _stop: stop });
         let follow = follow(Arc::downgrade(&feed), self.client.clone(), self.news.clone());
         self.feeds.lock().push(Arc::downgrade(&feed));
         let kept = Arc::clone(&feed);
@@ -357,21 +324,23 @@ impl Feeds {
 
 /// Adds the changes to a feed.
 async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()>) {
-    let Some(mut watch) = feed.upgrade().map(|feed| (feed.watch_after)(feed.through())) else {
-        return;
-    };
-    while let Some(query) = feed.upgrade().map(|feed| feed.recent.lock().next_query()) {
-        let next;
-        match query {
-            ControlFlow::Break(prefetch) => {
-                let Ok(first) = prefetch.first.await else { continue };
-                (watch, next) = first;
+    let start = |feed: Arc<Feed>| (feed.watch(&client), Arc::clone(&feed.requested));
+    let Some(((mut watch, mut version), requested)) = feed.upgrade().map(start) else { return };
+    let mut cleaned = Instant::now();
+    loop {
+        if let Some(feed) = feed.upgrade() {
+            if cleaned.elapsed() >= CLEANUP_INTERVAL {
+                feed.clean_up();
+                cleaned = Instant::now();
             }
-            ControlFlow::Continue(until) => {
-                watch.catch_up_to(until);
-                next = watch.next_revisions().await;
+            if version != feed.recent.lock().previous.version() {
+                (watch, version) = feed.watch(&client);
             }
         }
+        let next = tokio::select! {
+            next = watch.next_revisions() => next,
+            () = requested.notified() => continue,
+        };
         let Some(feed) = feed.upgrade() else { return };
         match next {
             Ok((events, through)) => {
@@ -379,13 +348,13 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
                 for event in events {
                     changes.push(Change::of(&client, event).await);
                 }
-                feed.add(changes, through);
+                feed.add(changes, through, version);
             }
             // The history was deleted during an outage. The watches will notice it, too.
             Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
                 if let Ok(latest) = client.revision().await {
                     feed.restart(latest);
-                    watch = (feed.watch_after)(latest);
+                    (watch, version) = feed.watch(&client);
                 }
             }
             Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {
@@ -408,29 +377,26 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
 mod tests {
     use super::*;
 
+    fn feed() -> Feed {
+        let (recent, requested) = Default::default();
+        Feed { keys: KeyRange::all(), recent, requested, _stop: oneshot::channel().0 }
+    }
+
     #[test]
-    fn prefetch_is_used_only_where_the_changes_end() {
-        let prefetches =
-            [3, 5, 8].map(|after| Prefetch { after, first: oneshot::channel().1 }).into();
-        let mut recent = Recent { reached: 12, prefetches, ..Recent::default() };
-        let mut next_at = |through| {
-            recent.through = through;
-            recent.next_query().map_break(|prefetch| prefetch.after)
-        };
-        assert_eq!(next_at(2), ControlFlow::Continue(3));
-        assert_eq!(next_at(3), ControlFlow::Break(3));
-        assert_eq!(next_at(6), ControlFlow::Continue(8));
-        assert_eq!(next_at(9), ControlFlow::Continue(12));
+    fn changes_that_may_lack_requested_previous_values_are_dropped() {
+        let feed = feed();
+        feed.add(Vec::new(), 5, 0);
+        let interest = feed.request_previous(&KeyRange::single(b"a"));
+        feed.add(Vec::new(), 6, 0);
+        assert_eq!((interest.after, feed.through()), (5, 5));
     }
 
     #[test]
     fn small_changes_count_with_their_memory() {
-        let (watch_after, _stop) =
-            (Box::new(|_| -> Watch { unreachable!("no queries") }), oneshot::channel().0);
-        let feed = Feed { keys: KeyRange::all(), recent: Mutex::default(), watch_after, _stop };
+        let feed = feed();
         let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
         let change = |revision| Change { revision, event: mvccpb::Event::default() };
-        feed.add((1..=last).map(change).collect(), last);
+        feed.add((1..=last).map(change).collect(), last, 0);
         assert!(feed.recent.lock().changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
         assert!(matches!(feed.changes(&KeyRange::all(), 1), Err(Missing::Old)));
         feed.forget_before(last + 1);

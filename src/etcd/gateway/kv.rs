@@ -123,7 +123,7 @@ async fn with_permit<T: Send + 'static>(
 
 /// A range at its revision, or else at the latest one.
 fn pinned(range: &Range, check: &Check) -> Range {
-    let revision = if range.revision > 0 { range.revision } else { check.latest };
+    let revision = if range.revision > 0 { range.revision } else { check.confirmed.latest };
     Range { revision, ..range.clone() }
 }
 
@@ -133,7 +133,7 @@ impl Gateway {
         let range = convert::range(request)?;
         let check = self.0.revisions.check().await.map_err(|error| errors::of(&error))?;
         let revision = u64::try_from(request.revision).unwrap_or(0);
-        if revision > check.latest {
+        if revision > check.confirmed.latest {
             return Err(errors::future_revision());
         }
         Ok((Range { revision, ..range }, check))
@@ -144,12 +144,26 @@ impl Gateway {
         &self,
         request: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
+        if let Some(response) = self.read_serializable(request).await {
+            return Ok(response);
+        }
         loop {
             match self.read_once(request).await {
                 Err(status) if request.revision <= 0 && status.code() == Code::OutOfRange => {}
                 answer => return answer,
             }
         }
+    }
+
+    /// Answers a read from the mirror without a new check, if the client and the operator allow that (RD-11).
+    async fn read_serializable(&self, request: &pb::RangeRequest) -> Option<pb::RangeResponse> {
+        if !request.serializable || request.revision > 0 {
+            return None;
+        }
+        let check = self.0.revisions.recent_check(self.highest_revision())?;
+        let range = Range { revision: 0, ..convert::range(request).ok()? };
+        let excerpt = self.0.mirror.look_up(&range, &check).await?;
+        Some(self.read_excerpt(&excerpt, &range, &check))
     }
 
     async fn read_once(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
@@ -164,7 +178,7 @@ impl Gateway {
     fn read_excerpt(&self, excerpt: &Excerpt, range: &Range, check: &Check) -> pb::RangeResponse {
         self.0.metrics.mirror_hits.inc();
         let (kvs, more) = select(excerpt.items(), range, KeyValue::clone);
-        let header = self.header(excerpt.through.max(check.latest));
+        let header = self.header(excerpt.through.max(check.confirmed.latest));
         pb::RangeResponse { header, kvs, more, count: signed(excerpt.count()) }
     }
 
@@ -197,7 +211,7 @@ impl Gateway {
         self.0.metrics.mirror_misses.inc();
         let (kvs, has_more) = select(items.into_iter(), wanted, |item| item);
         let more = has_more || parts.next.is_some() && !is_count;
-        Ok(pb::RangeResponse { header: self.header(check.latest), kvs, more, count })
+        Ok(pb::RangeResponse { header: self.header(check.confirmed.latest), kvs, more, count })
     }
 
     /// Sends a range in parts. Only the last message has the header and the count.
@@ -232,7 +246,8 @@ impl Gateway {
             kvs.extend(items);
         }
         let (more, count) = (parts.next.is_some(), signed(parts.count().await?));
-        let last = pb::RangeResponse { header: self.header(check.latest), kvs, more, count };
+        let last =
+            pb::RangeResponse { header: self.header(check.confirmed.latest), kvs, more, count };
         answers.send(message(last)).await.map_err(gone)
     }
 

@@ -9,8 +9,10 @@ use super::errors;
 use super::feed::Feed;
 use super::mirror::Mirror;
 use quorate_client::{Error, KeyValueClient};
-use quorate_kv::{KvOperation, KvOutcome, KvResult};
-use quorate_state::KeyRange;
+use quorate_core::sync::Mutex;
+use quorate_core::types::{self, Span};
+use quorate_kv::KvOperation;
+use quorate_session::mirror::{RecentCheck, RevisionCheck};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -26,15 +28,10 @@ const MAX_CHECKS: u32 = 32;
 /// Minimum time between the starts of overlapping checks. The reads that arrive meanwhile share one.
 const MIN_SPACING: Duration = Duration::from_millis(1);
 
-/// What the replicas have confirmed after a read arrived.
+/// A successful check.
 #[derive(Clone, Debug)]
 pub(super) struct Check {
-    /// All writes that were answered before the read arrived have a revision up to this one.
-    pub(super) latest: u64,
-    /// No revision from this one on was compacted; none if that is unknown.
-    pub(super) first: Option<u64>,
-    /// Keys that the gateway may read (RD-11).
-    pub(super) readable: Option<KeyRange>,
+    pub(super) confirmed: RevisionCheck,
     /// How long the check took.
     pub(super) round_trip: Duration,
 }
@@ -42,10 +39,21 @@ pub(super) struct Check {
 type Waiting = oneshot::Sender<Result<Check, Error>>;
 
 /// Asks for the latest revision.
-pub(super) struct Revisions(mpsc::Sender<Waiting>);
+#[derive(Clone)]
+pub(super) struct Revisions {
+    reads: mpsc::Sender<Waiting>,
+    /// The last check and its round trip. None if all reads need a new check.
+    recent: Option<Arc<Mutex<(RecentCheck, Duration)>>>,
+    began: Instant,
+}
 
 impl Revisions {
-    pub(super) fn new(client: KeyValueClient, mirror: Mirror) -> Revisions {
+    /// `max_age` is that of [`Revisions::recent_check`].
+    pub(super) fn new(
+        client: KeyValueClient,
+        mirror: Mirror,
+        max_age: Option<Duration>,
+    ) -> Revisions {
         let (sender, reads) = mpsc::channel(MAX_WAITING);
         let (to_order, undecided) = mpsc::channel(MAX_WAITING);
         tokio::spawn(send_checks(client.clone(), mirror.clone(), reads, to_order));
@@ -53,19 +61,43 @@ impl Revisions {
             let (client, feed) = (client.clone(), mirror.feed());
             async move { errors::patiently(|| order_check(&client, feed.as_ref())).await }
         }));
-        Revisions(sender)
+        let recent =
+            |age| Arc::new(Mutex::new((RecentCheck::new(Span::from(age)), Duration::ZERO)));
+        Revisions { reads: sender, recent: max_age.map(recent), began: Instant::now() }
+    }
+
+    fn now(&self) -> types::Instant {
+        types::Instant(Span::from(self.began.elapsed()).0)
     }
 
     /// The result of a check that is sent after this call.
     pub(super) async fn check(&self) -> Result<Check, Error> {
-        let (sender, answer) = oneshot::channel();
-        self.0.send(sender).await.map_err(|_| Error::Closed)?;
-        answer.await.unwrap_or(Err(Error::Closed))
+        let ((sender, answer), sent) = (oneshot::channel(), self.now());
+        self.reads.send(sender).await.map_err(|_| Error::Closed)?;
+        let check = answer.await.unwrap_or(Err(Error::Closed))?;
+        if let Some(recent) = &self.recent {
+            let (recent, round_trip) = &mut *recent.lock();
+            recent.record(sent, &check.confirmed);
+            *round_trip = check.round_trip;
+        }
+        Ok(check)
+    }
+
+    /// An earlier check for a `serializable` read, which must include the revision `answered` (RD-11). Renews the
+    /// check in the background before it is too old.
+    pub(super) fn recent_check(&self, answered: u64) -> Option<Check> {
+        let (recent, round_trip) = &mut *self.recent.as_ref()?.lock();
+        let confirmed = recent.for_read(self.now(), answered)?;
+        if recent.start_renewal(self.now()) {
+            let revisions = self.clone();
+            tokio::spawn(async move { revisions.check().await });
+        }
+        Some(Check { confirmed, round_trip: *round_trip })
     }
 
     /// The latest revision: all writes that were answered before this call have a revision up to it.
     pub(super) async fn latest(&self) -> Result<u64, Error> {
-        self.check().await.map(|check| check.latest)
+        self.check().await.map(|check| check.confirmed.latest)
     }
 }
 
@@ -129,49 +161,30 @@ fn all_waiting(first: Waiting, reads: &mut mpsc::Receiver<Waiting>) -> Vec<Waiti
 /// Asks all replicas for the latest revision, and whether the gateway may still read the keys of the mirror's feed.
 /// None if their responses do not tell.
 async fn query_check(client: &KeyValueClient, feed: Option<&Arc<Feed>>) -> Option<Check> {
-    let (feed, start) = (feed.filter(|feed| !feed.is_forbidden()), Instant::now());
-    let query =
-        feed.map_or(KvOperation::Revision, |feed| KvOperation::CheckRead(feed.keys().clone()));
-    let responses = client.client().read_each(query.to_bytes().into()).await.ok()?;
-    let (mut revisions, mut firsts) = (Vec::new(), Vec::new());
-    for result in &responses.results {
-        if let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) {
-            revisions.push(revision);
-            firsts.extend(first_revision(&outcome));
-        }
-    }
-    Some(confirm(feed, responses.latest(revisions)?, responses.latest(firsts), start))
+    let keys = feed.filter(|feed| !feed.is_forbidden()).map(|feed| feed.keys().clone());
+    let (query, start) = (RevisionCheck::query(keys.as_ref()), Instant::now());
+    let responses = client.client().check_revision(query.to_bytes().into()).await.ok()?;
+    let confirmed = RevisionCheck::of_responses(keys, &responses)?;
+    Some(Check { confirmed, round_trip: start.elapsed() })
 }
 
 /// The same check as an ordered operation.
 async fn order_check(client: &KeyValueClient, feed: Option<&Arc<Feed>>) -> Result<Check, Error> {
     let start = Instant::now();
+    let check = |keys, revision, outcome| Check {
+        confirmed: RevisionCheck::of_result(keys, revision, &outcome),
+        round_trip: start.elapsed(),
+    };
     if let Some(feed) = feed.filter(|feed| !feed.is_forbidden()) {
-        match client.execute(KvOperation::CheckRead(feed.keys().clone())).await {
-            Ok((at, outcome)) => {
-                return Ok(confirm(Some(feed), at.revision, first_revision(&outcome), start));
-            }
+        match client.execute(RevisionCheck::query(Some(feed.keys()))).await {
+            Ok((at, outcome)) => return Ok(check(Some(feed.keys().clone()), at.revision, outcome)),
             // The reads may be of keys that are still allowed.
             Err(error) if errors::is_final(&error) => feed.forbid(),
             Err(error) => return Err(error),
         }
     }
-    let (at, _) = client.execute(KvOperation::Revision).await?;
-    Ok(confirm(None, at.revision, None, start))
-}
-
-fn first_revision(outcome: &KvOutcome) -> Option<u64> {
-    let KvOutcome::Size { first, .. } = outcome else { return None };
-    Some(*first)
-}
-
-/// Completes a successful check, and requests the changes that the mirror lacks.
-fn confirm(feed: Option<&Arc<Feed>>, latest: u64, first: Option<u64>, start: Instant) -> Check {
-    if let Some(feed) = feed {
-        feed.catch_up_to(latest);
-    }
-    let readable = feed.map(|feed| feed.keys().clone());
-    Check { latest, first, readable, round_trip: start.elapsed() }
+    let (at, outcome) = client.execute(KvOperation::Revision).await?;
+    Ok(check(None, at.revision, outcome))
 }
 
 #[cfg(test)]
@@ -185,12 +198,16 @@ mod tests {
         tokio::spawn(check_in_turn(undecided, move || {
             let (end, ended) = oneshot::channel();
             sent.try_send(end).expect("room");
-            async move { Ok(confirm(None, ended.await.expect("a revision"), None, Instant::now())) }
+            async move {
+                let latest = ended.await.expect("a revision");
+                let confirmed = RevisionCheck { latest, first: None, readable: None };
+                Ok(Check { confirmed, round_trip: Duration::ZERO })
+            }
         }));
         let read = || {
             let (sender, check) = oneshot::channel();
             to_order.try_send(sender).expect("room");
-            async move { check.await.expect("a response").expect("a check").latest }
+            async move { check.await.expect("a response").expect("a check").confirmed.latest }
         };
         let early = read();
         let first = in_flight.recv().await.expect("a check");

@@ -6,16 +6,17 @@ use super::api::etcdserverpb::watch_request::RequestUnion;
 use super::api::etcdserverpb::watch_server::Watch;
 use super::api::mvccpb::event::EventType;
 use super::convert::{self, signed};
-use super::feed::{Change, Feed, Found, MAX_ANSWER_BYTES, Missing, PAUSE};
+use super::feed::{self, Change, Feed, Found, MAX_ANSWER_BYTES, Missing, PAUSE};
 use super::kv::AnswerStream;
+use super::previous::Interest;
 use super::{Gateway, errors};
-use quorate_client::{Error, Watch as History};
+use quorate_client::{Error, KeyValueClient};
 use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
@@ -48,7 +49,8 @@ struct Watcher {
     feed: Arc<Feed>,
     /// All changes before this revision were sent.
     next: u64,
-    has_previous: bool,
+    /// None if the client does not want previous values.
+    previous: Option<Arc<Interest>>,
     has_puts: bool,
     has_deletions: bool,
     is_fragmented: bool,
@@ -59,12 +61,32 @@ struct Watcher {
     history: Option<u64>,
 }
 
+impl Watcher {
+    /// The next changes, if the feed has them in the form that this watch needs.
+    fn changes(&self) -> Result<Found, Missing> {
+        if self.previous.as_ref().is_some_and(|previous| self.next <= previous.after) {
+            return Err(Missing::Old);
+        }
+        self.feed.changes(&self.keys, self.next)
+    }
+
+    /// A watch in the cluster for the changes that the feed does not have.
+    fn past_changes(&self, client: &KeyValueClient) -> quorate_client::Watch {
+        let previous = self.previous.iter().map(|_| KeyRange::all()).collect();
+        client.watch_after(self.keys.clone(), self.next - 1).with_previous_of(previous)
+    }
+}
+
+/// A watch in the cluster that has started, and its permit.
+type History = (quorate_client::Watch, OwnedSemaphorePermit);
+
 /// The result of reading the history for a watch.
 struct Past {
     watch: i64,
     task: u64,
     found: Result<(Vec<Change>, u64), Error>,
-    history: History,
+    /// None if the next part needs a new watch.
+    history: Option<History>,
 }
 
 /// A stream of watches.
@@ -212,10 +234,10 @@ impl Watches {
         let feed = feed.map_err(|error| errors::of(&error))?;
         let filters: Vec<FilterType> = request.filters().collect();
         let watcher = Watcher {
+            previous: request.prev_kv.then(|| feed.request_previous(&keys)),
             keys,
             feed,
             next,
-            has_previous: request.prev_kv,
             has_puts: !filters.contains(&FilterType::Noput),
             has_deletions: !filters.contains(&FilterType::Nodelete),
             is_fragmented: request.fragment,
@@ -233,7 +255,7 @@ impl Watches {
             while let Some(watcher) =
                 self.watchers.get(&id).filter(|watcher| watcher.history.is_none())
             {
-                match watcher.feed.changes(&watcher.keys, watcher.next) {
+                match watcher.changes() {
                     Ok(Found { changes, through, is_cut }) => {
                         self.send_to(id, changes, through).await?;
                         if !is_cut {
@@ -242,11 +264,7 @@ impl Watches {
                     }
                     // Each holds its answer until this stream sends it.
                     Err(Missing::Old) if self.histories.len() >= MAX_HISTORIES => break,
-                    Err(Missing::Old) => {
-                        let client = &self.gateway.0.client;
-                        let history = client.watch_after(watcher.keys.clone(), watcher.next - 1);
-                        self.read_history(id, history);
-                    }
+                    Err(Missing::Old) => self.read_history(id, None),
                     Err(Missing::Forbidden) => self.change_feed(id).await?,
                 }
             }
@@ -259,7 +277,11 @@ impl Watches {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let feeds = &self.gateway.0.feeds;
         match feeds.of(&watcher.keys, watcher.feed.through()).await {
-            Ok(feed) => watcher.feed = feed,
+            Ok(feed) => {
+                let previous = watcher.previous.take();
+                watcher.previous = previous.map(|_| feed.request_previous(&watcher.keys));
+                watcher.feed = feed;
+            }
             Err(error) if errors::is_final(&error) => {
                 self.cancel(id, 0, errors::of(&error).message()).await?;
             }
@@ -277,7 +299,7 @@ impl Watches {
             let is_put = change.event.r#type() == EventType::Put;
             change.revision >= next && if is_put { watcher.has_puts } else { watcher.has_deletions }
         };
-        let (has_previous, is_fragmented) = (watcher.has_previous, watcher.is_fragmented);
+        let (has_previous, is_fragmented) = (watcher.previous.is_some(), watcher.is_fragmented);
         let mut events: Vec<_> = changes.into_iter().filter(is_wanted).collect();
         if events.is_empty() {
             return Ok(());
@@ -309,15 +331,21 @@ impl Watches {
     }
 
     /// Reads the next part of the history for a watch.
-    fn read_history(&mut self, watch: i64, mut history: History) {
+    fn read_history(&mut self, watch: i64, history: Option<History>) {
         let Some(watcher) = self.watchers.get_mut(&watch) else { return };
         self.tasks += 1;
         let task = self.tasks;
         watcher.history = Some(task);
         let client = self.gateway.0.client.clone();
         let permits = Arc::clone(&self.gateway.0.feeds.histories);
+        let unstarted = watcher.past_changes(&client);
         self.histories.spawn(async move {
-            let _permit = permits.acquire().await;
+            let (mut history, permit) = match history {
+                Some(history) => history,
+                None => {
+                    (unstarted, Arc::clone(&permits).acquire_owned().await.expect("it is open"))
+                }
+            };
             let found = loop {
                 match history.next_revisions().await {
                     Ok((events, through)) => {
@@ -331,7 +359,9 @@ impl Watches {
                     Err(_) => tokio::time::sleep(PAUSE).await,
                 }
             };
-            Past { watch, task, found, history }
+            // A client may stop receiving. Such clients must not hold all permits.
+            let is_kept = permits.available_permits() > feed::MAX_HISTORIES / 2;
+            Past { watch, task, found, history: is_kept.then_some((history, permit)) }
         });
     }
 
@@ -347,9 +377,7 @@ impl Watches {
             Ok((changes, through)) => {
                 self.send_to(watch, changes, through).await?;
                 let watcher = self.watchers.get(&watch);
-                let is_old = |watcher: &Watcher| {
-                    matches!(watcher.feed.changes(&watcher.keys, watcher.next), Err(Missing::Old))
-                };
+                let is_old = |watcher: &Watcher| matches!(watcher.changes(), Err(Missing::Old));
                 if watcher.is_some_and(is_old) {
                     self.read_history(watch, history);
                 }

@@ -88,7 +88,6 @@ async fn walk_back(
     let mut watch = store.watch_after(KeyRange::single(key), 0);
     let (mut earlier, mut is_complete) = (VecDeque::new(), true);
     while watch.revision() < until {
-        watch.catch_up_to(until);
         for event in watch.next_revisions().await?.0 {
             if event.revision <= until {
                 earlier.push_front(Event { previous: None, ..event });

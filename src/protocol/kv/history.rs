@@ -13,7 +13,7 @@
 //! Numbers in keys are big-endian. A record names the place of its key's last change in the history. So
 //! the records of a key form a chain, from the latest to the oldest.
 
-use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, MAX_SKIPPED, Watch};
+use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, Watch};
 use super::records::{Record, SUMMARY, Summary, add_usage};
 use super::{capacity, lease};
 use bincode::{Decode, Encode};
@@ -21,8 +21,9 @@ use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{Data, Snapshot, Value, data_key};
 use quorate_state::namespace::key_in;
+use quorate_state::stream::{Changes, Position, Topic};
 use quorate_state::tree::KeyRange;
-use quorate_state::work::ITEM;
+use quorate_state::work::{self, ITEM};
 use quorate_state::{Cause, Context, KeyWrite};
 use std::collections::BTreeMap;
 
@@ -37,7 +38,11 @@ const ENTRY_BYTES: u64 = 200;
 /// Changes that each operation removes from the history, if they are not needed any more.
 const MIN_REMOVED: usize = 16;
 
-/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added.
+/// How far a revision may be in the future for a read to wait for it.
+const MAX_AWAITED_REVISIONS: u64 = 1_000;
+
+/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added. It wakes
+/// idle watches, which then advance before the history that they need is deleted.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Marks {
     earlier: u64,
@@ -170,7 +175,7 @@ pub(super) fn awaited_revision(snapshot: &Snapshot<'_>, revision: u64) -> Option
         return None;
     }
     let latest = Summary::of(snapshot).revision;
-    let must_wait = latest < revision && revision <= latest.saturating_add(MAX_SKIPPED);
+    let must_wait = latest < revision && revision <= latest.saturating_add(MAX_AWAITED_REVISIONS);
     must_wait.then(|| changes_of(revision))
 }
 
@@ -194,22 +199,13 @@ fn changes_range(after: u64, end: u64) -> KeyRange {
     KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]))
 }
 
-/// The changes that a watch must examine: those from the first revision on that changes its keys.
-fn changes_for<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
-    watch: &Watch,
-) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
-    let end = end_of(watch);
-    changes_after(snapshot, first_match(snapshot, watch).map_or(end, |first| first - 1), end)
-}
-
-/// The first revision after the known one that changes a watched key. If that is beyond the watch's end, may be none.
+/// The first revision after the known one that changes a watched key. If that is beyond the end, may be none.
 ///
 /// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
 /// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch (RD-8).
-fn first_match(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
+fn first_match(snapshot: &Snapshot<'_>, watch: &Watch, end: u64) -> Option<u64> {
     let Watch { keys, after, .. } = watch;
-    let (oldest, _) = snapshot.range(&changes_range(*after, end_of(watch))).next()?;
+    let (oldest, _) = snapshot.range(&changes_range(*after, end)).next()?;
     let since = snapshot.written_at(oldest)?;
     let written = |region| snapshot.range_since(&region_range(region, keys), since);
     let records = [PRESENT, DELETED].into_iter().flat_map(written).map(record_of);
@@ -220,7 +216,7 @@ fn first_match(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
         chain.map(|record| record.modified).take_while(|revision| revision > after)
     });
     let mut lowest = None;
-    for (revision, key, _) in changes_after(snapshot, *after, end_of(watch)) {
+    for (revision, key, _) in changes_after(snapshot, *after, end) {
         if keys.contains(key) {
             return Some(revision);
         }
@@ -230,96 +226,79 @@ fn first_match(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<u64> {
     None
 }
 
-/// The last revision that an answer to a watch can cover.
-fn end_of(watch: &Watch) -> u64 {
-    if watch.until == 0 { watch.after.saturating_add(MAX_SKIPPED) } else { watch.until }
-}
-
-/// Tells which changes a watch does not know yet. It may know some of the first revision that has changes.
-struct Unknown {
-    known: u32,
-    first: Option<u64>,
-}
-
-impl Unknown {
-    fn new(watch: &Watch) -> Unknown {
-        Unknown { known: watch.skip, first: None }
-    }
-
-    fn includes(&mut self, revision: u64) -> bool {
-        if *self.first.get_or_insert(revision) != revision {
-            self.known = 0;
-        }
-        let is_known = self.known > 0;
-        self.known = self.known.saturating_sub(1);
-        !is_known
-    }
-}
-
-/// The keys of the service's data that change before a watch has an answer. None if it has one.
-///
-/// A watch is rarely woken in vain: by its start revision, by a revision that it skips, and by two marks.
-pub(super) fn awaited(snapshot: &Snapshot<'_>, watch: &Watch) -> Option<Vec<KeyRange>> {
-    let summary = Summary::of(snapshot);
-    if end_of(watch) <= summary.revision || watch.after.saturating_add(1) < summary.first {
-        return None;
-    }
-    if watch.until > 0 {
-        return Some(changes_of(watch.until));
-    }
-    if watch.after > summary.revision {
-        return Some(changes_of(watch.after));
-    }
-    // The history that it needs may be deleted soon. So it learns that it must catch up.
-    if watch.after < Marks::of(snapshot).earlier {
-        return None;
-    }
-    let mut unknown = Unknown::new(watch);
-    let has_answer =
-        (1..).zip(changes_for(snapshot, watch)).any(|(scanned, (revision, key, _))| {
-            scanned >= MAX_EVENTS || watch.keys.contains(key) && unknown.includes(revision)
-        });
-    (!has_answer).then(|| vec![present_range(&watch.keys), KeyRange::single(&[MARKS])])
-}
-
-/// Finds the changes that a watch asks for. The answer depends only on the history after the known
-/// revision. Refused if the watch must catch up.
+/// One page of the changes that a watch asks for, with their previous values.
 pub(super) fn events(snapshot: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
+    let (events, through) = page(snapshot, watch, &[KeyRange::all()], MAX_PAGE_BYTES)?;
+    Ok(KvOutcome::Events { events: events.into(), through })
+}
+
+/// The next page of a stream (RD-8).
+pub(super) fn stream(
+    snapshot: &Snapshot<'_>,
+    topic: &Topic,
+    from: Position,
+    max_bytes: u64,
+) -> Result<Changes, KvRefusal> {
+    let watch =
+        Watch { keys: topic.keys.clone(), after: from.through, until: 0, skip: from.events };
+    let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX).min(MAX_PAGE_BYTES);
+    let (events, through) = page(snapshot, &watch, &topic.previous, max_bytes)?;
+    let awaited = (through >= Summary::of(snapshot).revision).then(|| {
+        if topic.reports_revisions {
+            return vec![KeyRange::single(&[SUMMARY])];
+        }
+        vec![present_range(&topic.keys), KeyRange::single(&[MARKS])]
+    });
+    let events = events.iter().map(|event| (event.revision, wire::encode(event).into())).collect();
+    Ok(Changes { events, through, awaited })
+}
+
+/// The next events of a watch, and the revision up to which they are complete.
+fn page(
+    snapshot: &Snapshot<'_>,
+    watch: &Watch,
+    previous: &[KeyRange],
+    max_bytes: usize,
+) -> Result<(Vec<Event>, u64), KvRefusal> {
     let summary = Summary::of(snapshot);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
     }
-    let (mut last, mut scanned, mut unknown) = (watch.after, 0, Unknown::new(watch));
-    let (mut found, mut found_bytes, mut is_cut) = (Vec::new(), 0, false);
-    for (revision, key, before) in changes_for(snapshot, watch) {
-        let is_enough = watch.until == 0 && !found.is_empty() || scanned >= MAX_EVENTS;
-        if is_enough && revision != last {
-            is_cut = true;
-            break;
-        }
-        (last, scanned) = (revision, scanned + 1);
-        // Looking up all keys of a large revision could exceed the cap. Those of one page cannot.
-        if found_bytes <= MAX_PAGE_BYTES && watch.keys.contains(key) && unknown.includes(revision) {
-            found_bytes += event_bytes(key);
-            found.push((revision, key, before));
-        }
-    }
-    // The next revision would end the answer here, too.
-    is_cut |= scanned >= MAX_EVENTS;
-    let is_found = watch.until == 0 && !found.is_empty();
-    if !is_cut && !is_found && end_of(watch) > summary.revision {
+    if watch.until > summary.revision {
         return Err(KvRefusal::Future);
     }
-    let through = if is_cut || is_found { last } else { end_of(watch) };
+    let end = if watch.until == 0 { summary.revision.max(watch.after) } else { watch.until };
+    let start = first_match(snapshot, watch, end).map_or(end, |first| first - 1);
+    let (mut through, mut last, mut known) = (end, start, watch.skip);
+    let (mut found, mut found_bytes) = (Vec::new(), 0);
+    for (scanned, (revision, key, before)) in changes_after(snapshot, start, end).enumerate() {
+        // Looking up all keys of a large revision could exceed the cap. Those of one page cannot.
+        let is_full = found_bytes > max_bytes && watch.keys.contains(key);
+        if is_full || scanned >= MAX_EVENTS && revision != last {
+            through = revision - 1;
+            break;
+        }
+        last = revision;
+        if !watch.keys.contains(key) {
+            continue;
+        }
+        if known > 0 && revision - 1 == watch.after {
+            known -= 1;
+            continue;
+        }
+        found_bytes += event_bytes(key);
+        found.push((revision, key, before));
+    }
     let mut later: BTreeMap<&[u8], Record<'_>> = BTreeMap::new();
-    let mut events = Vec::with_capacity(found.len());
+    let mut changes = Vec::with_capacity(found.len());
     for (revision, key, before) in found.into_iter().rev() {
-        snapshot.count(ITEM);
+        snapshot.count(ITEM.plus(work::step(key).times(previous.len() as u64)));
         let before = Record::of(before);
         let after = later.insert(key, before).or_else(|| at(snapshot, key, revision));
-        events.push((revision, key, after, Some(before).filter(exists)));
+        let is_wanted = exists(&before) && previous.iter().any(|keys| keys.contains(key));
+        changes.push((revision, key, after, is_wanted.then_some(before)));
     }
-    Ok(first_events(events.into_iter().rev(), through))
+    Ok(first_events(changes.into_iter().rev(), through, max_bytes))
 }
 
 /// The revision, the key, its record after the change, which may be that of a deletion, and its record before.
@@ -331,14 +310,18 @@ fn event_bytes(key: &[u8]) -> usize {
 }
 
 /// As many events as fit into an answer, and at least one.
-fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> KvOutcome {
+fn first_events<'a>(
+    changes: impl Iterator<Item = Change<'a>>,
+    through: u64,
+    max_bytes: usize,
+) -> (Vec<Event>, u64) {
     let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
     for (revision, key, after, before) in changes {
         let size = |record: &Option<Record<'_>>| record.map_or(0, |record| record.value.len());
         let has_previous = size(&after) + size(&before) <= MAX_PAGE_BYTES;
         bytes += event_bytes(key) + size(&after) + if has_previous { size(&before) } else { 0 };
-        if bytes > MAX_PAGE_BYTES && !events.is_empty() {
-            return KvOutcome::Events { events: events.into(), through: revision - 1 };
+        if bytes > max_bytes && !events.is_empty() {
+            return (events, revision - 1);
         }
         let item = after.filter(exists).map(|after| after.item(key, true));
         let writer = after.map(|after| after.owner).filter(|owner| *owner != ClientId::NONE);
@@ -348,7 +331,7 @@ fn first_events<'a>(changes: impl Iterator<Item = Change<'a>>, through: u64) -> 
         });
         events.push(Event { revision, key: key.into(), item, previous, writer });
     }
-    KvOutcome::Events { events: events.into(), through }
+    (events, through)
 }
 
 /// The record of a key at an earlier revision.

@@ -36,14 +36,15 @@ pub use lease_id::{LeaseId, LeaseIdError};
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES,
-    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_RAISED_REVISION, MAX_SKIPPED,
-    MAX_VALUE_BYTES, Put, Range, Relation, Sort, Target, Watch,
+    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_RAISED_REVISION, MAX_VALUE_BYTES, Put,
+    Range, Relation, Sort, Target, Watch,
 };
 pub use records::Summary;
 
 use evaluate::{Changes, Evaluation};
 use quorate_core::types::ClientId;
 use quorate_state::rights::Touched;
+use quorate_state::stream::{self, Position, Topic};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
 use quorate_state::{Context, Data, Denial, MAX_RESTORED_REVISION, RawService, Snapshot};
@@ -116,12 +117,22 @@ impl RawService for KeyValue {
 
     fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
         match counted(operation, data).ok()? {
-            KvOperation::Watch(watch) => history::awaited(data, &watch),
             KvOperation::Do(Action::Range(range)) => {
                 history::awaited_revision(data, range.revision)
             }
             _ => None,
         }
+    }
+
+    fn changes(
+        &self,
+        topic: &Topic,
+        from: Position,
+        max_bytes: u64,
+        data: &Snapshot<'_>,
+    ) -> Option<stream::Changes> {
+        operation::require_range(&topic.keys).ok()?;
+        history::stream(data, topic, from, max_bytes).ok()
     }
 
     /// The timers are those of the leases.

@@ -7,8 +7,7 @@ mod retention;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, MAX_SKIPPED, Put, Range, Relation,
-    Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Target, Watch,
 };
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{Blob, List};
@@ -350,40 +349,39 @@ impl Store {
         }
     }
 
-    /// Finds the changes after a revision, or says that there are none yet.
+    /// Finds the changes after a revision.
     fn watch(&self, watch: &Watch, now: &Draft) -> Result<KvOutcome, KvRefusal> {
         let Watch { keys, after, until, skip } = watch;
         let Draft { first, latest, .. } = *now;
         if after + 1 < first {
             return Err(KvRefusal::Compacted);
         }
-        let waits = *until == 0;
-        let end = if waits { after + MAX_SKIPPED } else { *until };
-        let (mut events, mut known) = (Vec::new(), *skip as usize);
-        let later = self.revisions.range((after + 1).max(2)..);
-        for (&revision, made) in later.take_while(|(revision, _)| **revision <= end.min(latest)) {
-            let (before, now) = (self.keys_at(revision - 1), &made.keys);
-            let changed = made.order.iter().filter(|key| is_within(keys, key));
-            let changed: Vec<Event> = changed
-                .map(|key| Event {
-                    revision,
-                    key: key.clone(),
-                    item: now.get(key).cloned(),
-                    previous: before.get(key).cloned(),
-                    writer: made.writer,
-                })
-                .collect();
-            if !changed.is_empty() {
-                events.extend(changed.into_iter().skip(std::mem::take(&mut known)));
-            }
-            if waits && !events.is_empty() {
-                return Ok(KvOutcome::Events { events: events.into(), through: revision });
-            }
-        }
-        if end > latest {
+        if *until > latest {
             return Err(KvRefusal::Future);
         }
-        Ok(KvOutcome::Events { events: events.into(), through: end })
+        let end = if *until == 0 { latest.max(*after) } else { *until };
+        let mut events = self.events(keys, *after, end);
+        let known =
+            events.iter().take(*skip as usize).filter(|it| it.revision == after + 1).count();
+        Ok(KvOutcome::Events { events: events.split_off(known).into(), through: end })
+    }
+
+    /// All changes of these keys after a revision and up to another one, even if they were compacted.
+    pub fn events(&self, keys: &KeyRange, after: u64, end: u64) -> Vec<Event> {
+        let mut events = Vec::new();
+        let later = self.revisions.range(after.saturating_add(1).max(2)..);
+        for (&revision, made) in later.take_while(|(revision, _)| **revision <= end) {
+            let (before, now) = (self.keys_at(revision - 1), &made.keys);
+            let changed = made.order.iter().filter(|key| is_within(keys, key));
+            events.extend(changed.map(|key| Event {
+                revision,
+                key: key.clone(),
+                item: now.get(key).cloned(),
+                previous: before.get(key).cloned(),
+                writer: made.writer,
+            }));
+        }
+        events
     }
 
     fn block(

@@ -23,9 +23,6 @@ pub const MAX_LIST: usize = 128;
 /// Maximum actions and comparisons in a transaction.
 pub const MAX_ACTIONS: usize = 512;
 
-/// Revisions after which a watch answers, even if none has a matching change.
-pub const MAX_SKIPPED: u64 = 1_000;
-
 /// Maximum nested transactions.
 pub const MAX_BLOCKS: usize = 64;
 
@@ -49,7 +46,7 @@ pub enum KvOperation {
     Revision,
     /// Creates, renews or ends a lease.
     Lease(LeaseOperation),
-    /// Asks for changes of keys. Only a query can wait for them.
+    /// Asks for one page of the changes of keys.
     Watch(Watch),
     /// Asks for the size of the store.
     Size,
@@ -61,18 +58,15 @@ pub enum KvOperation {
 }
 
 /// Asks for changes of keys after a revision.
-///
-/// Without an end, the answer is the next revision with such changes. If there are none in the next
-/// [`MAX_SKIPPED`] revisions, it says only that.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Watch {
     /// The keys.
     pub keys: KeyRange,
     /// The last revision whose changes are known.
     pub after: u64,
-    /// The last revision of interest; 0 to wait for the next change.
+    /// The last revision of interest; 0 for the latest.
     pub until: u64,
-    /// The number of known changes of the first revision that has any: an answer may end within a revision.
+    /// The number of known changes of the next revision: an answer may end within a revision.
     pub skip: u32,
 }
 
@@ -85,8 +79,8 @@ pub struct Event {
     pub key: Blob,
     /// The key after the change; none if it was deleted.
     pub item: Option<Item>,
-    /// The key before the change; none if it did not exist. If both values are large, this one is left out,
-    /// and the version is 0.
+    /// The key before the change; none if it did not exist, or the watch did not ask for it. If both values are
+    /// large, this one is left out, and the version is 0.
     pub previous: Option<Item>,
     /// The client that wrote or deleted the key; none if the key's lease expired.
     pub writer: Option<ClientId>,
@@ -675,6 +669,13 @@ impl KvOperation {
     }
 }
 
+impl Event {
+    /// Decodes an event of a stream.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Event, Malformed> {
+        wire::decode(bytes, wire::MAX_BYTES)
+    }
+}
+
 impl KvResult {
     /// Encodes the result.
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -700,7 +701,7 @@ fn require_key(key: &[u8]) -> Result<(), KvRefusal> {
 }
 
 /// Unlike keys, the bounds of a range may be empty. The end of a range with one key is longer than it.
-fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
+pub(super) fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
     if keys.is_single() {
         return require_key(&keys.from);
     }

@@ -78,6 +78,12 @@ fn watch_after(after: u64) -> KvOperation {
     KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 })
 }
 
+/// The next page of a stream without previous values.
+fn stream(store: &Solo, keys: KeyRange, from: Position, max_bytes: u64) -> Option<stream::Changes> {
+    let topic = Topic { keys, previous: Default::default(), reports_revisions: false };
+    KeyValue.changes(&topic, from, max_bytes, &Snapshot::new(&store.tree))
+}
+
 /// A block without comparisons.
 fn always(actions: &[Action]) -> Block {
     Block { then: actions.to_vec().into(), ..Block::default() }
@@ -137,17 +143,17 @@ fn highest_raised_revision_leaves_room_for_a_restore() {
 #[test]
 fn raised_revision_wakes_every_waiting_query() {
     let mut store = Solo::new();
-    let until = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until: 2, skip: 0 });
-    let waiting = [watch_after(1), watch_after(5), until, get_at("a", 2)].map(|it| it.to_bytes());
-    let awaited = waiting.clone().map(|query| KeyValue.awaits(&query, &Snapshot::new(&store.tree)));
+    let read = get_at("a", 2).to_bytes();
+    let of_stream =
+        stream(&store, KeyRange::all(), Position::after(1), 100).expect("a page").awaited;
+    let awaited = [of_stream, KeyValue.awaits(&read, &Snapshot::new(&store.tree))];
     store.run(&KvOperation::RaiseRevision(1_000));
     let snapshot = Snapshot::new(&store.tree);
-    for (query, awaited) in waiting.iter().zip(awaited) {
-        assert!(
-            awaited.expect("it waits").iter().any(|keys| snapshot.range(keys).next().is_some())
-        );
-        assert_eq!(KeyValue.awaits(query, &snapshot), None);
+    for ranges in awaited {
+        assert!(ranges.expect("it waits").iter().any(|keys| snapshot.range(keys).next().is_some()));
     }
+    assert_eq!(KeyValue.awaits(&read, &snapshot), None);
+    assert_eq!(stream(&store, KeyRange::all(), Position::after(1), 100), None);
 }
 
 #[test]
@@ -174,7 +180,8 @@ fn events_name_who_wrote_and_who_deleted() {
 fn watch_of_future_revision_gets_no_earlier_events() {
     let mut store = Solo::new();
     store.put("a", "1");
-    assert_eq!(store.query(&watch_after(3)), refused(KvRefusal::Future));
+    let outcome = KvOutcome::Events { events: Default::default(), through: 3 };
+    assert_eq!(store.query(&watch_after(3)), KvResult::Done { revision: 0, outcome });
 }
 
 #[test]
@@ -378,17 +385,41 @@ fn watch_returns_each_change_of_large_transactions_once() {
     assert_eq!(seen, all.collect::<Vec<_>>());
 }
 
-/// A client cannot wait for many changes with one query.
+/// RD-8: replicas cut their pages at different places.
 #[test]
-fn watch_knows_changes_of_one_revision_at_most() {
+fn stream_has_the_same_events_for_every_size_of_its_pages() {
     let mut store = Solo::new();
-    (0..3).for_each(|_| drop(store.put("a", "x")));
-    let watch = Watch { keys: KeyRange::all(), after: 1, until: 0, skip: 9 };
-    let answer = store.query(&KvOperation::Watch(watch));
-    let KvResult::Done { outcome: KvOutcome::Events { through, .. }, .. } = answer else {
-        panic!("{answer:?}")
+    for round in 0..3 {
+        let puts = [b"a1", b"b1", b"a2", b"a3"].map(|key| Action::put(key, &[round; 150]));
+        store.run(&KvOperation::Txn(vec![always(&puts)].into()));
+        store.put("b2", "other");
+    }
+    let all_events = |max_bytes| {
+        let (mut position, mut events) = (Position::after(1), Vec::new());
+        loop {
+            let page = stream(&store, KeyRange::prefix(b"a"), position, max_bytes).expect("a page");
+            position = position.after_page(page.events.iter().map(|event| event.0), page.through);
+            events.extend(page.events);
+            if page.awaited.is_some() {
+                return (events, position);
+            }
+        }
     };
-    assert_eq!(through, 3);
+    let whole = all_events(u64::MAX);
+    assert_eq!((whole.0.len(), whole.1), (9, Position::after(7)));
+    (1..2_000).step_by(50).for_each(|max_bytes| assert_eq!(all_events(max_bytes), whole));
+}
+
+#[test]
+fn stream_has_previous_values_only_of_the_requested_keys() {
+    let mut store = Solo::new();
+    ["a", "b", "a", "b"].iter().for_each(|key| drop(store.put(key, "x")));
+    let previous = vec![KeyRange::single(b"b")].into();
+    let topic = Topic { keys: KeyRange::all(), previous, reports_revisions: false };
+    let page = KeyValue.changes(&topic, Position::after(3), 1_000, &Snapshot::new(&store.tree));
+    let events = page.expect("a page").events.into_iter().map(|event| Event::from_bytes(&event.1));
+    let has_previous = events.map(|event| event.expect("an event").previous.is_some());
+    assert_eq!(has_previous.collect::<Vec<_>>(), [false, true]);
 }
 
 /// The values differ in their last byte only.
@@ -593,25 +624,23 @@ fn proved(state: &State, operation: &[u8]) -> Vec<u8> {
 
 /// Others could overwrite the whole history between two changes of its keys.
 #[test]
-fn quiet_watch_learns_in_time_that_it_must_catch_up() {
+fn quiet_stream_is_woken_before_its_history_is_deleted() {
     let mut store = Solo::new();
     store.context.space.history = 20_000;
-    let (keys, after) = (KeyRange::single(b"quiet"), 1);
-    let query = Watch { keys, after, until: 0, skip: 0 };
-    let watch = KvOperation::Watch(query.clone());
-    let awaits = |store: &Solo| KeyValue.awaits(&watch.to_bytes(), &Snapshot::new(&store.tree));
-    let ranges = awaits(&store).expect("nothing has changed");
-    while awaits(&store).is_some() {
+    let next = |store: &Solo, after| {
+        stream(store, KeyRange::single(b"quiet"), Position::after(after), 100).expect("the history")
+    };
+    let (mut page, mut wakes) = (next(&store, 1), 0);
+    for _ in 0..300 {
         store.put("busy", &"x".repeat(200));
-        assert!(store.seq < 1_000);
+        let is_written =
+            |keys| Snapshot::new(&store.tree).range_since(keys, Seq(store.seq)).count() > 0;
+        if page.awaited.iter().flatten().any(is_written) {
+            (page, wakes) = (next(&store, page.through), wakes + 1);
+        }
     }
-    let snapshot = Snapshot::new(&store.tree);
-    let changed =
-        |range: &KeyRange| store.tree.last_change(&quorate_state::data::data_range(range));
-    assert!(ranges.iter().any(|range| changed(range) == Seq(store.seq)), "replicas check it now");
-    assert_eq!(store.query(&watch), refused(KvRefusal::Future));
-    let latest = Watch { until: Summary::of(&snapshot).revision, ..query };
-    assert!(matches!(store.query(&KvOperation::Watch(latest)), KvResult::Done { .. }));
+    assert!(store.summary().first > 200 && wakes < 40, "{wakes}");
+    assert_eq!(next(&store, page.through).through, 301);
 }
 
 /// All its values are written to the history at once when the lease ends.

@@ -8,6 +8,7 @@ use super::bodies::{
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use super::epoch::{EpochProof, VerifiedEpochProof};
 use super::ledger::{LedgerQuery, LedgerResponse};
+use super::stream::{Grant, Page};
 use super::verified::Verified;
 use super::verified_batch::Proposed;
 use super::vote::{Evidence, SignedVote};
@@ -220,6 +221,10 @@ pub enum ClientMessage {
     Confirm(Nonce),
     /// Asks for records of a snapshot or ledger (LG-1).
     Ledger(Nonce, LedgerQuery),
+    /// Starts the stream of a watch, or gives it credit (RD-12).
+    Grant(Grant),
+    /// Ends the stream of the watch with this number.
+    CancelWatch(RequestNumber),
 }
 
 /// A verified [`ClientMessage`]. Rules that need state are not checked yet.
@@ -233,6 +238,8 @@ pub enum VerifiedClientMessage {
     EpochProofs(Epoch),
     Confirm(Nonce),
     Ledger(Nonce, LedgerQuery),
+    Grant(Grant),
+    CancelWatch(RequestNumber),
 }
 
 /// A message from a replica to a client.
@@ -291,6 +298,8 @@ pub enum ToClient {
     Confirmed(Epoch, Signed<Confirmation>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),
+    /// The next events of a watch (RD-8).
+    Page(Page),
 }
 
 impl ToClient {
@@ -310,6 +319,7 @@ impl ToClient {
             | ToClient::Confirmed(..) => 0,
             ToClient::EpochProofs(epoch_proofs) => wire::size(epoch_proofs),
             ToClient::Ledger(_, response) => wire::size(response),
+            ToClient::Page(page) => wire::size(&page.events),
         }
     }
 }

@@ -27,6 +27,7 @@ pub mod parameters;
 pub mod proposal;
 mod reject;
 mod requests;
+pub mod stream;
 pub mod unverified;
 mod verified;
 pub mod verified_batch;

@@ -25,6 +25,7 @@ use super::vote::Evidence;
 use quorate_core::crypto::{self, Check, PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
+use quorate_state::stream::MAX_PREVIOUS_RANGES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -161,6 +162,11 @@ impl<S: Scheme> Verifier<S> {
             ClientMessage::EpochProofs(epoch) => VerifiedClientMessage::EpochProofs(epoch),
             ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
             ClientMessage::Ledger(nonce, query) => VerifiedClientMessage::Ledger(nonce, query),
+            ClientMessage::Grant(grant) => {
+                ensure(grant.topic.previous.len() <= MAX_PREVIOUS_RANGES, Reject::TooLarge)?;
+                VerifiedClientMessage::Grant(grant)
+            }
+            ClientMessage::CancelWatch(watch) => VerifiedClientMessage::CancelWatch(watch),
         })
     }
 

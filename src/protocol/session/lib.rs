@@ -11,6 +11,7 @@
 //!   number. One of them is correct. The reported view may differ.
 //! - *Quorum reads* (RD-2): `Q` replicas report the same result, last changed at the same
 //!   sequence number.
+//! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a revision.
 //! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).
 //!
 //! Each replica counts once. For an operation its latest reply counts, by sequence number: a
@@ -68,6 +69,7 @@ mod confirmation;
 pub mod epoch_proofs;
 mod epochs;
 pub mod lease;
+pub mod mirror;
 pub mod outcome;
 mod output;
 pub mod proved;
@@ -81,6 +83,7 @@ mod settings;
 pub mod statement;
 mod tally;
 mod views;
+mod watches;
 mod wrong_answers;
 
 #[cfg(test)]
@@ -97,4 +100,5 @@ pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use session::{MAX_OUTCOMES, Session, Setup};
 pub use settings::Settings;
+pub use watches::{MAX_WATCHES, WatchId, WatchProgress};
 pub use wrong_answers::WrongAnswers;

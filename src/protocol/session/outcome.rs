@@ -4,6 +4,7 @@ use super::proved::ProvedAnswer;
 use super::receipt::Receipt;
 use quorate_core::types::{ReplicaId, RequestNumber, Seq, Timestamp};
 use quorate_core::wire::Blob;
+use quorate_kv::KvResult;
 use quorate_state::Refusal;
 
 /// Identifies a bundle or a read. Its outcomes are reported with it.
@@ -117,18 +118,40 @@ pub struct ReplicaResponses {
     pub(super) knowing: usize,
     /// Number of replicas of which at least one is correct.
     pub(super) weak_quorum: usize,
+    /// The highest revision that a watch has believed.
+    pub(super) believed: u64,
 }
 
 impl ReplicaResponses {
     /// The latest value of a number that only grows, from the number in each answer. At least one correct
     /// replica has reached it, and it includes every write that was acknowledged before the read began.
     /// None if the answers do not tell.
-    pub fn latest(&self, mut numbers: Vec<u64>) -> Option<u64> {
+    pub fn latest(&self, numbers: Vec<u64>) -> Option<u64> {
+        self.latest_if_reached(numbers, None)
+    }
+
+    /// The latest revision of the store, if the results name it (RD-10).
+    pub fn latest_revision(&self) -> Option<u64> {
+        self.latest_if_reached(self.revisions(), Some(self.believed))
+    }
+
+    /// The revisions in the results that are no refusals.
+    pub fn revisions(&self) -> Vec<u64> {
+        let revision = |result: &Blob| match KvResult::from_bytes(result) {
+            Ok(KvResult::Done { revision, .. }) => Some(revision),
+            _ => None,
+        };
+        self.results.iter().filter_map(revision).collect()
+    }
+
+    /// `reached` is a value that a correct replica is known to have reached.
+    fn latest_if_reached(&self, mut numbers: Vec<u64>, reached: Option<u64>) -> Option<u64> {
         numbers.sort_unstable_by(|one, other| other.cmp(one));
         // Answers without a number tell nothing, also those of correct replicas.
         let silent = self.results.len().checked_sub(numbers.len())?;
         let latest = *numbers.get(self.knowing.checked_sub(silent + 1)?)?;
-        (numbers.get(self.weak_quorum - 1) == Some(&latest)).then_some(latest)
+        let reached = reached.max(numbers.get(self.weak_quorum - 1).copied());
+        (Some(latest) <= reached).then_some(latest)
     }
 
     /// The highest value that a correct replica has reached.
@@ -224,7 +247,7 @@ pub enum SubmitError {
         /// Bytes allowed.
         limit: u64,
     },
-    /// Too many reads wait for a change.
+    /// Too many watches are open.
     #[error("{0} watches are open, which is the limit: close some, or use another client")]
     TooManyWatches(usize),
     /// The window is full, and so is the queue behind it.

@@ -19,12 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum reads in progress: quorum reads, proved reads, and those that are being ordered.
 pub const MAX_READS: usize = 1_024;
 
-/// Time after which a read that waits for a change is given up. Replicas wait a little longer.
-const MAX_WAIT: Span = Span::seconds(8);
-
-/// Time within which the answers about a change must match.
-const MAX_DELAY: Span = Span::seconds(1);
-
 /// If the first replicas that are asked for earlier data do not answer in this part of `read_timeout`, the
 /// others are asked, too.
 const ASK_OTHERS_DIVISOR: u64 = 3;
@@ -50,11 +44,10 @@ pub enum Query {
     /// Data that never changes, such as that of an earlier revision (RD-9). One correct replica is
     /// enough, so `W` equal answers are. Otherwise the read is ordered.
     Past,
-    /// The next change (RD-8). The replicas answer when there is one. Otherwise the read fails after some
-    /// seconds.
-    Change,
-    /// The state of each replica: the different answers of a quorum (RD-10).
+    /// The state of each replica: the different answers of a quorum.
     Each,
+    /// Like [`Query::Each`], but ends as soon as the answers tell the latest revision of the store (RD-10).
+    Revision,
 }
 
 /// A replica's answer to a quorum read: the result or its digest, and when the data last changed.
@@ -85,6 +78,24 @@ impl QuorumRead {
     /// Whether the read is ordered if the replicas do not agree.
     fn can_be_ordered(&self) -> bool {
         matches!(self.query, Query::Latest | Query::Past)
+    }
+
+    /// The results of a read of all replicas, if a quorum has answered.
+    fn responses(&self, committee: Committee, believed: u64) -> Option<ReplicaResponses> {
+        // A quorum has committed to each acknowledged write. Some of its members may be faulty, and some may
+        // not have answered.
+        let missing = committee.size() - self.results.len();
+        (self.results.len() >= committee.quorum()).then(|| ReplicaResponses {
+            results: self.results.clone(),
+            knowing: committee.quorum() - committee.faults() - missing,
+            weak_quorum: committee.weak_quorum(),
+            believed,
+        })
+    }
+
+    fn tells_revision(&self, committee: Committee, believed: u64) -> bool {
+        self.query == Query::Revision
+            && self.responses(committee, believed).and_then(|it| it.latest_revision()).is_some()
     }
 
     /// Checks that a replica was asked, and has not answered yet.
@@ -134,6 +145,8 @@ pub(super) struct Reads {
     /// The replicas that did not answer in time, and until when they are asked last.
     slow: BTreeMap<ReplicaId, Instant>,
     pub(super) accepted: AcceptedReads,
+    /// The highest revision that a watch has believed.
+    believed: u64,
 }
 
 impl Reads {
@@ -147,6 +160,7 @@ impl Reads {
             to_order: Vec::new(),
             slow: BTreeMap::new(),
             accepted: AcceptedReads::default(),
+            believed: 0,
         }
     }
 
@@ -166,9 +180,16 @@ impl Reads {
         self.by_quorum.len() + self.with_proof.len() + self.to_order.len()
     }
 
-    /// The number of reads that wait for a change.
-    pub(super) fn waits(&self) -> usize {
-        self.by_quorum.values().filter(|read| read.query == Query::Change).count()
+    /// Ends the revision checks that have waited for a watch to believe this revision (RD-10).
+    pub(super) fn on_believed(&mut self, revision: u64, out: &mut Output) {
+        if revision <= self.believed {
+            return;
+        }
+        self.believed = revision;
+        let told =
+            self.by_quorum.iter().filter(|(_, it)| it.tells_revision(self.committee, revision));
+        let told: Vec<RequestNumber> = told.map(|(number, _)| *number).collect();
+        told.into_iter().for_each(|number| self.end_read_of_all(number, out));
     }
 
     /// Takes the reads that must be ordered.
@@ -190,8 +211,7 @@ impl Reads {
         operation: Blob,
         out: &mut Output,
     ) -> Ticket {
-        let first_answer = self.settings.first_answer_timeout();
-        let timeout = if query == Query::Change { MAX_WAIT } else { first_answer };
+        let timeout = self.settings.first_answer_timeout();
         let number = self.next_number();
         let message = ClientMessage::Read(number, operation.clone());
         let (mut first_asked, mut others_at) = (Vec::new(), None);
@@ -293,17 +313,12 @@ impl Reads {
             return Err(Reject::WrongDigest);
         }
         read.check_sender(from)?;
-        if read.query == Query::Each && result.len() > MAX_STATE_BYTES {
+        if !read.can_be_ordered() && result.len() > MAX_STATE_BYTES {
             return Err(Reject::TooLarge);
         }
-        let compared = if read.query == Query::Change {
-            // Such a read may wait for long, and keeps the answers of faulty replicas meanwhile.
-            Digest::of(&result).0[..].into()
-        } else {
-            // Comparing is much faster than hashing. Equal results are kept once.
-            let mut known = read.answers.answers().flatten().map(|(known, _)| known);
-            known.find(|known| **known == result).unwrap_or(&result).clone()
-        };
+        // Comparing is much faster than hashing. Equal results are kept once.
+        let known = read.answers.answers().flatten().find(|(known, _)| *known == result);
+        let compared = known.map_or(&result, |(known, _)| known).clone();
         let matching = read.answers.record(from, Some((compared, changed)));
         let (weak_quorum, quorum) = (self.committee.weak_quorum(), self.committee.quorum());
         let passed = self.settings.timeout.minus(read.deadline.since(now));
@@ -315,29 +330,24 @@ impl Reads {
         let (needed, timeout) = match read.query {
             // After a quorum of different answers, the others get a little time to complete one.
             Query::Latest if read.answers.count_where(Option::is_some) >= quorum => {
-                (quorum, Some(spread.max(MIN_SPREAD_OF_EQUAL)))
+                (quorum, spread.max(MIN_SPREAD_OF_EQUAL))
             }
-            Query::Latest => (quorum, Some(self.settings.read_timeout)),
-            Query::Past => (weak_quorum, Some(self.settings.read_timeout)),
-            Query::Change => {
-                let has_enough = read.answers.count() >= weak_quorum;
-                (weak_quorum, has_enough.then_some(MAX_DELAY))
-            }
-            Query::Each => {
+            Query::Latest => (quorum, self.settings.read_timeout),
+            Query::Past => (weak_quorum, self.settings.read_timeout),
+            Query::Each | Query::Revision => {
                 read.results.push(result);
                 let has_quorum = read.results.len() >= quorum;
                 let timeout = if has_quorum { spread } else { self.settings.read_timeout };
                 read.until = read.until.min(now.plus(timeout));
                 let is_complete = read.answers.count() == self.committee.size();
-                if has_quorum && (is_complete || matching >= quorum) {
+                let is_told = read.tells_revision(self.committee, self.believed);
+                if has_quorum && (is_complete || matching >= quorum || is_told) {
                     self.end_read_of_all(number, out);
                 }
                 return Ok(());
             }
         };
-        if let Some(timeout) = timeout {
-            read.until = read.until.min(now.plus(timeout));
-        }
+        read.until = read.until.min(now.plus(timeout));
         if matching >= needed {
             if read.query == Query::Past {
                 let wrong = read.answers.replicas_where(|answer| {
@@ -372,20 +382,10 @@ impl Reads {
 
     /// Reports the answers of the replicas, if a quorum has answered.
     fn end_read_of_all(&mut self, number: RequestNumber, out: &mut Output) {
-        let Some(QuorumRead { results, .. }) = self.by_quorum.remove(&number) else { return };
-        if results.len() < self.committee.quorum() {
-            let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
-            return out.report(Ticket::Read(number), failure);
-        }
-        // A quorum has committed to each acknowledged write. Some of its members may be faulty, and some may
-        // not have answered.
-        let missing = self.committee.size() - results.len();
-        let answers = ReplicaResponses {
-            results,
-            knowing: self.committee.quorum() - self.committee.faults() - missing,
-            weak_quorum: self.committee.weak_quorum(),
-        };
-        out.report(Ticket::Read(number), TicketOutcome::Each(answers));
+        let Some(read) = self.by_quorum.remove(&number) else { return };
+        let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
+        let responses = read.responses(self.committee, self.believed);
+        out.report(Ticket::Read(number), responses.map_or(failure, TicketOutcome::Each));
     }
 
     /// Handles the message that a replica cannot answer a read now.
@@ -398,15 +398,8 @@ impl Reads {
     ) -> Result<(), Reject> {
         if let Some(read) = self.by_quorum.get_mut(&number) {
             read.check_sender(from)?;
-            let refusals = read.answers.record(from, None);
-            // One faulty replica must not make each watch ask again and again.
-            let timeout = match read.query {
-                Query::Change => (refusals >= self.committee.weak_quorum()).then_some(MAX_DELAY),
-                _ => Some(self.settings.read_timeout),
-            };
-            if let Some(timeout) = timeout {
-                read.until = read.until.min(now.plus(timeout));
-            }
+            read.answers.record(from, None);
+            read.until = read.until.min(now.plus(self.settings.read_timeout));
             self.ask_others_if_needed(number, out);
             self.order_if_quorum_is_impossible(number);
             return Ok(());
@@ -563,12 +556,7 @@ impl Reads {
         let without_quorum: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
         for number in without_quorum {
             match self.by_quorum.get(&number).map(|read| read.query) {
-                Some(Query::Change) => {
-                    self.by_quorum.remove(&number);
-                    let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
-                    out.report(Ticket::Read(number), failure);
-                }
-                Some(Query::Each) => self.end_read_of_all(number, out),
+                Some(Query::Each | Query::Revision) => self.end_read_of_all(number, out),
                 Some(Query::Latest | Query::Past) | None => self.order(number),
             }
         }

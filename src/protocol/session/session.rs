@@ -11,6 +11,7 @@ use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
 use super::settings::Settings;
 use super::views::Views;
+use super::watches::{WatchId, WatchProgress, Watches};
 use super::wrong_answers::WrongAnswers;
 use quorate_core::crypto::{Scheme, Signer};
 use quorate_core::types::{
@@ -18,10 +19,12 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message as message;
+use quorate_message::stream::Page;
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
     Signed, ToClient, VerifiedGenesis,
 };
+use quorate_state::stream::{Position, Topic};
 use quorate_state::tree::Proof;
 use quorate_state::{RawService, Refusal};
 use std::collections::BTreeMap;
@@ -40,7 +43,9 @@ fn counts_members(message: &ToClient) -> bool {
         | ToClient::ReadAnswer { .. }
         | ToClient::Refused(..)
         | ToClient::Session { .. } => true,
-        ToClient::Proved { .. }
+        // A watch keeps its pages within their credit, and compares them only with a confirmation.
+        ToClient::Page(_)
+        | ToClient::Proved { .. }
         | ToClient::NotReady(_)
         | ToClient::Receipt(..)
         | ToClient::EpochProofs(_)
@@ -100,6 +105,7 @@ pub struct Session<S> {
     views: Views,
     pub(super) requests: Requests,
     reads: Reads,
+    watches: Watches,
     receipts: ReceiptCollector,
     out: Output,
 }
@@ -126,6 +132,7 @@ impl<S: Scheme> Session<S> {
             views: Views::default(),
             requests: Requests::new(author, config),
             reads: Reads::new(committee, settings, nonce),
+            watches: Watches::new(committee, settings.retry_interval, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
             out: Output::default(),
         };
@@ -208,16 +215,43 @@ impl<S: Scheme> Session<S> {
         query: Query,
         operation: Blob,
     ) -> Result<Ticket, SubmitError> {
-        let watches = self.reads.waits();
-        if query == Query::Change && watches >= MAX_READS / 2 {
-            return Err(SubmitError::TooManyWatches(watches));
-        }
         self.check_read(&operation)?;
         let ticket = self.reads.ask(now, query, operation, &mut self.out);
-        if query != Query::Change {
-            self.confirm_if_busy(now);
-        }
+        self.confirm_if_busy(now);
         Ok(ticket)
+    }
+
+    /// Starts a watch of the events after a position (RD-8). Each stream gets this credit, up to
+    /// [`MAX_CREDIT`](message::stream::MAX_CREDIT).
+    pub fn watch(
+        &mut self,
+        now: Instant,
+        topic: Topic,
+        from: Position,
+        credit: u64,
+    ) -> Result<WatchId, SubmitError> {
+        let id = self.watches.start(now, topic, from, credit, &mut self.out)?;
+        self.confirm_if_busy(now);
+        Ok(id)
+    }
+
+    /// Takes what a watch has learned since the last call. Its streams pause while the caller takes nothing.
+    pub fn take_progress(&mut self, now: Instant, id: WatchId) -> Option<WatchProgress> {
+        let progress = self.watches.take_progress(id)?;
+        self.believe(now, [id]);
+        Some(progress)
+    }
+
+    pub fn cancel_watch(&mut self, id: WatchId) {
+        self.watches.cancel(id, &mut self.out);
+    }
+
+    /// Compares the streams of these watches, if the epoch is confirmed (EP-14).
+    fn believe(&mut self, now: Instant, ids: impl IntoIterator<Item = WatchId>) {
+        if self.confirmation.is_valid(now) {
+            ids.into_iter().for_each(|id| self.watches.believe(now, id, &mut self.out));
+            self.reads.on_believed(self.watches.reached(), &mut self.out);
+        }
     }
 
     /// Starts a proved read (RD-6): one replica answers, with a proof that is recent enough.
@@ -263,6 +297,7 @@ impl<S: Scheme> Session<S> {
         }
         if let ToClient::ReadAnswer { epoch, .. }
         | ToClient::Session { epoch, .. }
+        | ToClient::Page(Page { epoch, .. })
         | ToClient::Refused(epoch, ..) = &message
         {
             self.require_latest(now, from, *epoch)?;
@@ -298,6 +333,12 @@ impl<S: Scheme> Session<S> {
             ToClient::ReadAnswer { number, operation, result, changed, .. } => {
                 let answer = (result, changed);
                 self.reads.on_answer(now, from, number, operation, answer, &mut self.out)
+            }
+            ToClient::Page(page) => {
+                let id = WatchId(page.stream.watch);
+                self.watches
+                    .on_page(now, from, page, &mut self.out)
+                    .map(|()| self.believe(now, [id]))
             }
             ToClient::Ledger(..) => Err(Reject::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
@@ -356,6 +397,7 @@ impl<S: Scheme> Session<S> {
                     let _ = self.on_message(now, from, message);
                 }
             }
+            self.believe(now, self.watches.ids());
         }
         Ok(())
     }
@@ -385,6 +427,8 @@ impl<S: Scheme> Session<S> {
     pub fn on_tick(&mut self, now: Instant) {
         self.requests.on_tick(now, &mut self.out);
         self.reads.on_tick(now, &mut self.out);
+        let late = self.watches.on_tick(now, &mut self.out);
+        self.believe(now, late);
         self.confirm_if_busy(now);
         self.receipts.on_tick(now, self.requests.may_be_expired(), &mut self.out);
         self.advance(now);
@@ -396,6 +440,7 @@ impl<S: Scheme> Session<S> {
         let deadlines = [
             self.requests.next_deadline(),
             self.reads.next_deadline(),
+            self.watches.next_deadline(),
             self.receipts.next_deadline(),
             self.birth.due(),
             confirmation,
@@ -487,6 +532,7 @@ impl<S: Scheme> Session<S> {
         self.views = Views::since(latest.committee().view_for_clients(View::FIRST));
         self.requests.begin_epoch(now, self.committee, latest.parameters);
         self.reads.begin_epoch(self.committee, &mut self.out);
+        self.watches.begin_epoch(now, self.committee, &mut self.out);
         self.receipts.begin_epoch(now, self.committee, latest.number());
         self.birth.cancel();
         self.reads.retry_now(&mut self.out);
@@ -523,7 +569,7 @@ impl<S: Scheme> Session<S> {
 
     /// Whether the session waits for answers that need a confirmation.
     fn is_busy(&self) -> bool {
-        self.requests.has_open() || self.reads.open() > 0
+        self.requests.has_open() || self.reads.open() > 0 || !self.watches.is_empty()
     }
 
     fn confirm_if_busy(&mut self, now: Instant) {

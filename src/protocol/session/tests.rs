@@ -7,6 +7,7 @@ mod proofs;
 mod random;
 mod reads;
 mod receipts;
+mod watches;
 
 use super::*;
 use quorate_core::crypto::{Ed25519, PublicKey, SecretKey};
@@ -184,6 +185,8 @@ impl TestClient {
             | ClientMessage::Receipt(..)
             | ClientMessage::EpochProofs(_)
             | ClientMessage::Ledger(..)
+            | ClientMessage::Grant(_)
+            | ClientMessage::CancelWatch(_)
             | ClientMessage::Confirm(_) => None,
         });
         requests.collect()

@@ -21,6 +21,7 @@ pub mod rights;
 pub mod session;
 mod sessions;
 pub mod state;
+pub mod stream;
 pub mod timers;
 pub mod tree;
 pub mod work;
@@ -143,6 +144,20 @@ pub trait RawService: Send + Sync {
     /// The replica asks again when one of the keys has changed. The answer must not depend on the time at
     /// which it is given: so it matches those of other replicas, which may be ahead.
     fn awaits(&self, _operation: &[u8], _data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
+        None
+    }
+
+    /// The events of a topic after a position: about `max_bytes`, and at least one if there is any (RD-8). None if
+    /// the service refuses, or has no watches.
+    ///
+    /// The events must depend only on the topic and the agreed history.
+    fn changes(
+        &self,
+        _topic: &stream::Topic,
+        _from: stream::Position,
+        _max_bytes: u64,
+        _data: &Snapshot<'_>,
+    ) -> Option<stream::Changes> {
         None
     }
 

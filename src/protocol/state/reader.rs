@@ -4,9 +4,10 @@ use super::clients;
 use super::data::{Snapshot, data_range};
 use super::limits::Limits;
 use super::session::{Kept, Session};
+use super::stream::{Changes, Position, Topic};
 use super::tree::{KeyRange, Tree};
 use super::work::{ALLOWANCE, CAP, Meter, Work};
-use super::{Denial, QueryOutput, RawService};
+use super::{Denial, QueryOutput, RawService, Touched};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
 
@@ -89,12 +90,42 @@ impl Reader {
         (ranges.flatten().map(|ranges| ranges.iter().map(data_range).collect()), meter.spent())
     }
 
+    /// The next events of a watch, with the awaited keys as ranges of the tree, and their work (RD-8). There are
+    /// no changes if the client may not read the keys, or the service refuses. None if the work exceeds the cap.
+    pub fn changes(
+        &self,
+        cap: Work,
+        client: ClientId,
+        topic: &Topic,
+        from: Position,
+        max_bytes: u64,
+    ) -> Option<(Option<Changes>, Work)> {
+        let meter = Meter::new(cap);
+        let changes = meter.run(|| {
+            self.require(&meter, client, || vec![Touched::read(topic.keys.clone())]).ok()?;
+            let data = Snapshot::metered(&self.tree, &meter);
+            let changes = self.service.changes(topic, from, max_bytes, &data)?;
+            meter.count_bytes(changes.events.iter().map(|(_, event)| event.len()).sum());
+            let awaited = changes.awaited.map(|ranges| ranges.iter().map(data_range).collect());
+            Some(Changes { awaited, ..changes })
+        })?;
+        Some((changes, meter.spent()))
+    }
+
     /// Counts the bytes of a query, and requires the client's rights to read what it reads.
     fn admit(&self, meter: &Meter, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
         meter.count_bytes(operation.len());
+        self.require(meter, client, || self.service.touches(client, operation))
+    }
+
+    fn require(
+        &self,
+        meter: &Meter,
+        client: ClientId,
+        touched: impl FnOnce() -> Vec<Touched>,
+    ) -> Result<(), Denial> {
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
-        let record = record.ok_or(Denial::Unlisted)?;
-        record.require(meter, || self.service.touches(client, operation))
+        record.ok_or(Denial::Unlisted)?.require(meter, touched)
     }
 
     /// The keys of the tree that prove the answer; none if the operation cannot be proved.

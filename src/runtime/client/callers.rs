@@ -19,7 +19,7 @@ pub(super) enum Call {
     SubmitWithReceipts(Vec<Blob>, ReplyTo<(Vec<Done>, Receipts)>),
     Read(Query, Blob, ReplyTo<ReadResponse>),
     ReadProved(Blob, Freshness, ReplyTo<ReadResponse>),
-    ReadEach(Blob, ReplyTo<ReplicaResponses>),
+    ReadEach(Query, Blob, ReplyTo<ReplicaResponses>),
 }
 
 impl Call {
@@ -27,20 +27,11 @@ impl Call {
         !matches!(self, Call::SubmitWithReceipts(..))
     }
 
-    /// Whether the caller no longer waits.
-    pub(super) fn is_abandoned(&self) -> bool {
-        match self {
-            Call::SubmitWithReceipts(_, reply) => reply.is_closed(),
-            Call::Read(.., reply) | Call::ReadProved(.., reply) => reply.is_closed(),
-            Call::ReadEach(_, reply) => reply.is_closed(),
-        }
-    }
-
     pub(super) fn fail(self, error: Error) {
         match self {
             Call::SubmitWithReceipts(_, reply) => drop(reply.send(Err(error))),
             Call::Read(.., reply) | Call::ReadProved(.., reply) => drop(reply.send(Err(error))),
-            Call::ReadEach(_, reply) => drop(reply.send(Err(error))),
+            Call::ReadEach(.., reply) => drop(reply.send(Err(error))),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
+use super::subscriptions::Subscription;
 use super::task::{Command, Submission};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
@@ -10,7 +11,7 @@ use quorate_message::batch::Lane;
 use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
-    WrongAnswers,
+    WatchProgress, WrongAnswers,
 };
 use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
@@ -45,6 +46,11 @@ impl Client {
             // An error means that the driver has ended already.
             let _ = closed.await;
         }
+    }
+
+    /// Waits until a watch has made progress, however long that takes. Dropping this future loses the progress.
+    pub(super) async fn progress(&self, of: Arc<Subscription>) -> Result<WatchProgress, Error> {
+        self.send(&self.commands, |_, reply| Command::Watch(of, reply)).await
     }
 
     async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
@@ -129,18 +135,14 @@ impl Client {
         self.call(|reply| Call::Read(Query::Past, operation, reply)).await
     }
 
-    /// Asks each replica for its own state (RD-10). Fails without a quorum.
+    /// Asks each replica for its own state. Fails without a quorum.
     pub async fn read_each(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
-        self.call(|reply| Call::ReadEach(operation, reply)).await
+        self.call(|reply| Call::ReadEach(Query::Each, operation, reply)).await
     }
 
-    /// Sends a query that the replicas answer when the data has changed. None if it has not for some
-    /// seconds.
-    pub async fn wait(&self, operation: Blob) -> Result<Option<ReadResponse>, Error> {
-        match self.call(|reply| Call::Read(Query::Change, operation, reply)).await {
-            Err(Error::NoQuorum { .. }) => Ok(None),
-            response => response.map(Some),
-        }
+    /// Like [`Client::read_each`], but returns as soon as the responses tell the latest revision (RD-10).
+    pub async fn check_revision(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
+        self.call(|reply| Call::ReadEach(Query::Revision, operation, reply)).await
     }
 
     /// Executes a command (GV-1). A request holds only one, so wait for each before sending the next.

@@ -344,27 +344,24 @@ impl KeyValueClient {
 
     /// The latest revision.
     pub async fn revision(&self) -> Result<u64, Error> {
-        self.revision_by(ReplicaResponses::latest).await
+        self.revision_by(ReplicaResponses::latest_revision).await
     }
 
     /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered operation while
     /// others write, so it does not count against the client's rate.
     #[doc(hidden)]
     pub async fn recent_revision(&self) -> Result<u64, Error> {
-        self.revision_by(ReplicaResponses::reached).await
+        self.revision_by(|responses| responses.reached(responses.revisions())).await
     }
 
     /// Chooses among the revisions that the replicas report, or else orders the query (RD-10).
     async fn revision_by(
         &self,
-        choose: fn(&ReplicaResponses, Vec<u64>) -> Option<u64>,
+        choose: fn(&ReplicaResponses) -> Option<u64>,
     ) -> Result<u64, Error> {
-        if let Ok(answers) = self.client.read_each(KvOperation::Revision.to_bytes().into()).await {
-            let revisions = answers.results.iter().filter_map(|result| decode(result).ok());
-            let revisions = revisions.map(|(revision, _)| revision).collect();
-            if let Some(chosen) = choose(&answers, revisions) {
-                return Ok(chosen);
-            }
+        let responses = self.client.check_revision(KvOperation::Revision.to_bytes().into()).await;
+        if let Some(chosen) = responses.ok().as_ref().and_then(choose) {
+            return Ok(chosen);
         }
         self.execute(KvOperation::Revision).await.map(|(at, _)| at.revision)
     }

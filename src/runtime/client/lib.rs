@@ -72,6 +72,7 @@ mod key_value;
 mod lease;
 mod ledger;
 mod pacing;
+mod subscriptions;
 mod survey;
 mod task;
 mod typed;

@@ -6,6 +6,7 @@ use super::bundling::Bundler;
 use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
 use super::ledger::LedgerQueries;
+use super::subscriptions::{Subscription, Subscriptions};
 use bytes::Bytes;
 use quorate_config::FileFollower;
 use quorate_core::crypto::Ed25519;
@@ -18,7 +19,7 @@ use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
 use quorate_session::outcome::{Done, ReadFailure, Recipient, SubmitError, Ticket, TicketOutcome};
-use quorate_session::{Query, Session, WrongAnswers};
+use quorate_session::{Query, Session, WatchProgress, WrongAnswers};
 use quorate_state::{Refusal, clients};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -70,6 +71,7 @@ pub(super) enum Command {
         deadline: Instant,
     },
     Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
+    Watch(Arc<Subscription>, ReplyTo<WatchProgress>),
     AwaitLateAnswers(oneshot::Sender<()>),
     Close(oneshot::Sender<()>),
 }
@@ -109,6 +111,7 @@ pub(super) struct Driver {
     /// One for each lane: a lease renewal must not share a request with data that is held back (LI-6).
     bundlers: [Bundler; Lane::ALL.len()],
     ledger_queries: LedgerQueries,
+    subscriptions: Subscriptions,
     in_progress: BTreeMap<Ticket, Pending>,
     /// The tickets in progress that came from a bundler, and when they did.
     bundles: BTreeMap<Ticket, (Lane, Instant)>,
@@ -146,6 +149,7 @@ impl Driver {
             observer,
             waiting: VecDeque::new(),
             ledger_queries: LedgerQueries::default(),
+            subscriptions: Subscriptions::default(),
             in_progress: BTreeMap::new(),
             bundles: BTreeMap::new(),
             last_bundling: Instant(0),
@@ -189,6 +193,10 @@ impl Driver {
                             Command::Ledger(to, query, reply) => {
                                 self.ledger_queries.send(&self.connections.peers, to, query, reply);
                             }
+                            Command::Watch(subscription, reply) => {
+                                let (now, session) = (self.now(), &mut self.session);
+                                self.subscriptions.request(now, session, &subscription, reply);
+                            }
                             Command::AwaitLateAnswers(done) => {
                                 self.await_late_answers(&mut frames).await;
                                 let _ = done.send(());
@@ -220,6 +228,7 @@ impl Driver {
                         if !self.was_connected() {
                             self.check_refusals();
                         }
+                        self.end_watches_if_revoked();
                     }
                 }
             }
@@ -288,6 +297,7 @@ impl Driver {
         self.notice_sleep();
         self.follow_members();
         self.report_wrong_answers();
+        self.subscriptions.deliver(self.now(), &mut self.session);
         self.submit_waiting();
         // A finished bundle makes room for the next one.
         loop {
@@ -416,11 +426,7 @@ impl Driver {
                 });
                 continue;
             }
-            let mut submitted = self.submit_call(now, &call);
-            if matches!(submitted, Err(SubmitError::TooManyWatches(_))) {
-                self.forget_abandoned_reads(now);
-                submitted = self.submit_call(now, &call);
-            }
+            let submitted = self.submit_call(now, &call);
             if submitted.is_err_and(is_temporary) {
                 self.waiting.push_front(Waiting { call, deadline });
                 break;
@@ -435,23 +441,13 @@ impl Driver {
             Call::SubmitWithReceipts(operations, _) => {
                 self.session.submit_with_receipts(now, operations.clone())
             }
-            Call::Read(query, operation, _) => self.session.ask(now, *query, operation.clone()),
-            Call::ReadEach(operation, _) => self.session.ask(now, Query::Each, operation.clone()),
+            Call::Read(query, operation, _) | Call::ReadEach(query, operation, _) => {
+                self.session.ask(now, *query, operation.clone())
+            }
             Call::ReadProved(operation, freshness, _) => {
                 self.session.read_proved(now, operation.clone(), *freshness)
             }
         }
-    }
-
-    /// Ends the reads whose callers no longer wait, to make room for others.
-    fn forget_abandoned_reads(&mut self, now: Instant) {
-        self.in_progress.retain(|ticket, pending| match (ticket, pending) {
-            (Ticket::Read(_), Pending::Call(call)) if call.is_abandoned() => {
-                self.session.abandon(now, *ticket);
-                false
-            }
-            _ => true,
-        });
     }
 
     fn bundler(&mut self, lane: Lane) -> &mut Bundler {
@@ -516,7 +512,7 @@ impl Driver {
                 TicketOutcome::Read(response),
                 Pending::Call(Call::Read(.., reply) | Call::ReadProved(.., reply)),
             ) => drop(reply.send(Ok(response))),
-            (TicketOutcome::Each(responses), Pending::Call(Call::ReadEach(_, reply))) => {
+            (TicketOutcome::Each(responses), Pending::Call(Call::ReadEach(.., reply))) => {
                 drop(reply.send(Ok(responses)));
             }
             (failure, pending) => pending.fail(self.error_of(failure)),
@@ -596,6 +592,15 @@ impl Driver {
         Some(Error::NotAuthorised(why.to_string()))
     }
 
+    /// Watches have no deadline, and replicas send a revoked client nothing.
+    fn end_watches_if_revoked(&mut self) {
+        if !self.subscriptions.is_empty()
+            && let Some(error) = self.revocation()
+        {
+            self.subscriptions.fail(&error);
+        }
+    }
+
     /// Whether the replicas that have not refused this client could form a quorum.
     fn is_quorum_left(&self) -> bool {
         let left = self.connections.peers.all().len().saturating_sub(self.refusals().len());
@@ -639,6 +644,7 @@ impl Driver {
             }
         }
         self.waiting.drain(..).for_each(|waiting| waiting.call.fail(error.clone()));
+        self.subscriptions.fail(error);
         for reply in self.bundlers.iter_mut().flat_map(Bundler::take_all) {
             let _ = reply.send(Err(error.clone()));
         }

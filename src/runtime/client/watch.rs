@@ -1,21 +1,30 @@
-//! Watches: the changes of keys, from matching replies of enough replicas.
+//! Watches: the changes of keys, from the matching streams of enough replicas (RD-8).
 
 use super::KeyValueClient;
 use super::error::Error;
+use super::subscriptions::Subscription;
 use futures_core::Stream;
-use quorate_core::wire::Blob;
-use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, KvResult, Watch as Query};
-use quorate_state::KeyRange;
+use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, Watch as PageQuery};
+use quorate_session::WatchProgress;
+use quorate_state::stream::{Position, Topic};
+use quorate_state::{Denial, KeyRange};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-/// Revisions with changes in a row, after which the watch fetches many at once.
-const MAX_SINGLE: u32 = 8;
+/// Pause before a watch subscribes again after refusals that did not end it.
+const PAUSE_AFTER_REFUSALS: Duration = Duration::from_millis(200);
 
-/// The revision up to which the changes are fetched at once, and the result of the query for them.
-type Fetched = Result<(u64, Option<KvResult>), Error>;
+/// The next events, and the position after them.
+struct Fetched {
+    events: Vec<Event>,
+    position: Position,
+    /// The subscription, if it continues at that position.
+    subscription: Option<Arc<Subscription>>,
+}
 
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
 ///
@@ -36,45 +45,44 @@ type Fetched = Result<(u64, Option<KvResult>), Error>;
 /// ```
 pub struct Watch {
     client: KeyValueClient,
-    keys: KeyRange,
-    /// All changes up to this revision are known.
-    through: u64,
-    /// The number of known changes after that revision.
-    skip: u32,
-    /// The revision up to which it fetches the changes at once; 0 to wait for the next one.
-    until: u64,
-    /// The changes that were fetched and not returned yet.
+    topic: Topic,
+    /// All events before this position were received.
+    position: Position,
+    /// The events that were received and not returned yet.
     events: VecDeque<Event>,
-    /// Answers since the watch last caught up.
-    answers: u32,
-    /// The open query. It stays open if the caller drops the future that waits for it.
-    open: Option<Pin<Box<dyn Future<Output = Fetched> + Send>>>,
+    subscription: Option<Arc<Subscription>>,
+    /// The open request. It stays open if the caller drops the future that waits for it.
+    open: Option<Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>>,
     /// Whether the stream has returned an error.
     has_failed: bool,
-    /// Whether it waits for the next revision of the store, instead of the next change of its keys.
-    follows_revisions: bool,
 }
 
 impl Watch {
     pub(super) fn new(client: KeyValueClient, keys: KeyRange, after: u64) -> Watch {
+        let previous = vec![KeyRange::all()].into();
         Watch {
             client,
-            keys,
-            through: after,
-            skip: 0,
-            until: 0,
+            topic: Topic { keys, previous, reports_revisions: false },
+            position: Position::after(after),
             events: VecDeque::new(),
-            answers: MAX_SINGLE,
+            subscription: None,
             open: None,
             has_failed: false,
-            follows_revisions: false,
         }
     }
 
     /// Makes the watch learn of each revision immediately, even if other keys have changed. It then survives a
-    /// compaction at the latest revision, but costs as many queries as a watch of all keys.
+    /// compaction at the latest revision, but costs as many messages as a watch of all keys.
     pub fn following_revisions(self) -> Watch {
-        Watch { follows_revisions: true, ..self }
+        let topic = Topic { reports_revisions: true, ..self.topic };
+        Watch { topic, subscription: None, open: None, ..self }
+    }
+
+    /// Leaves out [`Event::previous`], except for keys in these ranges.
+    #[doc(hidden)]
+    pub fn with_previous_of(self, ranges: Vec<KeyRange>) -> Watch {
+        let topic = Topic { previous: ranges.into(), ..self.topic };
+        Watch { topic, subscription: None, open: None, ..self }
     }
 
     /// Waits for the next change. If this future is dropped, no change is lost.
@@ -95,72 +103,37 @@ impl Watch {
     /// revision that they cover. There may be none: then the watch has only learned that.
     #[doc(hidden)]
     pub async fn next_revisions(&mut self) -> Result<(Vec<Event>, u64), Error> {
-        let known = self.through;
+        let known = self.position.through;
         loop {
-            let is_complete = |event: &&Event| event.revision <= self.through;
-            let complete = self.events.iter().take_while(is_complete).count();
-            if complete > 0 || self.through > known {
-                return Ok((self.events.drain(..complete).collect(), self.through));
+            let through = self.position.through;
+            let complete = self.events.partition_point(|event| event.revision <= through);
+            if complete > 0 || through > known {
+                return Ok((self.events.drain(..complete).collect(), through));
             }
             poll_fn(|context| self.poll_fetch(context)).await?;
         }
     }
 
-    /// Makes the next query fetch all changes up to a revision that the store has reached, instead of one by one.
-    #[doc(hidden)]
-    pub fn catch_up_to(&mut self, revision: u64) {
-        if self.open.is_none() && revision > self.through.max(self.until) {
-            (self.until, self.answers) = (revision, 0);
-        }
-    }
-
     /// All changes up to this revision were returned.
     pub fn revision(&self) -> u64 {
-        self.events.front().map_or(self.through, |event| event.revision - 1).min(self.through)
+        let through = self.position.through;
+        self.events.front().map_or(through, |event| event.revision - 1).min(through)
     }
 
-    /// Fetches the next changes, or waits for them for a while.
+    /// Waits for the next events, or for a later revision without any.
     fn poll_fetch(&mut self, context: &mut Context) -> Poll<Result<(), Error>> {
-        let Watch { through: after, until, skip, .. } = *self;
         let open = self.open.get_or_insert_with(|| {
-            let query = Query { keys: self.keys.clone(), after, until, skip };
-            let must_catch_up = self.answers >= MAX_SINGLE;
-            Box::pin(ask(self.client.clone(), query, must_catch_up, self.follows_revisions))
+            let subscribe =
+                || Arc::new(Subscription { topic: self.topic.clone(), from: self.position });
+            let subscription = self.subscription.take().unwrap_or_else(subscribe);
+            Box::pin(fetch(self.client.clone(), subscription, self.position))
         });
         let fetched = ready!(open.as_mut().poll(context));
         self.open = None;
-        Poll::Ready(match fetched {
-            Ok((until, answer)) => self.on_answer(until, answer),
-            Err(error) if error.is_outage() => Ok(()),
-            Err(error) => Err(error),
-        })
-    }
-
-    fn on_answer(&mut self, until: u64, result: Option<KvResult>) -> Result<(), Error> {
-        if self.answers >= MAX_SINGLE {
-            self.answers = 0;
-        }
-        self.until = until;
-        match result {
-            // Learns next how far the store is. So a later compaction does not concern this watch.
-            None | Some(KvResult::Refused(KvRefusal::Future)) => {
-                self.answers = MAX_SINGLE;
-                Ok(())
-            }
-            Some(KvResult::Done { outcome: KvOutcome::Events { events, through }, .. }) => {
-                self.answers += 1;
-                // The last events may belong to a revision that has more of them.
-                let rest = events.iter().filter(|event| event.revision > through).count();
-                let known = if through > self.through { 0 } else { self.skip };
-                self.skip = known + u32::try_from(rest).unwrap_or(u32::MAX);
-                self.through = through;
-                self.until = if through >= until { 0 } else { until };
-                self.events.extend(events);
-                Ok(())
-            }
-            Some(KvResult::Refused(refusal)) => Err(Error::Service(refusal)),
-            Some(KvResult::Done { .. }) => Err(Error::Unreadable),
-        }
+        let Fetched { events, position, subscription } = fetched?;
+        self.events.extend(events);
+        (self.position, self.subscription) = (position, subscription);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -177,35 +150,48 @@ impl Stream for Watch {
     }
 }
 
-/// Asks for changes. If there may be many, learns the latest revision first.
-async fn ask(
+async fn fetch(
     client: KeyValueClient,
-    query: Query,
-    must_catch_up: bool,
-    follows_revisions: bool,
-) -> Fetched {
-    let mut until = query.until;
-    if must_catch_up {
-        until = match client.recent_revision().await {
-            Ok(latest) if latest > query.after => latest,
-            // A client that has reached its maximum rate catches up one by one.
-            Ok(_) | Err(Error::Service(KvRefusal::Denied(_))) => 0,
-            Err(error) => return Err(error),
-        };
+    subscription: Arc<Subscription>,
+    from: Position,
+) -> Result<Fetched, Error> {
+    match client.client().progress(Arc::clone(&subscription)).await? {
+        WatchProgress::Events(events, position) => {
+            let events = events.iter().map(|event| Event::from_bytes(event));
+            let events = events.collect::<Result<_, _>>().map_err(|_| Error::Unreadable)?;
+            Ok(Fetched { events, position, subscription: Some(subscription) })
+        }
+        WatchProgress::Refused => {
+            let topic = subscription.topic.clone();
+            drop(subscription);
+            let (events, position) = order_page(&client, &topic, from).await?;
+            tokio::time::sleep(PAUSE_AFTER_REFUSALS).await;
+            Ok(Fetched { events, position, subscription: None })
+        }
     }
-    if until == 0 && follows_revisions {
-        until = query.after.saturating_add(1);
-    }
-    let query: Blob = KvOperation::Watch(Query { until, ..query }).to_bytes().into();
-    let decoded = |result: &[u8]| KvResult::from_bytes(result).map_err(|_| Error::Unreadable);
-    let Some(answer) = client.client().wait(query.clone()).await? else {
-        return Ok((until, None));
+}
+
+/// Orders the query for the next page. Unlike the refusals of single replicas, its refusal is final (RD-8).
+async fn order_page(
+    client: &KeyValueClient,
+    topic: &Topic,
+    from: Position,
+) -> Result<(Vec<Event>, Position), Error> {
+    let query =
+        PageQuery { keys: topic.keys.clone(), after: from.through, until: 0, skip: from.events };
+    let (mut events, through) = match client.execute(KvOperation::Watch(query)).await {
+        Ok((_, KvOutcome::Events { events, through })) => (events.0, through),
+        Ok(_) => return Err(Error::Unreadable),
+        Err(Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
+            tokio::time::sleep(Duration::from_micros(retry_after.0)).await;
+            return Ok((Vec::new(), from));
+        }
+        Err(error) if error.is_outage() => return Ok((Vec::new(), from)),
+        Err(error) => return Err(error),
     };
-    let result = decoded(&answer.result)?;
-    if !matches!(result, KvResult::Refused(ref refusal) if *refusal != KvRefusal::Future) {
-        return Ok((until, Some(result)));
+    for event in &mut events {
+        event.previous.take_if(|_| !topic.previous.iter().any(|keys| keys.contains(&event.key)));
     }
-    // A replica that lags may not know the current rights yet, and a faulty one could say the same.
-    let ordered = client.client().submit_one(query).await?;
-    Ok((until, Some(decoded(&ordered.result)?)))
+    let position = from.after_page(events.iter().map(|event| event.revision), through);
+    Ok((events, position))
 }

@@ -92,7 +92,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
             .reader()
             .statistics()
             .into_iter()
-            .chain([("watches", replica.waiting_watches() as u64)])
+            .chain([("watches", replica.streams() as u64)])
             .map(|(name, value)| (name.to_owned(), value))
             .collect(),
     }

@@ -289,6 +289,7 @@ impl Visit for ToClient {
             // The ledger's verifier checks these, not a session.
             ToClient::Ledger(_, _) => false,
             ToClient::Reply(_)
+            | ToClient::Page(_)
             | ToClient::NotReady(_)
             | ToClient::Refused(_, _, _)
             | ToClient::ReadAnswer { number: _, epoch: _, operation: _, result: _, changed: _ }

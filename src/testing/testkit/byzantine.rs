@@ -236,6 +236,10 @@ fn describe_reply(message: &ToClient) -> String {
         ToClient::Ledger(_, LedgerResponse::Forbidden) => {
             "that it may not read the ledger".to_owned()
         }
+        ToClient::Page(page) if page.is_refused => "that it cannot continue the watch".to_owned(),
+        ToClient::Page(page) => {
+            format!("{} changes up to revision {}", page.events.len(), page.through)
+        }
         ToClient::NotReady(_) => "not ready".to_owned(),
         ToClient::Refused(_, _, refusal) => format!("not accepted: {refusal}"),
         ToClient::Session { executed, .. } => format!("executed batches up to {executed}"),

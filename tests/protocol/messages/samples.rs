@@ -9,6 +9,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
+use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
 use quorate_message::{
     Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof, Evidence, Fetch,
     Genesis, Item, LedgerQuery, LedgerRecord, LedgerResponse, NewView, PeerMessage,
@@ -16,6 +17,7 @@ use quorate_message::{
     ToClient, ViewChange,
 };
 use quorate_replica::Record;
+use quorate_state::stream::{Position, Topic};
 use quorate_state::tree::{Part, Path, Proof};
 use quorate_state::{KeyRange, Refusal, Tree};
 use world::certificates::{digest, request_body};
@@ -67,6 +69,8 @@ variants! {
         EpochProofs(_) => "links",
         Confirm(_) => "confirm",
         Ledger(..) => "ledger",
+        Grant(_) => "grant",
+        CancelWatch(_) => "cancel-watch",
     }
     name_of_to_client, TO_CLIENT, ToClient, "to-client": {
         Reply(_) => "reply",
@@ -79,6 +83,7 @@ variants! {
         EpochProofs(_) => "links",
         Confirmed(..) => "confirmed",
         Ledger(..) => "ledger",
+        Page(_) => "page",
     }
     name_of_fetch, FETCH, Fetch, "fetch": {
         Batch(_) => "batch",
@@ -336,6 +341,19 @@ impl Samples {
                 Nonce(8),
                 LedgerQuery::Batches { epoch: Epoch(1), after: Seq(9), certified: Seq(8) },
             ),
+            ClientMessage::Grant(Grant {
+                stream: StreamId { watch: RequestNumber(5), restarts: 1 },
+                topic: Topic {
+                    keys: KeyRange::prefix(b"k"),
+                    previous: vec![KeyRange::single(b"key")].into(),
+                    reports_revisions: true,
+                },
+                from: Position { through: 7, events: 2 },
+                spent: 300,
+                credit: 1_000,
+                is_source: false,
+            }),
+            ClientMessage::CancelWatch(RequestNumber(5)),
         ]
     }
 
@@ -386,6 +404,19 @@ impl Samples {
                 Nonce(8),
                 LedgerResponse::Records(vec![LedgerRecord::Checkpoint(self.stable())].into()),
             ),
+            ToClient::Page(Page {
+                stream: StreamId { watch: RequestNumber(5), restarts: 1 },
+                epoch: Epoch(1),
+                spent: 900,
+                from: Position { through: 7, events: 2 },
+                events: vec![
+                    (8, StreamedEvent::Full(Blob::from("small"))),
+                    (9, StreamedEvent::Digest(digest("large"), 300)),
+                ]
+                .into(),
+                through: 9,
+                is_refused: false,
+            }),
         ]
     }
 

@@ -1,12 +1,8 @@
 //! Limits: rule LI-1.
 
-use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, View};
-use quorate_kv::{KvOperation, Watch};
-use quorate_message::{
-    Batch, ClientMessage, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject,
-};
-use quorate_replica::{Notice, Record, Settings};
-use quorate_state::KeyRange;
+use quorate_core::types::{Digest, ReplicaId, View};
+use quorate_message::{Batch, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject};
+use quorate_replica::{Record, Settings};
 use world::solo::{Solo, put};
 use world::{R0, World, client_key, parameters};
 
@@ -165,26 +161,6 @@ fn request_that_overlaps_executed_numbers_gets_their_results_from_its_recipient_
     world.submit(&world.request(0, 1, 0, &[&put("a", "b"), &put("c", "d")]), R0);
     world.deliver_all();
     assert_eq!((world.replies(0, 1).len(), world.replies(0, 2).len()), (1, 4));
-}
-
-/// LI-2
-#[test]
-fn client_pays_for_long_search_of_history_that_finds_a_change() {
-    let mut world = World::new(4);
-    let puts: Vec<Vec<u8>> = (0..250).map(|key| put(&format!("{key:0>99}"), "")).collect();
-    let puts: Vec<&[u8]> = puts.iter().map(Vec::as_slice).collect();
-    world.submit(&world.request(0, 1, 0, &puts), R0);
-    world.deliver_all();
-    let mut searches_after = |after| {
-        let keys = KeyRange::between(format!("{:0>99}", 125).as_bytes(), b"1");
-        let watch = KvOperation::Watch(Watch { keys, after, until: 0, skip: 0 });
-        let read = ClientMessage::Read(RequestNumber(1), watch.to_bytes().into());
-        let read = world.verifier.client(read).expect("a valid read");
-        world.client_input(ClientId(1), R0, read);
-        world.notices_of(R0).filter(|notice| matches!(notice, Notice::Worked(..))).count()
-    };
-    assert_eq!(searches_after(248), 0, "a short search is free");
-    assert_eq!(searches_after(1), 1);
 }
 
 /// A faulty replica announces 50 keys.

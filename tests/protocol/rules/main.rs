@@ -37,3 +37,4 @@ mod synchronisation;
 mod terms;
 mod view_change;
 mod vote_reservation;
+mod watches;

@@ -10,12 +10,15 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_kv::{KeyValue, KvOperation, LeaseId, LeaseOperation};
 use quorate_message::bodies::Confirmation;
+use quorate_message::stream::{Page, StreamId};
 use quorate_message::{
     ActiveEpoch, Change, ClientMessage, Command, Configuration, EpochProof, Parameters, Reject,
     ReplicaRef, Reply, ReplyOutcome, ToClient,
 };
 use quorate_session as client;
 use quorate_session::{Session, Setup, TicketOutcome};
+use quorate_state::KeyRange;
+use quorate_state::stream::{Position, Topic};
 use std::sync::Arc;
 use world::solo::{Solo, get, put};
 use world::{Cluster, Node, World, client_key, parameters, replica_key};
@@ -214,6 +217,30 @@ fn client_believes_only_members_that_confirm_their_epoch() {
     assert_eq!(session.take_outcomes(), [], "the confirmation has expired");
     confirm(&mut session, &cluster, later, &[0, 1, 2]);
     assert!(matches!(session.take_outcomes()[..], [.., (_, TicketOutcome::Done(_))]));
+}
+
+/// RD-8, EP-14: the confirmation must be valid when an event is believed.
+#[test]
+fn watch_believes_only_members_that_confirm_their_epoch() {
+    let cluster = Cluster::new(4, 4, parameters());
+    let (mut session, now, from) = (session(&cluster), Instant(1), Position::after(1));
+    let topic =
+        Topic { keys: KeyRange::all(), previous: Default::default(), reports_revisions: true };
+    let watch = session.watch(now, topic, from, 1_000).expect("accepted");
+    let page = |through| {
+        let (stream, events) = (StreamId { watch: watch.0, restarts: 1 }, Default::default());
+        let page =
+            Page { stream, epoch: Epoch(0), spent: 0, from, events, through, is_refused: false };
+        ToClient::Page(page)
+    };
+    for (now, through) in [(now, 2), (now.plus(Span::seconds(61)), 3)] {
+        for by in (0..4).map(ReplicaId) {
+            assert_eq!(session.on_message(now, by, page(through)), Ok(()));
+        }
+        assert_eq!(session.take_progress(now, watch), None);
+        confirm(&mut session, &cluster, now, &[0, 1, 2]);
+        assert!(session.take_progress(now, watch).is_some());
+    }
 }
 
 /// One faulty replica sends rubbish to an idle client.

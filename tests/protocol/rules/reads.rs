@@ -3,10 +3,10 @@
 use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
 use quorate_core::wire::{self, Blob, List};
 use quorate_execution::Agreed;
-use quorate_kv::{Action, KvOperation, Range, Watch, entry_key};
+use quorate_kv::{Action, KvOperation, Range, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
-use quorate_replica::{Notice, Participation, Settings};
+use quorate_replica::{Participation, Settings};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 use world::parameters;
@@ -346,48 +346,17 @@ fn read_at_future_revision_delays_no_other_read() {
     assert_eq!(answered(&read(&mut solo, &get("a"))), 1);
 }
 
-/// RD-8, LI-2: each byte of the watched key has a neighbour. So each examination of its watch is charged.
+/// RD-9
 #[test]
-fn watches_are_examined_only_when_their_keys_change() {
+fn read_at_a_later_revision_is_answered_when_the_store_reaches_it() {
     let mut solo = Solo::new(1);
-    let key = "k".repeat(250);
-    let neighbours: Vec<_> = (0..250).map(|at| put(&format!("{}j", &key[..at]), "")).collect();
-    let operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
-    solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
-    let examined =
-        |out: &Out| out.notices.iter().filter(|it| matches!(it, Notice::Worked(..))).count();
-    for watched in std::iter::repeat_n(key.as_str(), 200).chain(["a"]) {
-        let watch =
-            Watch { keys: KeyRange::single(watched.as_bytes()), after: 1, until: 0, skip: 0 };
-        let out = read(&mut solo, &KvOperation::Watch(watch).to_bytes());
-        assert_eq!(examined(&out), usize::from(watched == key));
-    }
-    let mut write = |number: u64, key: &str| {
-        let request = solo.request(1, number, number - 1, &[&put(key, "1")]);
-        let mut out = solo.decide(0, number + 1, &solo.batch_of(&[&request]));
-        let in_first_step = answered(&out);
-        out.extend(solo.pass(Span::milliseconds(1)));
-        (examined(&out), answered(&out), in_first_step)
-    };
-    assert_eq!(write(1, &format!("{}j", &key[..249])), (0, 0, 0));
-    assert_eq!(write(2, "a"), (0, 1, 1));
-    let (examined, answered, in_first_step) = write(3, &key);
-    assert!((examined, answered) == (200, 200) && in_first_step < 50, "{in_first_step}");
-}
-
-/// RD-8
-#[test]
-fn watch_of_a_later_revision_is_answered_when_the_store_reaches_it() {
-    let mut solo = Solo::new(1);
-    for (after, until) in [(3, 0), (1, 4)] {
-        let watch = Watch { keys: KeyRange::single(b"a"), after, until, skip: 0 };
-        read(&mut solo, &KvOperation::Watch(watch).to_bytes());
-    }
-    let waiting = [1, 2, 3].map(|seq| {
+    let range = Range { revision: 3, ..Range::of(KeyRange::single(b"a")) };
+    assert_eq!(answered(&read(&mut solo, &KvOperation::Do(Action::Range(range)).to_bytes())), 0);
+    let waiting = [1, 2].map(|seq| {
         write(&mut solo, seq, &put("a", "1"));
-        solo.replica().waiting_watches()
+        solo.replica().waiting_queries()
     });
-    assert_eq!(waiting, [2, 2, 0]);
+    assert_eq!(waiting, [1, 0]);
 }
 
 /// Client 0 sends a quorum read.

@@ -148,6 +148,7 @@ pub fn to_client(message: &ToClient) -> String {
             format!("{}, changed at {changed}", result(bytes))
         }
         ToClient::Ledger(_, response) => format!("{response:?}"),
+        ToClient::Page(page) => format!("{} events through {}", page.events.len(), page.through),
         ToClient::NotReady(_) => "not ready".to_string(),
         ToClient::Proved { certificate, .. } => format!("proved at {}", certificate.seq()),
         ToClient::Session { executed, bound, .. } => {

@@ -16,6 +16,7 @@ use crate::revisions::Check;
 use quorate_client::KeyValueClient;
 use quorate_core::sync::Mutex;
 use quorate_kv::{Action, Content, KvOperation, Range};
+use quorate_session::mirror::{MirrorVerdict, Validity};
 use quorate_state::KeyRange;
 use segments::Segments;
 use std::sync::Arc;
@@ -95,9 +96,8 @@ impl Mirror {
         self.shared.active.lock().as_ref().map_or(0, |active| active.segments.bytes())
     }
 
-    /// Looks up a range, at its revision or else at the latest one. The check was sent after the read arrived.
-    ///
-    /// If the mirror is behind, waits for the changes that the check has requested: one query serves all reads.
+    /// Looks up a range, at its revision or else at the latest one. If the mirror is behind the check, waits
+    /// for its feed.
     pub(super) async fn look_up(&self, range: &Range, check: &Check) -> Option<Excerpt> {
         match self.look_up_now(range, check) {
             Lookup::Hit(excerpt) => Some(excerpt),
@@ -107,7 +107,7 @@ impl Mirror {
     }
 
     fn look_up_now(&self, range: &Range, check: &Check) -> Lookup {
-        self.excerpt(range, check.latest)
+        self.excerpt(range, check.confirmed.latest)
             .map_or(Lookup::Miss, |excerpt| judge(excerpt, range, check))
     }
 
@@ -161,18 +161,17 @@ pub(super) fn has_whole_pages(range: &Range) -> bool {
 
 /// Decides whether an excerpt may answer a read (RD-11).
 fn judge(excerpt: Excerpt, range: &Range, check: &Check) -> Lookup {
-    if !check.readable.as_ref().is_some_and(|readable| readable.covers(&range.keys)) {
-        return Lookup::Miss;
+    match check
+        .confirmed
+        .judge(range, Validity { since: excerpt.changed, through: excerpt.through })
+    {
+        MirrorVerdict::Hit => Lookup::Hit(excerpt),
+        MirrorVerdict::Behind => {
+            let sending = time_to_send(excerpt.sizes(range).sum());
+            Lookup::Behind(2 * check.round_trip + WAIT_MARGIN + sending)
+        }
+        MirrorVerdict::Miss => Lookup::Miss,
     }
-    let needed = match range.revision {
-        0 => check.latest.max(excerpt.changed),
-        past if excerpt.changed <= past && check.first.is_some_and(|first| first <= past) => past,
-        _ => return Lookup::Miss,
-    };
-    if excerpt.through >= needed {
-        return Lookup::Hit(excerpt);
-    }
-    Lookup::Behind(2 * check.round_trip + WAIT_MARGIN + time_to_send(excerpt.sizes(range).sum()))
 }
 
 fn time_to_send(bytes: usize) -> Duration {

@@ -8,6 +8,7 @@ use crate::select::select;
 use quorate_core::random::Random;
 use quorate_kv::model::Store;
 use quorate_kv::{Field, Filter, KvOutcome, KvResult, Sort, Watch, random_operations};
+use quorate_session::mirror::RevisionCheck;
 
 /// The model, with all its changes.
 struct History {
@@ -86,8 +87,12 @@ fn draw_range(random: &mut Random, latest: u64) -> Range {
     }
 }
 
-fn check_at(latest: u64) -> Check {
-    Check { latest, first: Some(0), readable: Some(KeyRange::all()), round_trip: Duration::ZERO }
+fn check_at(latest: u64) -> RevisionCheck {
+    RevisionCheck { latest, first: Some(0), readable: Some(KeyRange::all()) }
+}
+
+fn judge(excerpt: Excerpt, range: &Range, check: &RevisionCheck) -> Lookup {
+    super::judge(excerpt, range, &Check { confirmed: check.clone(), round_trip: Duration::ZERO })
 }
 
 /// Pages are from before and after the mirror's revision, the feed lags, and some limits are too small.
@@ -149,18 +154,18 @@ fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
 fn hit_needs_confirmed_rights_and_a_revision_that_is_not_compacted() {
     let (mut segments, now) = (Segments::new(9, 1 << 20), Instant::now());
     segments.insert(&Page { keys: KeyRange::all(), revision: 5, items: &[] }, &[], now);
-    let mut is_hit = |revision, check: Check| {
+    let mut is_hit = |revision, check: RevisionCheck| {
         let range = Range { revision, ..Range::of(KeyRange::single(b"b")) };
         let excerpt = segments.excerpt(&range.keys, now).expect("all keys are covered");
         matches!(judge(excerpt, &range, &check), Lookup::Hit(_))
     };
-    assert!(is_hit(0, check_at(9)) && is_hit(6, Check { first: Some(6), ..check_at(9) }));
+    assert!(is_hit(0, check_at(9)) && is_hit(6, RevisionCheck { first: Some(6), ..check_at(9) }));
     assert!(!is_hit(0, check_at(10)));
     for readable in [None, Some(KeyRange::prefix(b"a"))] {
-        assert!(!is_hit(0, Check { readable, ..check_at(9) }));
+        assert!(!is_hit(0, RevisionCheck { readable, ..check_at(9) }));
     }
     for first in [None, Some(7)] {
-        assert!(!is_hit(6, Check { first, ..check_at(9) }));
+        assert!(!is_hit(6, RevisionCheck { first, ..check_at(9) }));
     }
 }
 

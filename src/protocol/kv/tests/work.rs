@@ -373,8 +373,7 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     };
     let reader = store.state.reader();
     let answer = reader.query(CLIENT, &watch(after, through).to_bytes());
-    let (awaited, work) = reader.awaits(CLIENT, &watch(through - 900, 0).to_bytes());
-    assert!(awaited.is_some() && work.max(answer.work) < Work(10_000), "{work:?} {answer:?}");
+    assert!(answer.work < Work(10_000), "{answer:?}");
 
     store.run(CLIENT, &KvOperation::delete(b"idle/7"));
     let outcome = KvOutcome::Events { events: List::default(), through };

@@ -28,6 +28,11 @@ impl Replica {
             VerifiedClientMessage::Read(number, operation) => {
                 self.on_query(from, Query::Read(number, operation))
             }
+            VerifiedClientMessage::Grant(grant) => self.on_grant(from, grant),
+            VerifiedClientMessage::CancelWatch(watch) => {
+                self.on_cancel_watch(from, watch);
+                Ok(())
+            }
             VerifiedClientMessage::Prove(number, operation) => {
                 self.on_prove(from, number, operation)
             }

@@ -10,7 +10,8 @@
 //! | --- | --- |
 //! | `clients` | requests and receipts (CL) |
 //! | `reads` | reads, and when they may be answered (RD) |
-//! | `watches` | the reads that wait for a change, by their keys |
+//! | `streams` | the pages and credit of watches (RD-8, RD-12) |
+//! | `watches` | the streams and reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
@@ -20,4 +21,5 @@ pub(crate) mod clients;
 pub(crate) mod deferred;
 pub(crate) mod ledger;
 pub(crate) mod reads;
+mod streams;
 mod watches;

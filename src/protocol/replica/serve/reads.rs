@@ -10,6 +10,7 @@
 //! restart, the barrier comes from the log and from the start answers of other replicas.
 
 use super::deferred::DeferredAnswer;
+use super::streams::Streams;
 use super::watches::Watches;
 use crate::{Notice, Replica};
 use quorate_core::crypto::PublicKey;
@@ -37,13 +38,13 @@ const MAX_QUERY_BYTES: usize = 16 << 20;
 /// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
 const QUERY_TIMEOUT: Span = Span::seconds(10);
 
-/// The work after which a step answers no more waiting queries, so that they do not delay other inputs. Watches
-/// have as much again.
-const WORK_PER_STEP: Work = PLAIN_READ.times(64);
+/// The work after which a step answers no more waiting queries, so that they do not delay other inputs. Queries
+/// that wait for a change have as much again, and so do streams.
+pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
 /// The work of a plain read. The price of its message covers it (LI-2), and any query counts at least as much
 /// in a step.
-const PLAIN_READ: Work = Work(16_000);
+pub(super) const PLAIN_READ: Work = Work(16_000);
 
 /// A client's query about the latest state.
 pub(crate) enum Query {
@@ -81,6 +82,7 @@ pub(crate) struct Reads {
     pending: VecDeque<PendingQuery>,
     /// Queries that wait for a change of the data.
     watches: Watches<PendingQuery>,
+    pub(super) streams: Streams,
     /// Number and bytes of the waiting queries of each client that has any.
     usage: BTreeMap<ClientId, (usize, usize)>,
     bytes: usize,
@@ -95,16 +97,21 @@ impl Reads {
     /// Returns when waiting queries or watches must be examined next.
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
         let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
-        (first.is_some() || self.watches.has_woken()).then_some(now)
+        let has_pages = may_answer && self.streams.index.has_woken();
+        (first.is_some() || self.watches.has_woken() || has_pages).then_some(now)
     }
 
     /// Wakes the watches that wait for one of these keys of the tree.
     pub(crate) fn wake_watches(&mut self, changed_keys: &[Vec<u8>]) {
-        changed_keys.iter().for_each(|key| self.watches.wake(key));
+        for key in changed_keys {
+            self.watches.wake(key);
+            self.streams.index.wake(key);
+        }
     }
 
     pub(crate) fn wake_all_watches(&mut self) {
         self.watches.wake_oldest(|_| true);
+        self.streams.index.wake_oldest(|_| true);
     }
 
     /// Returns since when a query waits for a number above this one.
@@ -212,8 +219,13 @@ impl Reads {
 
 impl Replica {
     /// Returns the number of queries that wait for a change of the data.
-    pub fn waiting_watches(&self) -> usize {
+    pub fn waiting_queries(&self) -> usize {
         self.reads.watches.len()
+    }
+
+    /// Returns the number of watches for which this replica has a stream.
+    pub fn streams(&self) -> usize {
+        self.reads.streams.len()
     }
 
     /// Returns the number that must be executed before a read is answered; none if reads are refused.
@@ -249,6 +261,9 @@ impl Replica {
         self.answer_released(Reads::pop_watch);
         let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
         self.answer_released(|reads| reads.pop(executed));
+        if may_answer {
+            self.send_pages();
+        }
     }
 
     fn answer_released(&mut self, next: impl Fn(&mut Reads) -> Option<PendingQuery>) {

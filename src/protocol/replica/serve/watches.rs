@@ -1,4 +1,4 @@
-//! The queries that wait for a change, indexed by the keys that they wait for (RD-8).
+//! The streams and queries that wait for a change, indexed by the keys that they wait for (RD-8).
 //!
 //! A changed key finds its watches in logarithmic time. All other watches cost nothing.
 
@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The arrival of a watch, and a number that makes it unique.
-type WatchId = (Instant, u64);
+pub(super) type WatchId = (Instant, u64);
 
 pub(super) struct Watches<T> {
     idle: BTreeMap<WatchId, (T, Vec<KeyRange>)>,
@@ -35,11 +35,12 @@ impl<T> Watches<T> {
     }
 
     /// Adds a watch that is idle until a key in one of the ranges changes.
-    pub(super) fn add(&mut self, watch: T, since: Instant, ranges: Vec<KeyRange>) {
+    pub(super) fn add(&mut self, watch: T, since: Instant, ranges: Vec<KeyRange>) -> WatchId {
         self.added += 1;
         let id = (since, self.added);
         ranges.iter().for_each(|range| insert(&mut self.index, range, id));
         self.idle.insert(id, (watch, ranges));
+        id
     }
 
     /// Wakes the watches that wait for this key.
@@ -60,8 +61,9 @@ impl<T> Watches<T> {
         self.woken.pop_front()
     }
 
-    fn wake_watch(&mut self, id: WatchId) {
-        let (watch, ranges) = self.idle.remove(&id).expect("the index has only idle watches");
+    /// Wakes a watch, unless it is woken already.
+    pub(super) fn wake_watch(&mut self, id: WatchId) {
+        let Some((watch, ranges)) = self.idle.remove(&id) else { return };
         ranges.iter().for_each(|range| remove(&mut self.index, range, id));
         self.woken.push_back(watch);
     }

@@ -2,12 +2,14 @@
 
 use super::proofs::{CHECKPOINT, FIRST, asked, certificate_by, read_proved, state};
 use super::receipts::{body, verifier};
+use super::watches::{events, page, watching};
 use super::*;
 use crate::receipt::{InvalidReceipt, verify};
 use quorate_core::wire;
 use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::epoch::PROTOCOL;
+use quorate_message::stream::{MAX_CREDIT, Page};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{ActiveEpoch, Configuration, EpochProof, ReceiptCertificate, Signed};
 use quorate_state::KeyRange;
@@ -330,4 +332,24 @@ fn proved_read_of_ended_epoch_counts_only_for_its_last_state() {
         read_proved(&mut client, "key", Freshness::default());
         assert_eq!(client.deliver(FIRST, answer), verdict, "{value}");
     }
+}
+
+/// RD-8, EP-19
+#[test]
+fn streams_of_different_epochs_do_not_count_together() {
+    let (mut client, (_, epoch_proofs)) = (watching(MAX_CREDIT), chain(1));
+    let earlier = page(1, &[(2, "a")], 2);
+    let later = Page { epoch: Epoch(1), ..earlier.clone() };
+    client.stream(0, earlier.clone());
+    assert_eq!(client.deliver(1, ToClient::Page(later.clone())), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(1, epoch_proofs_message(&epoch_proofs)), Ok(()));
+    let stream = client.grants()[0].1.stream;
+    assert_eq!(
+        client.deliver(0, ToClient::Page(Page { stream, ..earlier })),
+        Err(Reject::OtherEpoch)
+    );
+    client.stream(1, Page { stream, ..later.clone() });
+    assert_eq!(client.progress(), None);
+    client.stream(2, Page { stream, ..later });
+    assert_eq!(client.progress(), events(&["a"], 2));
 }

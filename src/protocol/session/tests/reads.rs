@@ -1,7 +1,6 @@
 //! Tests of quorum reads, and of ordered reads after a failed one.
 
 use super::*;
-use quorate_kv::{KvRefusal, KvResult};
 
 fn answer(result: &str, changed: u64) -> ToClient {
     ToClient::ReadAnswer {
@@ -91,22 +90,6 @@ fn earlier_data_is_read_from_few_replicas() {
         client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
         let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
         assert_eq!(asked.collect::<Vec<_>>(), asked_next.map(|id| Recipient::One(ReplicaId(id))));
-    }
-}
-
-/// RD-8
-#[test]
-fn one_replica_can_neither_answer_nor_end_a_watch() {
-    for false_result in [b"forged".to_vec(), KvResult::Refused(KvRefusal::Compacted).to_bytes()] {
-        let mut client = TestClient::new();
-        client.session.ask(client.now, Query::Change, "get".into()).expect("within the limits");
-        client.deliver(0, answer(str::from_utf8(&false_result).expect("ASCII"), 0)).expect("asked");
-        client.deliver(1, answer("x", 0)).expect("asked");
-        assert_eq!(client.outcomes(), []);
-        client.deliver(2, answer("x", 0)).expect("asked");
-        assert!(
-            matches!(client.only_outcome().1, TicketOutcome::Read(read) if read.result == "x".into())
-        );
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult, LeaseId};
+use quorate_message::stream::{Page, StreamedEvent};
 use quorate_message::{LedgerRecord, LedgerResponse, Reply, ReplyOutcome, ToClient};
 use quorate_state::Refusal;
 use quorate_state::tree::Proof;
@@ -48,6 +49,12 @@ impl Behaviour for WrongResults {
                     result: self.wrong_result(sender),
                     changed,
                 }]
+            }
+            ToClient::Page(mut page) => {
+                for (_, event) in &mut page.events.0 {
+                    *event = StreamedEvent::Full(self.wrong_result(sender));
+                }
+                vec![ToClient::Page(page)]
             }
             ToClient::Session { nonce, epoch, view, .. } => {
                 let number = match sender.random.below(3) {
@@ -96,12 +103,36 @@ impl Behaviour for FalseResults {
         let result = match &mut message {
             ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. })
             | ToClient::ReadAnswer { result, .. } => result,
+            ToClient::Page(page) => {
+                falsify_page(sender, page);
+                return vec![message];
+            }
             _ => return vec![message],
         };
         if let Ok(correct) = KvResult::from_bytes(result) {
             *result = false_result(sender, correct).to_bytes().into();
         }
         vec![message]
+    }
+}
+
+/// Omits, repeats or withholds events, or claims revisions that the page does not cover.
+fn falsify_page(sender: &mut ByzantineReplica, page: &mut Page) {
+    let events = &mut page.events.0;
+    match sender.random.below(8) {
+        0 => events.clear(),
+        1 => drop(events.pop()),
+        2 => events.extend(events.last().cloned()),
+        3 => page.through += 1 + sender.random.below(1_000),
+        4 => page.is_refused = true,
+        // The digests are true, so this replica may become the source.
+        _ => {
+            for (_, event) in events {
+                if let StreamedEvent::Full(full) = event {
+                    *event = StreamedEvent::abridged(full);
+                }
+            }
+        }
     }
 }
 
@@ -234,6 +265,7 @@ impl Behaviour for Refuser {
                 vec![ToClient::Refused(sender.epoch.number(), reply.number, refusal)]
             }
             ToClient::ReadAnswer { number, .. } => vec![ToClient::NotReady(number)],
+            ToClient::Page(page) => vec![ToClient::Page(Page { is_refused: true, ..page })],
             other => vec![other],
         }
     }

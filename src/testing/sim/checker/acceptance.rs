@@ -48,6 +48,8 @@ pub(super) struct Inbox {
     reports: BTreeSet<(Epoch, ReplicaId, Seq, Seq)>,
     /// The `born` of the latest request.
     born: Seq,
+    /// The highest revision that a watch has believed.
+    pub(super) believed: u64,
 }
 
 impl Checker {
@@ -189,7 +191,7 @@ impl Checker {
         }
     }
 
-    /// Checks that `Q` members have sent the answer to a read (RD-2), or `W` for the past (RD-8, RD-9).
+    /// Checks that `Q` members have sent the answer to a read (RD-2), or `W` for the past (RD-9).
     pub(super) fn check_read_quorum(
         &mut self,
         client: ClientProcess,
@@ -222,13 +224,14 @@ impl Checker {
             are_sent &= senders.len() >= results.iter().filter(|other| *other == result).count();
             all.extend(senders);
         }
-        let epoch = self.inboxes.entry(client).or_default().epoch;
+        let Inbox { epoch, believed, .. } = *self.inboxes.entry(client).or_default();
         let members = self.configuration(epoch).members.len();
         revisions.sort_by(|one, other| other.cmp(one));
         let highest = |rank: usize| revisions.get(rank.checked_sub(1)?).copied();
         let rank =
             (self.quorum(epoch) + revisions.len()).saturating_sub(max_faulty(members) + members);
-        let follows = [rank, self.weak_quorum(epoch)].map(highest) == [Some(latest); 2];
+        let is_reached = latest <= believed || highest(self.weak_quorum(epoch)) == Some(latest);
+        let follows = highest(rank) == Some(latest) && is_reached;
         let is_confirmed = self.confirmed_until(client, epoch).is_some();
         if !are_sent || all.len() < results.len() || !follows || !is_confirmed {
             self.fail_client(format!("{client:?} took {latest} from {revisions:?} of {all:?}"));

@@ -52,7 +52,6 @@ fn list_all() -> KvOperation {
 fn is_about_latest(operation: &[u8]) -> bool {
     match KvOperation::from_bytes(operation) {
         Ok(KvOperation::Do(Action::Range(range))) => range.revision == 0,
-        Ok(KvOperation::Watch(_)) => false,
         _ => true,
     }
 }
@@ -168,6 +167,7 @@ impl Checker {
                 self.replay.executed() < executed || self.replay.may_read_all(client, executed)
             }
             ToClient::NotReady(_)
+            | ToClient::Page(_)
             | ToClient::Refused(..)
             | ToClient::EpochProofs(_)
             | ToClient::Ledger(..)
@@ -200,10 +200,10 @@ impl Checker {
         }
     }
 
-    /// Checks that only watches wait on a replica that has executed all proposals.
+    /// Checks that only reads of later revisions wait on a replica that has executed all proposals.
     pub(super) fn check_waiting_reads(&mut self, id: ReplicaId, replica: &Replica, held: usize) {
         let is_current = replica.executed().0 >= self.highest_voted;
-        if is_current && held > replica.waiting_watches() {
+        if is_current && held > replica.waiting_queries() {
             let problem = format!("{id:?} has executed all proposals, but lets reads wait");
             self.fail(Invariant::Progress, problem);
         }
@@ -241,6 +241,9 @@ impl Checker {
         client: ClientProcess,
         message: &VerifiedClientMessage,
     ) {
+        if let VerifiedClientMessage::Grant(grant) = message {
+            self.topics.insert((client, grant.stream.watch), grant.topic.clone());
+        }
         let Some(query) = Query::asked(client, message) else { return };
         if !self.honest.contains(&id) || self.may_lack_data(id) {
             return;
@@ -332,7 +335,7 @@ impl Checker {
             _ => None,
         };
         let told: Vec<u64> = answers.results.iter().filter_map(|result| revision(result)).collect();
-        let Some(latest) = answers.latest(told.clone()) else { return };
+        let Some(latest) = answers.latest_revision() else { return };
         self.check_latest_revision(client, number, &answers.results, told, latest);
         let query = KvOperation::Revision.to_bytes();
         let at = |seq| revision(&self.replay.query(&query, seq)).unwrap_or_default();

@@ -23,6 +23,7 @@
 //! | `sessions` | models the sessions; each operation is signed and executed once |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
+//! | `watches` | so do pages, and the events that clients believe |
 //! | `acceptance` | clients accept only what enough members have told them |
 //! | `risks` | recognises steps towards a fork, for the search |
 //! | `proof_trace` | exports the run, for the guards of the proof |
@@ -49,6 +50,7 @@ mod signatures;
 mod tests;
 mod timers;
 mod vote_reservation;
+mod watches;
 
 pub use disk::OnDisk;
 pub use ledger::Vote;
@@ -61,6 +63,7 @@ use history::{MAX_ANSWERED, Query, Submission};
 use ledger::{Ledger, VoteKind, votes_in};
 use primaries::PrimaryChecks;
 use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, SigningDomain};
+use quorate_core::types::RequestNumber;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp,
 };
@@ -73,6 +76,7 @@ use quorate_message::{
 use quorate_replica::Record;
 use quorate_replica::{Effects, Notice, Now, Outgoing, Participation, Replica};
 use quorate_session::Ticket;
+use quorate_state::stream::Topic;
 use replay::{Replay, StateSummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -218,6 +222,8 @@ pub struct Checker {
     next_keys: BTreeSet<Digest>,
     /// Operations of clients, by digest.
     queries: BTreeMap<Digest, Blob>,
+    /// The topic of each watch that a replica was asked for.
+    topics: BTreeMap<(ClientProcess, RequestNumber), Topic>,
     /// What was submitted under each ticket.
     tickets: BTreeMap<(ClientProcess, Ticket), Submission>,
     /// Highest number that a client has learned from a result.
@@ -284,6 +290,7 @@ impl Checker {
             signed_requests: BTreeSet::new(),
             next_keys: BTreeSet::new(),
             queries: BTreeMap::new(),
+            topics: BTreeMap::new(),
             tickets: BTreeMap::new(),
             highest_learned: 0,
             processes: BTreeMap::new(),
@@ -451,6 +458,9 @@ impl Checker {
                     if has_no_key && matches!(message, ToClient::Reply(_)) {
                         let problem = format!("{id:?} sent a result without a voting key");
                         self.fail(Invariant::Clients, problem);
+                    }
+                    if let ToClient::Page(page) = message {
+                        self.check_page(id, replica, *client, page);
                     }
                     if let Some(query) = Query::answered(*client, message) {
                         let may_vote = *replica.participation() == Participation::Voting;

@@ -14,6 +14,7 @@ use quorate_kv::{Action, KvOperation, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
     Batch, Command, Configuration, Genesis, Item, ItemKey, Parameters, Request, TimerReport,
 };
+use quorate_state::KeyRange;
 use quorate_state::SessionSummary;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -224,8 +225,21 @@ impl Replay {
 
     /// Whether a client may read all keys after a number, as a proof requires (CM-5).
     pub fn may_read_all(&self, client: ClientId, at: u64) -> bool {
-        let all = KvOperation::list_prefix(b"", 0).to_bytes();
-        self.clients_at(at).refusal_of_read(client, &all).is_none()
+        self.may_read(client, &KeyRange::all(), at)
+    }
+
+    pub fn may_read(&self, client: ClientId, keys: &KeyRange, at: u64) -> bool {
+        let read = KvOperation::CheckRead(keys.clone()).to_bytes();
+        self.clients_at(at).refusal_of_read(client, &read).is_none()
+    }
+
+    pub fn revision_at(&self, seq: u64) -> u64 {
+        self.store.revision_at(seq)
+    }
+
+    /// Returns the changes of these keys after a revision and up to another one.
+    pub fn events(&self, keys: &KeyRange, after: u64, end: u64) -> Vec<quorate_kv::Event> {
+        self.store.events(keys, after, end)
     }
 
     /// Returns the last number of an epoch, if it is known.

@@ -1,6 +1,7 @@
 //! Simulates the processes of correct clients: submits operations and checks their outcomes.
 
 use super::party::FOLLOWER;
+use super::watches::Mirror;
 use super::{Purpose, Task, World};
 use crate::history::{Action, Event};
 use crate::plan::Plan;
@@ -11,7 +12,7 @@ use quorate_core::wire::Blob;
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
     Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation,
-    Range, Watch,
+    Range,
 };
 use quorate_message::{ClientMessage, TimerReport, ToClient};
 use quorate_session as client;
@@ -56,9 +57,9 @@ impl Pending {
 
 /// A process of a correct client.
 pub(super) struct Client {
-    id: ClientProcess,
-    session: Session<Signatures>,
-    random: Random,
+    pub(super) id: ClientProcess,
+    pub(super) session: Session<Signatures>,
+    pub(super) random: Random,
     /// Number of operations still to submit.
     pub(super) left: u64,
     pending: BTreeMap<Ticket, Pending>,
@@ -69,9 +70,8 @@ pub(super) struct Client {
     /// Highest sequence number in the client's results.
     learned: Seq,
     /// Latest revision of the store in the client's results.
-    revision: u64,
-    /// The client knows the changes up to this revision from its watch.
-    watched: u64,
+    pub(super) revision: u64,
+    pub(super) mirror: Option<Mirror>,
 }
 
 impl Client {
@@ -137,7 +137,7 @@ impl World {
             wrote: BTreeSet::new(),
             learned: Seq::GENESIS,
             revision: 1,
-            watched: 1,
+            mirror: None,
         });
         self.schedule_at(at, Task::SubmitRequest { client: index });
     }
@@ -242,7 +242,8 @@ impl World {
         let mut operations = vec![bytes.clone()];
         let mut steps = vec![(key, action)];
         let reads = operation.is_read();
-        let submitted = match client.random.below(12) {
+        let prefers_mirror = reads && client.mirror.is_some() && client.random.in_thousand(400);
+        let submitted = match if prefers_mirror { 2 } else { client.random.below(12) } {
             10 | 11 if reads => {
                 steps.clear();
                 let limit = if client.random.in_thousand(500) { 0 } else { 2 };
@@ -261,7 +262,7 @@ impl World {
             }
             2 | 3 if reads => {
                 operations = vec![Blob::from(KvOperation::Revision.to_bytes())];
-                client.session.ask(now, Query::Each, operations[0].clone())
+                client.session.ask(now, Query::Revision, operations[0].clone())
             }
             4..=7 if reads => client.session.read(now, bytes),
             5..=7 => {
@@ -316,18 +317,6 @@ impl World {
         self.checker.record_submission(id, ticket, operations);
     }
 
-    /// Waits for the next change of the keys, after those that the client knows.
-    fn watch(&mut self, index: usize) {
-        let (client, now) = (&mut self.clients[index], self.now);
-        let prefix = if client.random.in_thousand(500) { "key" } else { "" };
-        let keys = KeyRange::prefix(prefix.as_bytes());
-        let watch = Watch { keys, after: client.watched, until: 0, skip: 0 };
-        let operation = Blob::from(KvOperation::Watch(watch).to_bytes());
-        let Ok(ticket) = client.session.ask(now, Query::Change, operation.clone()) else { return };
-        client.pending.insert(ticket, Pending::extra(now, Purpose::Check));
-        self.checker.record_submission(self.clients[index].id, ticket, vec![operation]);
-    }
-
     /// Renews each lease once when a replica reports its end. The renewal races with the reports.
     pub(super) fn renew_late(&mut self, report: &TimerReport) {
         for (lease, _) in &report.ended {
@@ -361,6 +350,7 @@ impl World {
     fn process_client_output(&mut self, index: usize) {
         let id = self.clients[index].id;
         self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
+        self.follow_watch(index);
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
         }
@@ -408,27 +398,23 @@ impl World {
                 self.collect_results(index, done)
             }
             TicketOutcome::Each(answers) => {
-                let revisions = answers.results.iter().filter_map(|result| {
-                    let result = KvResult::from_bytes(result).ok()?;
-                    if let KvResult::Done { revision, .. } = result { Some(revision) } else { None }
-                });
-                let Some(latest) = answers.latest(revisions.collect()) else {
+                let Some(latest) = answers.latest_revision() else {
                     return self.coverage.count("latest revision unknown");
                 };
+                let key = pending.steps.first().map(|(key, _)| key);
+                if key.is_some_and(|key| self.read_mirror(index, key, pending.submitted, &answers))
+                {
+                    return;
+                }
                 return self.read_at(index, latest, pending);
             }
             TicketOutcome::ReadFailure(ReadFailure::TimedOut) if pending.asks_revision => {
                 return self.coverage.count("latest revision unknown");
             }
             TicketOutcome::Read(answer) if is_compacted(&answer.result) => {
-                self.clients[index].watched = self.clients[index].revision;
                 return self.coverage.count("read of a deleted revision");
             }
             TicketOutcome::Read(answer) => {
-                if let Some(through) = end_of_changes(&answer.result) {
-                    self.clients[index].watched = through;
-                    return self.coverage.count("changes watched");
-                }
                 let how = match &answer.how {
                     ReadSource::Quorum { .. } => "read by quorum",
                     ReadSource::Ordered { .. } => "read ordered",
@@ -577,6 +563,7 @@ impl World {
         self.forget_all_pending(index);
         let (id, session) = self.start_process(index, &mut random);
         (self.clients[index].id, self.clients[index].session) = (id, session);
+        self.clients[index].mirror = None;
         self.process_client_output(index);
     }
 
@@ -599,14 +586,6 @@ impl World {
 /// Whether a read came too late, because another client has deleted the history.
 fn is_compacted(result: &[u8]) -> bool {
     KvResult::from_bytes(result) == Ok(KvResult::Refused(KvRefusal::Compacted))
-}
-
-/// The revision up to which an answer has all changes; none if it answers no watch.
-fn end_of_changes(result: &[u8]) -> Option<u64> {
-    match KvResult::from_bytes(result) {
-        Ok(KvResult::Done { outcome: KvOutcome::Events { through, .. }, .. }) => Some(through),
-        _ => None,
-    }
 }
 
 fn completed(action: Action, result: Option<KvResult>) -> Result<Action, String> {

@@ -3,6 +3,7 @@
 //! They sign any request with their own keys and ignore all answers. They write only their own
 //! keys, which the checker does not compare with a history.
 
+use super::watches::draw_topic;
 use super::{Task, World};
 use crate::plan::{ClientAttack, ClientEdit};
 use crate::recording::Participant;
@@ -14,8 +15,10 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
+use quorate_message::stream::{Grant, StreamId};
 use quorate_message::{ClientMessage, Command, Request, Signed};
 use quorate_replica::Remote;
+use quorate_state::stream::Position;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -178,6 +181,9 @@ impl World {
             ClientAttack::ProbesRights => {
                 self.send_hostile_request(nth, number, number - 1, "", &all);
                 self.send_hostile_read(nth, number, &all);
+                if number % 8 == 1 {
+                    self.send_hostile_grant(nth, number, &all);
+                }
                 self.hostile[nth].number += 1;
             }
             ClientAttack::OpensSessions => {
@@ -231,6 +237,25 @@ impl World {
         self.checker.record_query(&operation);
         let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
         let message = Rc::new(read(number, operation));
+        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
+    }
+
+    /// Starts a stream with so much credit that it outlives a change of the client's rights.
+    fn send_hostile_grant(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
+        let Hostile { id, session, ref mut random, .. } = self.hostile[nth];
+        let grant = Grant {
+            stream: StreamId { watch: RequestNumber(number), restarts: 0 },
+            topic: draw_topic(random, &["", "h/", "h/a", "h/b"]),
+            from: Position {
+                through: random.below(30),
+                events: u32::from(random.in_thousand(200)),
+            },
+            spent: if random.in_thousand(100) { u64::MAX - 1 } else { 0 },
+            credit: u64::MAX,
+            is_source: random.in_thousand(500),
+        };
+        let from = ClientProcess { client: id, process: session.process };
+        let message = Rc::new(ClientMessage::Grant(grant));
         to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
     }
 

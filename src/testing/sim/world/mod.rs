@@ -11,6 +11,7 @@
 //! | `tcp`, `traffic` | connections with costs, instead of that lossy network |
 //! | `party` | follows the ledger, and uses the signatures that it collects |
 //! | `clients`, `hostile` | correct and hostile clients |
+//! | `watches` | lets clients watch keys, and read from a mirror |
 //! | `locks` | lets clients compete for a lock |
 //! | `injection` | injects faults, and heals them |
 //! | `faulty` | keeps the number of faulty replicas at `f` or below |
@@ -41,6 +42,7 @@ mod socket;
 mod tcp;
 mod traffic;
 mod verdict;
+mod watches;
 
 use self::clients::Client;
 use self::hostile::Hostile;

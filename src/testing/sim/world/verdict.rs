@@ -14,6 +14,7 @@ impl World {
     pub(super) fn is_over(&self) -> bool {
         self.healed.is_some()
             && self.clients.iter().all(super::Client::is_served)
+            && self.are_watches_current()
             && self.has_changed_members()
             && !self.checker.has_leases()
             && self.is_settled()

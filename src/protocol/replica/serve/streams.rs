@@ -1,0 +1,289 @@
+//! The streams of watches (RD-8, RD-12, RD-13).
+//!
+//! A stream is a position and a credit. Its pages come from the history in the state, so a slow client costs no
+//! memory.
+//!
+//! The event loop makes cheap pages itself. The worker makes the others, and the replica does not learn where
+//! they end. So a deferred page uses up all credit, and the client's next grant tells the position.
+
+use super::deferred::DeferredAnswer;
+use super::reads::{PLAIN_READ, WORK_PER_STEP};
+use super::watches::{WatchId, Watches};
+use crate::{Notice, Replica};
+use quorate_core::types::{ClientId, ClientProcess, Instant, RequestNumber};
+use quorate_core::wire::{self, Blob, List};
+use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
+use quorate_message::{Reject, ToClient};
+use quorate_state::KeyRange;
+use quorate_state::stream::{Changes, Position, Topic};
+use quorate_state::work::{CAP, Work};
+use std::collections::BTreeMap;
+
+/// Maximum streams, and bytes of their topics, of one client.
+const LIMIT_EACH: Usage = Usage { streams: 1_024, bytes: 2 << 20 };
+
+/// The same for all clients.
+const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
+
+/// The work above which a page is deferred.
+const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
+
+/// The work that uses one byte of credit. It bounds what a stream costs before a grant waits for the budget (LI-2).
+const WORK_PER_CREDIT: u64 = 8;
+
+type StreamKey = (ClientProcess, RequestNumber);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Usage {
+    streams: usize,
+    bytes: usize,
+}
+
+impl Usage {
+    fn has_room(self, bytes: usize, limit: Usage) -> bool {
+        self.streams < limit.streams && self.bytes + bytes <= limit.bytes
+    }
+}
+
+struct Stream {
+    id: StreamId,
+    topic: Topic,
+    /// Where the next page begins.
+    position: Position,
+    spent: u64,
+    /// The stream has credit while it has spent less than this.
+    limit: u64,
+    is_source: bool,
+    /// The arrival of the last grant; none if the client has cancelled the stream.
+    granted: Option<Instant>,
+    /// Whether the last grant is not answered yet.
+    owes_page: bool,
+    /// Whether a deferred page may be on its way. Later pages must not overtake it.
+    is_deferred: bool,
+    /// Its entry in the index.
+    entry: WatchId,
+}
+
+/// The streams of all clients.
+#[derive(Default)]
+pub(super) struct Streams {
+    all: BTreeMap<StreamKey, Stream>,
+    /// Has each stream once, since its last grant. A stream without credit waits for no key.
+    pub(super) index: Watches<StreamKey>,
+    usage: BTreeMap<ClientId, Usage>,
+    total: Usage,
+}
+
+impl Streams {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    fn grant(&mut self, from: ClientProcess, grant: Grant, now: Instant) -> Result<(), Reject> {
+        let Grant { stream: id, topic, from: position, spent, credit, is_source } = grant;
+        let key = (from, id.watch);
+        if !self.all.contains_key(&key) {
+            self.reserve(from.client, &topic)?;
+        }
+        let stream = self.all.entry(key).or_insert_with(|| Stream {
+            id,
+            topic,
+            position,
+            spent,
+            limit: spent,
+            is_source,
+            granted: None,
+            owes_page: false,
+            is_deferred: false,
+            entry: self.index.add(key, now, Vec::new()),
+        });
+        if id.restarts < stream.id.restarts {
+            return Err(Reject::Duplicate);
+        }
+        if id.restarts > stream.id.restarts {
+            (stream.id, stream.position, stream.spent, stream.limit) = (id, position, spent, spent);
+        }
+        stream.is_deferred &= spent < stream.spent;
+        stream.position = stream.position.max(position);
+        stream.spent = stream.spent.max(spent);
+        stream.limit = stream.limit.max(spent.saturating_add(credit.min(MAX_CREDIT)));
+        (stream.is_source, stream.granted, stream.owes_page) = (is_source, Some(now), true);
+        self.index.wake_watch(stream.entry);
+        Ok(())
+    }
+
+    fn cancel(&mut self, key: StreamKey) {
+        if let Some(stream) = self.all.get_mut(&key) {
+            stream.granted = None;
+            self.index.wake_watch(stream.entry);
+        }
+    }
+
+    fn reserve(&mut self, client: ClientId, topic: &Topic) -> Result<(), Reject> {
+        let (bytes, own) =
+            (wire::size(topic), self.usage.get(&client).copied().unwrap_or_default());
+        if !own.has_room(bytes, LIMIT_EACH) || !self.total.has_room(bytes, LIMIT) {
+            return Err(Reject::NotReady);
+        }
+        for usage in [self.usage.entry(client).or_default(), &mut self.total] {
+            *usage = Usage { streams: usage.streams + 1, bytes: usage.bytes + bytes };
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, client: ClientId, topic: &Topic) {
+        let bytes = wire::size(topic);
+        for usage in [self.usage.entry(client).or_default(), &mut self.total] {
+            *usage = Usage { streams: usage.streams - 1, bytes: usage.bytes - bytes };
+        }
+        if self.usage[&client] == Usage::default() {
+            self.usage.remove(&client);
+        }
+    }
+
+    /// Takes out the next stream to examine, with the time of its last grant. Forgets those that have ended.
+    fn take_woken(&mut self, now: Instant) -> Option<(StreamKey, Stream, Instant)> {
+        loop {
+            let key = self.index.take_woken()?;
+            let stream = self.all.remove(&key).expect("the index has only known streams");
+            match stream.granted.filter(|granted| now.since(*granted) < STREAM_LIFETIME) {
+                Some(granted) => return Some((key, stream, granted)),
+                None => self.release(key.0.client, &stream.topic),
+            }
+        }
+    }
+
+    /// Puts an examined stream back, until one of these keys changes. Without keys, it is examined again.
+    fn put_back(&mut self, key: StreamKey, stream: Stream, granted: Instant, awaited: Awaited) {
+        let has_more = awaited.is_none();
+        let entry = self.index.add(key, granted, awaited.unwrap_or_default());
+        if has_more {
+            self.index.wake_watch(entry);
+        }
+        self.all.insert(key, Stream { entry, ..stream });
+    }
+}
+
+/// See [`Changes::awaited`].
+type Awaited = Option<Vec<KeyRange>>;
+
+/// Only a grant continues the stream.
+const AWAITS_GRANT: Awaited = Some(Vec::new());
+
+impl Replica {
+    pub(crate) fn on_grant(&mut self, from: ClientProcess, grant: Grant) -> Result<(), Reject> {
+        self.reads.streams.grant(from, grant, self.now.instant)
+    }
+
+    pub(crate) fn on_cancel_watch(&mut self, from: ClientProcess, watch: RequestNumber) {
+        self.reads.streams.cancel((from, watch));
+    }
+
+    /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able to answer reads.
+    pub(super) fn send_pages(&mut self) {
+        let (now, mut spent) = (self.now.instant, Work(0));
+        self.reads.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
+        while spent < WORK_PER_STEP
+            && let Some((key @ (to, _), mut stream, granted)) = self.reads.streams.take_woken(now)
+        {
+            let (awaited, work) = self.send_page(to, &mut stream);
+            if work > PLAIN_READ {
+                self.out.notice(Notice::Worked(to.client, work.minus(PLAIN_READ).time()));
+            }
+            spent = spent.plus(work.max(PLAIN_READ));
+            self.reads.streams.put_back(key, stream, granted, awaited);
+        }
+    }
+
+    /// Sends or defers the next page of a stream. Returns what the stream waits for, and the work.
+    fn send_page(&mut self, to: ClientProcess, stream: &mut Stream) -> (Awaited, Work) {
+        let owes_page = std::mem::take(&mut stream.owes_page);
+        let Stream { id, position: from, spent, is_source, .. } = *stream;
+        let (epoch, events, through) = (self.epoch.number(), List::default(), from.through);
+        let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
+        let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
+        if max_bytes == 0 {
+            let message = ToClient::Page(empty);
+            if owes_page && stream.is_deferred {
+                self.out.defer_answer(DeferredAnswer::to_client(to, move || vec![message]));
+            } else if owes_page {
+                self.out.reply(to, message);
+            }
+            return (AWAITS_GRANT, Work(0));
+        }
+        let reader = self.executor.state().reader();
+        let read = move |topic: &Topic, cap| reader.changes(cap, to.client, topic, from, max_bytes);
+        let Some((changes, work)) = read(&stream.topic, MAX_INLINE_WORK) else {
+            (stream.spent, stream.is_deferred) = (spent.saturating_add(MAX_CREDIT), true);
+            let (topic, empty) = (stream.topic.clone(), Page { spent: stream.spent, ..empty });
+            self.out.defer_answer(DeferredAnswer::to_query(to, move || {
+                let (changes, work) = read(&topic, CAP).unwrap_or((None, CAP));
+                (work, vec![ToClient::Page(fill_page(empty, changes.as_ref(), is_source))])
+            }));
+            return (AWAITS_GRANT, MAX_INLINE_WORK);
+        };
+        let mut page = fill_page(empty, changes.as_ref(), is_source);
+        // An empty answer to a grant is free, so that it causes no further grant.
+        if !owes_page || !page.events.is_empty() {
+            let events: u64 = page.events.iter().map(|(_, event)| event.cost()).sum();
+            page.spent = spent.saturating_add(events.max(work.0 / WORK_PER_CREDIT));
+        }
+        stream.spent = page.spent;
+        self.out.reply(to, ToClient::Page(page));
+        let Some(changes) = changes else { return (AWAITS_GRANT, work) };
+        stream.position =
+            from.after_page(changes.events.iter().map(|event| event.0), changes.through);
+        (changes.awaited, work)
+    }
+}
+
+/// Adds changes to an empty page. Without changes, the page is a refusal.
+fn fill_page(empty: Page, changes: Option<&Changes>, is_source: bool) -> Page {
+    let Some(Changes { events, through, .. }) = changes else {
+        return Page { is_refused: true, ..empty };
+    };
+    let streamed = |event: &Blob| {
+        if is_source { StreamedEvent::Full(event.clone()) } else { StreamedEvent::abridged(event) }
+    };
+    let events = events.iter().map(|(revision, event)| (*revision, streamed(event))).collect();
+    Page { events, through: *through, ..empty }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grant(watch: u64, key_bytes: usize) -> Grant {
+        let keys = KeyRange { from: vec![0; key_bytes].into(), until: None };
+        Grant {
+            stream: StreamId { watch: RequestNumber(watch), restarts: 0 },
+            topic: Topic { keys, previous: List::default(), reports_revisions: false },
+            from: Position::after(1),
+            spent: 0,
+            credit: MAX_CREDIT,
+            is_source: false,
+        }
+    }
+
+    /// Starts streams of a client until one finds no room. Returns how many did.
+    fn fill(streams: &mut Streams, client: u32, key_bytes: usize) -> usize {
+        let from = ClientProcess { client: ClientId(client), process: Default::default() };
+        let mut start = |watch| streams.grant(from, grant(watch, key_bytes), Instant(0)).is_ok();
+        (0..2 * LIMIT.streams as u64).take_while(|watch| start(*watch)).count()
+    }
+
+    /// LI-1
+    #[test]
+    fn streams_are_bounded_and_freed_when_they_expire() {
+        for (key_bytes, each, total) in [(1, LIMIT_EACH.streams, LIMIT.streams), (1_000_000, 2, 33)]
+        {
+            let mut streams = Streams::default();
+            assert_eq!(fill(&mut streams, 0, key_bytes), each);
+            (1..40).for_each(|client| _ = fill(&mut streams, client, key_bytes));
+            assert_eq!(streams.len(), total);
+            assert!(streams.take_woken(Instant(0).plus(STREAM_LIFETIME)).is_none());
+            assert!(streams.all.is_empty() && streams.usage.is_empty());
+            assert!(streams.total == Usage::default());
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Tests of watches, and of the revision checks that rely on them.
+
+use super::*;
+use crate::mirror::{MirrorVerdict, RecentCheck, RevisionCheck, Validity};
+use quorate_kv::{KvOutcome, KvResult, Range};
+use quorate_message::stream::{Grant, MAX_CREDIT, Page, StreamId, StreamedEvent};
+use quorate_state::KeyRange;
+use quorate_state::stream::{Position, Topic};
+
+const WATCH: WatchId = WatchId(READ);
+
+/// A client with a watch after revision 1.
+pub(super) fn watching(credit: u64) -> TestClient {
+    let mut client = TestClient::new();
+    start_watch(&mut client, 1, credit);
+    assert_eq!(client.grants().len(), 4);
+    client
+}
+
+fn start_watch(client: &mut TestClient, after: u64, credit: u64) -> WatchId {
+    let topic = Topic { keys: KeyRange::all(), previous: List::default(), reports_revisions: true };
+    client.session.watch(client.now, topic, Position::after(after), credit).expect("few watches")
+}
+
+/// A page of a watch's first stream.
+pub(super) fn page(after: u64, events: &[(u64, &str)], through: u64) -> Page {
+    let full = |(revision, event): &(u64, &str)| (*revision, StreamedEvent::Full((*event).into()));
+    let (stream, events) =
+        (StreamId { watch: READ, restarts: 1 }, events.iter().map(full).collect());
+    let from = Position::after(after);
+    Page { stream, epoch: Epoch::FIRST, spent: 0, from, events, through, is_refused: false }
+}
+
+pub(super) fn events(events: &[&str], through: u64) -> Option<WatchProgress> {
+    let events = events.iter().map(|event| Blob::from(*event)).collect();
+    Some(WatchProgress::Events(events, Position::after(through)))
+}
+
+impl TestClient {
+    pub(super) fn stream(&mut self, replica: u16, page: Page) {
+        assert_eq!(self.deliver(replica, ToClient::Page(page)), Ok(()));
+    }
+
+    pub(super) fn progress(&mut self) -> Option<WatchProgress> {
+        self.session.take_progress(self.now, WATCH)
+    }
+
+    pub(super) fn grants(&mut self) -> Vec<(u16, Grant)> {
+        let grant = |outgoing| match outgoing {
+            (Recipient::One(ReplicaId(to)), ClientMessage::Grant(grant)) => Some((to, grant)),
+            _ => None,
+        };
+        self.session.take_outgoing().into_iter().filter_map(grant).collect()
+    }
+}
+
+/// RD-8
+#[test]
+fn one_replica_can_neither_forge_omit_nor_end_events() {
+    let lies = [
+        page(1, &[(2, "forged")], 3),
+        page(1, &[], 100),
+        page(1, &[(3, "a")], 3),
+        Page { is_refused: true, ..page(1, &[], 1) },
+    ];
+    for lie in lies {
+        let mut client = watching(MAX_CREDIT);
+        client.stream(0, lie);
+        client.stream(1, page(1, &[(2, "a"), (3, "b")], 3));
+        assert_eq!(client.progress(), None);
+        client.stream(2, page(1, &[(2, "a")], 2));
+        client.stream(2, page(2, &[(3, "b")], 4));
+        assert_eq!(client.progress(), events(&["a", "b"], 3));
+    }
+}
+
+/// RD-8
+#[test]
+fn faulty_replica_cannot_end_a_revision_that_a_correct_one_has_cut() {
+    let mut client = watching(MAX_CREDIT);
+    client.stream(0, page(1, &[(2, "a")], 100));
+    client.stream(1, page(1, &[(2, "a")], 1));
+    let within = Position { through: 1, events: 1 };
+    assert_eq!(client.progress(), Some(WatchProgress::Events(vec!["a".into()], within)));
+    client.stream(1, Page { from: within, ..page(1, &[(2, "b")], 2) });
+    assert_eq!(client.progress(), None);
+    client.stream(2, page(1, &[(2, "a"), (2, "b")], 2));
+    assert_eq!(client.progress(), events(&["b"], 2));
+}
+
+/// RD-8, RD-12: with the page of revision 2 lost, a correct stream would confirm the liar.
+#[test]
+fn page_after_a_gap_does_not_count_and_restarts_its_stream() {
+    let mut client = watching(MAX_CREDIT);
+    client.stream(0, page(1, &[], 3));
+    client.stream(1, page(2, &[], 3));
+    assert_eq!(client.progress(), None);
+    let [(1, grant)] = &client.grants()[..] else { panic!("one stream restarts") };
+    assert!(grant.from == Position::after(1) && grant.stream.restarts > 1);
+    assert_eq!(client.deliver(1, ToClient::Page(page(3, &[], 4))), Err(Reject::Unrequested));
+}
+
+/// RD-12
+#[test]
+fn stream_holds_no_more_than_its_credit() {
+    let mut client = watching(200);
+    client.stream(0, page(1, &[(2, "a"), (2, "b")], 1));
+    let more = Page { from: Position { through: 1, events: 2 }, ..page(1, &[(2, "c")], 1) };
+    assert_eq!(client.deliver(0, ToClient::Page(more)), Err(Reject::TooLarge));
+}
+
+/// RD-12
+#[test]
+fn credit_returns_within_a_revision_and_only_while_the_caller_takes_events() {
+    let mut client = watching(100);
+    let send = |client: &mut TestClient, known: u32| {
+        let (from, spent) = (Position { through: 1, events: known }, 129 * u64::from(known + 1));
+        (0..2).for_each(|by| client.stream(by, Page { from, spent, ..page(1, &[(2, "a")], 1) }));
+        client.grants().iter().filter(|(_, grant)| grant.credit == 100).count()
+    };
+    assert_eq!(send(&mut client, 0), 2);
+    assert_eq!(send(&mut client, 1), 0);
+    assert!(client.progress().is_some());
+    let grants = client.grants();
+    assert!(grants.len() == 2 && grants.iter().all(|(_, grant)| grant.from.events == 2));
+}
+
+/// RD-12
+#[test]
+fn periodic_grant_lets_a_slow_stream_skip_what_is_believed() {
+    let mut client = watching(MAX_CREDIT);
+    (0..2).for_each(|by| client.stream(by, page(1, &[(2, "a")], 9)));
+    assert_eq!(client.wait_for_deadline(), Span::seconds(3));
+    let places = client.grants().into_iter().map(|(_, it)| (it.stream.restarts, it.from.through));
+    assert_eq!(places.collect::<Vec<_>>(), [(1, 9); 4]);
+}
+
+/// RD-13
+#[test]
+fn silent_or_lying_source_is_replaced_by_the_first_replica_with_the_digest() {
+    let (mut client, large) = (watching(MAX_CREDIT), "x".repeat(512 << 10));
+    let digest = vec![(2, StreamedEvent::abridged(&large.as_str().into()))];
+    let abridged = Page { events: digest.into(), ..page(1, &[], 2) };
+    for by in [3, 2, 1] {
+        client.stream(by, abridged.clone());
+        client.wait(Span(1));
+    }
+    let [(3, first)] = &client.grants()[..] else { panic!("there was no source") };
+    assert!(first.is_source && first.from == Position::after(1));
+    client.stream(3, Page { stream: first.stream, ..page(1, &[(2, &"y".repeat(512 << 10))], 2) });
+    assert_eq!((client.progress(), client.grants()), (None, vec![]));
+
+    let waited = client.wait_for_deadline();
+    assert!((Span::seconds(1)..Span::milliseconds(1_010)).contains(&waited), "{waited:?}");
+    let [(3, demoted), (2, second)] = &client.grants()[..] else { panic!("a new source") };
+    assert!(!demoted.is_source && demoted.stream == first.stream && second.is_source);
+    client.stream(2, Page { stream: second.stream, ..page(1, &[(2, &large)], 2) });
+    assert_eq!(client.progress(), events(&[&large], 2));
+
+    client.grants();
+    start_watch(&mut client, 1, MAX_CREDIT);
+    let sources = client.grants().into_iter().filter(|(_, grant)| grant.is_source);
+    assert_eq!(sources.map(|(to, _)| to).collect::<Vec<_>>(), [2]);
+}
+
+/// RD-8
+#[test]
+fn refusals_are_reported_after_the_events_before_them() {
+    let mut client = watching(MAX_CREDIT);
+    for by in 0..2 {
+        client.stream(by, page(1, &[(2, "a")], 2));
+        client.stream(by, Page { is_refused: true, ..page(2, &[], 2) });
+    }
+    assert_eq!(
+        [client.progress(), client.progress()],
+        [events(&["a"], 2), Some(WatchProgress::Refused)]
+    );
+}
+
+/// Starts a revision check, and delivers these responses.
+fn check(client: &mut TestClient, revisions: &[u64]) {
+    client.session.ask(client.now, Query::Revision, "check".into()).expect("within the limits");
+    (0..).zip(revisions).for_each(|(by, revision)| respond(client, by, *revision));
+}
+
+fn respond(client: &mut TestClient, by: u16, revision: u64) {
+    let result = KvResult::Done { revision, outcome: KvOutcome::Revision }.to_bytes().into();
+    let (epoch, operation, changed) = (Epoch::FIRST, Digest::of(b"check"), Seq(0));
+    let response = ToClient::ReadAnswer { number: READ, epoch, operation, result, changed };
+    assert_eq!(client.deliver(by, response), Ok(()));
+}
+
+fn checked_revision(client: &mut TestClient) -> Option<u64> {
+    let (_, TicketOutcome::Each(responses)) = client.outcomes().pop()? else { panic!("responses") };
+    Some(responses.latest_revision().expect("the responses tell"))
+}
+
+/// RD-10
+#[test]
+fn check_with_different_responses_ends_when_a_watch_believes_the_highest() {
+    let mut client = watching(MAX_CREDIT);
+    check(&mut client, &[5, 7, 6]);
+    client.stream(1, page(1, &[], 7));
+    client.stream(2, page(1, &[], 6));
+    assert_eq!(checked_revision(&mut client), None);
+    client.stream(2, page(6, &[], 7));
+    assert_eq!(checked_revision(&mut client), Some(7));
+}
+
+/// RD-10
+#[test]
+fn revision_that_does_not_exist_is_replaced_by_the_next_response() {
+    let mut client = TestClient::new();
+    // Correct replicas repeat the start of a watch, even if that is in the future.
+    start_watch(&mut client, 900, MAX_CREDIT);
+    (0..3).for_each(|by| client.stream(by, page(900, &[], 900)));
+    check(&mut client, &[900, 5, 6]);
+    assert_eq!(checked_revision(&mut client), None);
+    respond(&mut client, 3, 7);
+    assert_eq!(checked_revision(&mut client), Some(7));
+}
+
+/// RD-11
+#[test]
+fn serializable_read_needs_a_recently_sent_check_and_the_own_writes() {
+    let check = |latest| RevisionCheck { latest, first: Some(0), readable: Some(KeyRange::all()) };
+    let mut recent = RecentCheck::new(Span(100));
+    recent.record(Instant(20), &check(5));
+    recent.record(Instant(10), &check(4));
+    let judge = |now, answered, through| {
+        let check = recent.for_read(Instant(now), answered)?;
+        Some(check.judge(&Range::of(KeyRange::all()), Validity { since: 1, through }))
+    };
+    assert_eq!(judge(119, 0, 5), Some(MirrorVerdict::Hit));
+    assert_eq!(judge(119, 0, 4), Some(MirrorVerdict::Behind));
+    assert_eq!(judge(119, 6, 5), Some(MirrorVerdict::Behind));
+    assert_eq!(judge(120, 0, 9), None);
+    assert_eq!([69, 70, 71].map(|now| recent.start_renewal(Instant(now))), [false, true, false]);
+}

@@ -1,0 +1,89 @@
+//! Checks that the pages of correct replicas, and all that clients believe, match the agreed history (RD-8).
+
+use super::{Checker, Invariant};
+use quorate_core::types::{ClientProcess, ReplicaId};
+use quorate_core::wire::{self, Blob};
+use quorate_message::stream::{Page, StreamedEvent};
+use quorate_replica::{Participation, Replica};
+use quorate_state::stream::{Position, Topic};
+
+impl Checker {
+    /// Checks a page that a correct replica sends.
+    pub(super) fn check_page(
+        &mut self,
+        id: ReplicaId,
+        replica: &Replica,
+        to: ClientProcess,
+        page: &Page,
+    ) {
+        let executed = replica.executed().0;
+        self.check_may_answer_reads(
+            id,
+            executed,
+            *replica.participation() == Participation::Voting,
+        );
+        self.check_epoch_of_answer(id, page.epoch, executed);
+        let topic = self.topics.get(&(to, page.stream.watch));
+        let Some(topic) = topic.filter(|_| self.replay.executed() >= executed) else { return };
+        let end = page.from.after_page(page.events.iter().map(|event| event.0), page.through);
+        let expected = self.events_between(topic, page.from, end, executed);
+        let is_same = |((revision, event), sent): (&(u64, Blob), &(u64, StreamedEvent))| {
+            let forms = [StreamedEvent::Full(event.clone()), StreamedEvent::abridged(event)];
+            *revision == sent.0 && forms.contains(&sent.1)
+        };
+        let is_true = expected.is_some_and(|expected| {
+            expected.len() == page.events.len() && expected.iter().zip(&page.events).all(is_same)
+        });
+        if !is_true || end > page.from && !self.replay.may_read(to.client, &topic.keys, executed) {
+            let problem =
+                format!("{id:?} at s{executed} sent {to:?} a wrong page of {topic:?}: {page:?}");
+            self.fail(Invariant::Clients, problem);
+        }
+    }
+
+    /// Checks the events that a client believes between two positions.
+    pub fn check_believed(
+        &mut self,
+        client: ClientProcess,
+        topic: &Topic,
+        from: Position,
+        events: &[Blob],
+        to: Position,
+    ) {
+        self.check_confirmation(client);
+        let inbox = self.inboxes.entry(client).or_default();
+        inbox.believed = inbox.believed.max(to.through);
+        let expected = self.events_between(topic, from, to, self.replay.executed());
+        if !expected.is_some_and(|expected| expected.iter().map(|event| &event.1).eq(events)) {
+            self.fail_client(format!(
+                "{client:?} believes {events:?} of {topic:?} from {from:?} to {to:?}"
+            ));
+        }
+    }
+
+    /// The encoded events between two positions. None if the second one does not exist after this number.
+    fn events_between(
+        &self,
+        topic: &Topic,
+        from: Position,
+        to: Position,
+        at: u64,
+    ) -> Option<Vec<(u64, Blob)>> {
+        let last = to.through.saturating_add(u64::from(to.events > 0));
+        if to > from && last > self.replay.revision_at(at) {
+            return None;
+        }
+        let (mut found, mut place) = (Vec::new(), (0, 0));
+        for mut event in self.replay.events(&topic.keys, from.through, last) {
+            place =
+                (event.revision - 1, if place.0 == event.revision - 1 { place.1 + 1 } else { 1 });
+            if !topic.previous.iter().any(|keys| keys.contains(&event.key)) {
+                event.previous = None;
+            }
+            if (from.through, from.events) < place && place <= (to.through, to.events) {
+                found.push((event.revision, wire::encode(&event).into()));
+            }
+        }
+        Some(found)
+    }
+}

@@ -1,0 +1,90 @@
+//! What the streams of watches carry (RD-8, RD-12, RD-13).
+
+use crate::support::within;
+use quorate_client::{Action, Delete, KeyRange, KeyValueClient};
+use quorate_gateway::api::etcdserverpb as pb;
+use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
+use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use quorate_gateway::{Gateway, Options};
+use quorate_message::ToClient;
+use quorate_testkit::Cluster;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+const VALUE_BYTES: usize = 400_000;
+
+/// A client, and the bytes of all pages that it has received.
+async fn counting_client(cluster: &Cluster) -> (KeyValueClient, impl Fn() -> usize + use<>) {
+    let total = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&total);
+    let builder = cluster.client_builder(1).expect("a client").observer(move |_, message| {
+        if matches!(message, ToClient::Page(_)) {
+            counted.fetch_add(message.result_bytes(), Ordering::Relaxed);
+        }
+    });
+    let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
+    (client, move || total.load(Ordering::Relaxed))
+}
+
+async fn writer(cluster: &Cluster) -> KeyValueClient {
+    let builder = cluster.client_builder(0).expect("a client");
+    KeyValueClient::new(builder.connect().await.expect("a configuration"))
+}
+
+/// The deletion has eight previous values: three times the credit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revision_above_the_credit_arrives_and_large_events_are_not_sent_by_all() {
+    let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
+    let (writer, (reader, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let mut written = 0;
+    for key in 0..8 {
+        written = writer.put(&[key], &[key; VALUE_BYTES]).await.expect("written").revision;
+    }
+    let delete = Action::Delete(Delete { keys: KeyRange::all(), returns_previous: false });
+    writer.txn().then(delete).commit().await.expect("deleted");
+    let mut watch = reader.watch_after(KeyRange::all(), written);
+    let (events, through) = within("the deletion", watch.next_revisions()).await.expect("events");
+    assert_eq!((events.len(), through), (8, written + 1));
+    for (key, event) in (0..).zip(events) {
+        assert!(event.previous.expect("a value").value[..] == [key; VALUE_BYTES]);
+    }
+    assert!(received() < 2 * 8 * VALUE_BYTES, "{} bytes", received());
+    cluster.shutdown().await.expect("a regular end");
+}
+
+async fn watch(gateway: &Gateway, key: &str, prev_kv: bool) -> tonic::Streaming<pb::WatchResponse> {
+    let create =
+        pb::WatchCreateRequest { key: key.to_owned().into(), prev_kv, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tonic::codegen::tokio_stream::once(request);
+    let opened = WatchClient::new(gateway.clone()).watch(requests).await;
+    let mut responses = opened.expect("a stream").into_inner();
+    assert!(responses.message().await.expect("no error").expect("a response").created);
+    responses
+}
+
+/// The length of the previous value in the next event.
+async fn next_previous(responses: &mut tonic::Streaming<pb::WatchResponse>) -> Option<usize> {
+    let response = within("an event", responses.message()).await.expect("no error");
+    response.expect("an open stream").events.remove(0).prev_kv.map(|item| item.value.len())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
+    let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
+    let (writer, (client, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let id = cluster.client_builder(1).expect("a client").directory().cluster();
+    let gateway = Gateway::new(client, id, Options::default());
+    for (key, bytes) in [("plain", VALUE_BYTES), ("unwatched", VALUE_BYTES), ("wanted", 1_000)] {
+        writer.put(key.as_bytes(), &vec![0; bytes]).await.expect("written");
+    }
+    let mut plain = watch(&gateway, "plain", false).await;
+    let mut wanted = watch(&gateway, "wanted", true).await;
+    for key in ["plain", "unwatched", "wanted"] {
+        writer.delete(key.as_bytes()).await.expect("deleted");
+    }
+    assert_eq!(next_previous(&mut plain).await, None);
+    assert_eq!(next_previous(&mut wanted).await, Some(1_000));
+    assert!(received() < VALUE_BYTES, "{} bytes", received());
+    cluster.shutdown().await.expect("a regular end");
+}
