@@ -61,8 +61,9 @@
 //! # Sessions
 //!
 //! A [`Session`] stands for one process, and stores nothing on disk. Before its first request, after an
-//! expiry and after an idle time, it asks the replicas for the `born` of a new session (CL-16). Its numbers
-//! continue across sessions. It sends up to `client_window` numbers above the lowest open one (CL-4).
+//! expiry and after an idle time, it asks the replicas for the `born` of a new session (CL-16). With
+//! [`Session::stay_ready`], it does so in advance. Its numbers continue across sessions.
+//! It sends up to `client_window` numbers above the lowest open one (CL-4).
 
 mod birth;
 mod confirmation;

@@ -185,6 +185,12 @@ impl Requests {
             && self.lowest_needed().is_some_and(|lowest| lowest > self.sent_through)
     }
 
+    /// When a process that has had a session asks for the next `born` in advance. None while operations are open.
+    pub(super) fn renewal_due(&self) -> Option<Instant> {
+        let due = self.active_at.map_or(Instant(0), |active_at| active_at.plus(MAX_IDLE.halved()));
+        (self.min_born > Seq::GENESIS && self.lowest_needed().is_none()).then_some(due)
+    }
+
     /// Signs further requests for this `born`, unless it is too low.
     pub(super) fn begin_session(&mut self, now: Instant, born: Seq) {
         if born >= self.min_born {

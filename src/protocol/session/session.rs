@@ -102,6 +102,8 @@ pub struct Session<S> {
     service: Arc<dyn RawService>,
     epochs: Epochs<S>,
     birth: BirthQuery,
+    /// Whether it asks for `born` in advance.
+    stays_ready: bool,
     views: Views,
     pub(super) requests: Requests,
     reads: Reads,
@@ -129,6 +131,7 @@ impl<S: Scheme> Session<S> {
             service,
             epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
             birth: BirthQuery::new(nonce, settings),
+            stays_ready: false,
             views: Views::default(),
             requests: Requests::new(author, config),
             reads: Reads::new(committee, settings, nonce),
@@ -140,6 +143,16 @@ impl<S: Scheme> Session<S> {
             session.begin_epoch(Instant(0));
         }
         session
+    }
+
+    /// Keeps a recent `born` between operations, so that one after a pause need not wait for it (CL-16). After the
+    /// first operation, a timer then always runs.
+    pub fn stay_ready(&mut self) {
+        self.stays_ready = true;
+    }
+
+    fn renewal_due(&self) -> Option<Instant> {
+        self.requests.renewal_due().filter(|_| self.stays_ready)
     }
 
     /// The acknowledged number: all operations up to it are answered or abandoned.
@@ -442,7 +455,7 @@ impl<S: Scheme> Session<S> {
             self.reads.next_deadline(),
             self.watches.next_deadline(),
             self.receipts.next_deadline(),
-            self.birth.due(),
+            self.birth.due().or(self.renewal_due()),
             confirmation,
         ];
         deadlines.into_iter().flatten().min()
@@ -569,7 +582,10 @@ impl<S: Scheme> Session<S> {
 
     /// Whether the session waits for answers that need a confirmation.
     fn is_busy(&self) -> bool {
-        self.requests.has_open() || self.reads.open() > 0 || !self.watches.is_empty()
+        self.requests.has_open()
+            || self.reads.open() > 0
+            || !self.watches.is_empty()
+            || self.birth.due().is_some()
     }
 
     fn confirm_if_busy(&mut self, now: Instant) {
@@ -591,7 +607,7 @@ impl<S: Scheme> Session<S> {
         for read in self.reads.take_to_order() {
             self.requests.enqueue(vec![read.operation], Some(read.ticket), read.deadline);
         }
-        if self.requests.needs_session(now) {
+        if self.requests.needs_session(now) || self.renewal_due().is_some_and(|due| due <= now) {
             self.birth.ask_if_due(now, &mut self.out);
         } else {
             self.birth.cancel();

@@ -134,7 +134,8 @@ impl ClientBuilder {
             service: Arc::clone(&self.service),
             scheme: Ed25519,
         };
-        let session = Session::new(setup, self.settings, endpoint.process());
+        let mut session = Session::new(setup, self.settings, endpoint.process());
+        session.stay_ready();
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
         let connections =

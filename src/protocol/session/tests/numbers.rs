@@ -255,6 +255,30 @@ fn expiry_ends_sent_operations_and_the_others_use_a_later_session() {
 
 /// CL-16
 #[test]
+fn operation_after_a_pause_uses_the_born_that_was_chosen_in_advance() {
+    let mut client = starting();
+    client.session.stay_ready();
+    let nonce = client.query();
+    let session = client.report(nonce, &[(0, 0); 3])[0].1.session;
+    let operation = session.digest_of(&client_key().public(), b"a");
+    client.deliver_replies(0..3, &Reply { operation, ..executed(1, 1, "a", "") });
+    client.only_outcome();
+    for executed in 5..9 {
+        assert_eq!(client.wait_for_deadline(), Span::seconds(1));
+        let nonce = client.query();
+        client.report(nonce, &[(executed, 1); 3]);
+    }
+    client.wait_for_deadline();
+    let open = client.query();
+    client.submit(&["b"]);
+    assert_eq!(client.requests()[0].1.session.born, Seq(9));
+    client.report(open, &[(20, 1); 3]);
+    client.submit(&["c"]);
+    assert_eq!(client.requests()[0].1.session.born, Seq(9), "a new session would end b");
+}
+
+/// CL-16
+#[test]
 fn only_an_idle_session_is_replaced() {
     let settings = Settings { timeout: Span::seconds(60), ..SETTINGS };
     let mut client = TestClient::with_settings(4, settings);

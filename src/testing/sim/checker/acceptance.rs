@@ -18,6 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How long a confirmation is valid, counted from its query (EP-14).
 const CONFIRMATION: Span = Span::seconds(60);
 
+/// How long a process may use a `born` without a result (CL-16).
+const MAX_IDLE: Span = Span::seconds(2);
+
+/// Responses to a query for `born`: the executed number and the bound.
+type Reports = BTreeSet<(Epoch, ReplicaId, Seq, Seq)>;
+
 /// The content of an answer, as far as matching answers share it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Content {
@@ -44,8 +50,9 @@ pub(super) struct Inbox {
     pub(super) confirmed_until: BTreeMap<Epoch, Instant>,
     /// The nonce of the latest query for `born`.
     birth_nonce: Option<Nonce>,
-    /// The responses to that query: the executed number and the bound.
-    reports: BTreeSet<(Epoch, ReplicaId, Seq, Seq)>,
+    reports: Reports,
+    /// The responses to earlier queries, and when the next one was sent.
+    earlier_reports: Vec<(Instant, Reports)>,
     /// The `born` of the latest request.
     born: Seq,
     /// The highest revision that a watch has believed.
@@ -81,7 +88,8 @@ impl Checker {
             }
             ClientMessage::Session(nonce) if inbox.birth_nonce != Some(*nonce) => {
                 inbox.birth_nonce = Some(*nonce);
-                inbox.reports.clear();
+                inbox.earlier_reports.retain(|(ended, _)| inbox.now.since(*ended) < MAX_IDLE);
+                inbox.earlier_reports.push((inbox.now, std::mem::take(&mut inbox.reports)));
             }
             _ => {}
         }
@@ -238,18 +246,25 @@ impl Checker {
         }
     }
 
-    /// Checks that the `born` of a new session follows from the responses to the latest query (CL-16).
+    /// Checks that the `born` of a new session follows from the responses to a recent query, in an epoch that
+    /// was confirmed then (CL-16).
     fn check_born(&mut self, client: ClientProcess, born: Seq) {
-        self.check_confirmation(client);
-        let Inbox { epoch, reports, .. } = &self.inboxes[&client];
-        let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
-            let counted = reports.iter().filter(|r| r.0 == *epoch && is_counted(r.2, r.3));
-            counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
+        let Inbox { now, reports, earlier_reports, .. } = &self.inboxes[&client];
+        let follows_from = |reports: &Reports, epoch: Epoch| {
+            let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
+                let counted = reports.iter().filter(|r| r.0 == epoch && is_counted(r.2, r.3));
+                counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
+            };
+            self.confirmed_until(client, epoch).is_some_and(|until| now.since(until) < MAX_IDLE)
+                && count(&|executed, _| executed.next() >= born) >= self.weak_quorum(epoch)
+                && count(&|_, bound| bound < born) >= self.quorum(epoch)
         };
-        let follows = count(&|executed, _| executed.next() >= born) >= self.weak_quorum(*epoch)
-            && count(&|_, bound| bound < born) >= self.quorum(*epoch);
+        let recent = earlier_reports.iter().filter(|(ended, _)| now.since(*ended) < MAX_IDLE);
+        let follows = (recent.map(|(_, reports)| reports).chain([reports]))
+            .any(|reports| reports.iter().any(|r| follows_from(reports, r.0)));
         if !follows {
-            self.fail_client(format!("{client:?} chose {born:?} after {reports:?}"));
+            let problem = format!("{client:?} chose {born:?} after {reports:?}");
+            self.fail_client(problem);
         }
     }
 }

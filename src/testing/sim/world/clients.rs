@@ -164,7 +164,11 @@ impl World {
             ..client::Settings::default()
         };
         let process = ProcessId(u128::from(random.any()));
-        (ClientProcess { client: id, process }, Session::new(setup, settings, process))
+        let mut session = Session::new(setup, settings, process);
+        if random.in_thousand(500) {
+            session.stay_ready();
+        }
+        (ClientProcess { client: id, process }, session)
     }
 
     pub(super) fn tick_client(&mut self, index: usize) {
