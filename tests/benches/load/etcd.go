@@ -6,7 +6,7 @@ import (
 	"os"
 	"strings"
 
-	"go.etcd.io/etcd/clientv3"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // etcd's own client, with one connection.

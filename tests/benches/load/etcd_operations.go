@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"math/rand"
 
-	"go.etcd.io/etcd/clientv3"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 func (c *etcdClient) run(number int, value []byte) error {

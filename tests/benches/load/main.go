@@ -1,9 +1,5 @@
 // A closed-loop load for etcd and ZooKeeper: each client has its own connection, and sends its next
 // request as soon as it has a response. Prints one JSON object. `cargo xtask compare` runs it.
-//
-// Built without modules, against the etcd client that Debian packages:
-//
-//	GO111MODULE=off GOPATH=/usr/share/gocode go build -o load .
 package main
 
 import (

@@ -56,17 +56,3 @@ func summarise(histories []history, window interval, before, after usage) report
 		Written:    float64(after.written-before.written) / count,
 	}
 }
-
-func min[T int | time.Duration](a, b T) T {
-	if a < b {
-		return a
-	}
-	return b
-}
-
-func max(a, b time.Duration) time.Duration {
-	if a > b {
-		return a
-	}
-	return b
-}

@@ -44,9 +44,9 @@ pub struct Options {
     delay: f64,
     #[command(flatten)]
     binary: Binary,
-    /// The etcd binary
-    #[arg(long, value_name = "FILE", default_value = "etcd")]
-    etcd: PathBuf,
+    /// Use this etcd binary instead of building the version in tests/benches/go.mod
+    #[arg(long, value_name = "FILE")]
+    etcd: Option<PathBuf>,
     /// Refuse older versions of etcd
     #[arg(long, default_value = "3.5")]
     min_etcd: String,

@@ -9,42 +9,46 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where Debian installs Go libraries.
-const GOPATH: &str = "/usr/share/gocode";
+const GO_MODULE: &str = "tests/benches";
 
-const HOW_TO_GET_ETCD: &str = "install etcd-server from Debian 13 or later, or unpack a release of \
-                               the etcd project, and pass the binary with --etcd FILE";
+/// A tool dependency of [`GO_MODULE`], whose `go.mod` has the version.
+const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
+
+const HOW_TO_GET_ETCD: &str = "leave out --etcd to build etcd from source";
 
 pub struct Tools {
     pub quorate: PathBuf,
     pub etcd: PathBuf,
     pub load: PathBuf,
     pub delay: PathBuf,
-    /// Of the systems that are measured, e.g. `etcd 3.5.30`.
+    /// Of the systems that are measured, e.g. `etcd 3.7.4`.
     pub versions: Vec<String>,
 }
 
 impl Tools {
-    /// Checks for everything that these rows need, and then builds into `directory`.
+    /// Checks for everything that these rows need, and builds into `directory`.
     pub fn prepare(options: &Options, rows: &[Row], directory: &Path) -> Result<Self> {
         let needs = |system| rows.iter().any(|row| row.systems().contains(&system));
-        let etcd = options.etcd.clone();
+        if !is_installed("go") {
+            return Err("Go is missing; install Go 1.26 or later".into());
+        }
+        let etcd = options.etcd.clone().unwrap_or(directory.join("etcd"));
         let mut versions = Vec::new();
         if needs(System::Etcd) {
+            if options.etcd.is_none() {
+                build_go(ETCD_PACKAGE, &etcd)?;
+            }
             versions.push(format!("etcd {}", etcd_version(&etcd, &options.min_etcd)?));
         }
         if needs(System::ZooKeeper) {
             versions.push(format!("ZooKeeper {}", zookeeper_version()?));
         }
-        if !is_installed("go") || !Path::new(GOPATH).join("src/go.etcd.io/etcd").exists() {
-            return Err("Go or etcd's Go client is missing; run \
-                        `apt-get install golang-go golang-etcd-server-dev`"
-                .into());
-        }
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
-        let (load, delay) = (build_go("load", directory)?, build_go("delay", directory)?);
+        let (load, delay) = (directory.join("load"), directory.join("delay"));
+        build_go("./load", &load)?;
+        build_go("./delay", &delay)?;
         Ok(Self { quorate, etcd, load, delay, versions })
     }
 
@@ -83,15 +87,8 @@ fn zookeeper_version() -> Result<String> {
     Ok(output.split([' ', '-']).find(is_version).unwrap_or("?").to_owned())
 }
 
-fn build_go(name: &str, directory: &Path) -> Result<PathBuf> {
-    let binary = directory.join(name);
-    Command::new("go")
-        .words("build -o")
-        .arg(&binary)
-        .current_dir(Path::new("tests/benches").join(name))
-        .envs([("GO111MODULE", "off"), ("GOPATH", GOPATH)])
-        .run()?;
-    Ok(binary)
+fn build_go(package: &str, binary: &Path) -> Result {
+    Command::new("go").words("build -o").arg(binary).arg(package).current_dir(GO_MODULE).run()
 }
 
 /// Fails if `directory` is in memory.
