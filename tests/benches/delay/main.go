@@ -1,7 +1,7 @@
-// A TCP proxy on loopback that delays both directions of each connection, to simulate distances
+// A TCP proxy that delays both directions of each connection, to simulate distances
 // between hosts. `cargo xtask compare` runs it. Linux only.
 //
-//	delay '[{"listen": 7100, "target": 7120, "delay_us": 10000, "delay_us_by_pid": {"4711": 500}}]'
+//	delay '[{"listen": "127.0.0.1:7100", "target": "127.0.0.1:7120", "delay_us": 10000}]'
 //	delay -probe 10ms
 package main
 
@@ -12,18 +12,21 @@ import (
 	"io"
 	"log"
 	"net"
+	"net/netip"
 	"runtime"
 	"sort"
 	"time"
 )
 
 type route struct {
-	Listen int `json:"listen"`
-	Target int `json:"target"`
+	Listen netip.AddrPort `json:"listen"`
+	Target netip.AddrPort `json:"target"`
 	// One way.
 	Delay int64 `json:"delay_us"`
 	// Replaces Delay for the connections that these processes open.
 	DelayByPid map[int]int64 `json:"delay_us_by_pid"`
+	// Replaces Delay for the connections from these IP addresses.
+	DelayByAddress map[netip.Addr]int64 `json:"delay_us_by_address"`
 }
 
 func main() {
@@ -43,18 +46,14 @@ func main() {
 	select {}
 }
 
-func loopback(port int) *net.TCPAddr {
-	return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}
-}
-
-func listen(port int) *net.TCPListener {
-	listener, err := net.ListenTCP("tcp4", loopback(port))
+func listen(address netip.AddrPort) *net.TCPListener {
+	listener, err := net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(address))
 	check(err)
 	return listener
 }
 
-func portOf(address net.Addr) int {
-	return address.(*net.TCPAddr).Port
+func addrPort(address net.Addr) netip.AddrPort {
+	return address.(*net.TCPAddr).AddrPort()
 }
 
 func (r route) serve(listener *net.TCPListener) {
@@ -71,7 +70,7 @@ func (r route) serve(listener *net.TCPListener) {
 
 func (r route) relay(source *net.TCPConn) error {
 	defer source.Close()
-	target, err := net.DialTCP("tcp4", nil, loopback(r.Target))
+	target, err := net.DialTCP("tcp4", nil, net.TCPAddrFromAddrPort(r.Target))
 	if err != nil {
 		return err
 	}
@@ -92,8 +91,9 @@ func (r route) relay(source *net.TCPConn) error {
 
 // Measures a real route to an echo server.
 func probe(delay time.Duration) time.Duration {
-	echo, proxy := listen(0), listen(0)
-	go route{Target: portOf(echo.Addr()), Delay: delay.Microseconds()}.serve(proxy)
+	anyPort := netip.MustParseAddrPort("127.0.0.1:0")
+	echo, proxy := listen(anyPort), listen(anyPort)
+	go route{Target: addrPort(echo.Addr()), Delay: delay.Microseconds()}.serve(proxy)
 	go func() {
 		connection, err := echo.Accept()
 		check(err)

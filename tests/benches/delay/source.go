@@ -12,9 +12,13 @@ import (
 // A read of /proc/net/tcp can miss a socket while others are opened or closed.
 const lookUpAttempts = 3
 
-// All connections come from the same address, so only the kernel knows which process opened one.
+// On loopback, all connections come from the same address, so only the kernel knows which process
+// opened one.
 func (r route) delayFor(source *net.TCPConn) (time.Duration, error) {
 	delay := r.Delay
+	if own, found := r.DelayByAddress[addrPort(source.RemoteAddr()).Addr()]; found {
+		delay = own
+	}
 	if len(r.DelayByPid) > 0 {
 		inode, err := peerInode(source)
 		if err != nil {
@@ -31,8 +35,8 @@ func (r route) delayFor(source *net.TCPConn) (time.Duration, error) {
 
 // The inode of the socket at the other end.
 func peerInode(connection *net.TCPConn) (string, error) {
-	local := fmt.Sprintf(":%04X", portOf(connection.RemoteAddr()))
-	remote := fmt.Sprintf(":%04X", portOf(connection.LocalAddr()))
+	local := fmt.Sprintf(":%04X", addrPort(connection.RemoteAddr()).Port())
+	remote := fmt.Sprintf(":%04X", addrPort(connection.LocalAddr()).Port())
 	for attempt := 0; attempt < lookUpAttempts; attempt++ {
 		table, err := os.ReadFile("/proc/net/tcp")
 		if err != nil {

@@ -118,8 +118,8 @@ impl Links {
             .map(|(from, pid)| (pid.to_string(), delay(from).into()))
             .collect();
         json!({
-            "listen": self.public_port(service, node),
-            "target": self.own_port(service, node),
+            "listen": format!("127.0.0.1:{}", self.public_port(service, node)),
+            "target": format!("127.0.0.1:{}", self.own_port(service, node)),
             "delay_us": delay(APPLICATION),
             "delay_us_by_pid": exceptions,
         })
