@@ -46,7 +46,8 @@ fn settings(links: Links, node: u16) -> String {
 /// `None` until all nodes serve.
 pub fn leader_port(links: Links) -> Option<u16> {
     let mode = |node| {
-        let status = http::exchange(links.own_port(Service::Clients, node), "srvr")?;
+        let status =
+            http::exchange(http::loopback(links.own_port(Service::Clients, node)), "srvr")?;
         status.lines().find_map(|line| line.strip_prefix("Mode: ")).map(str::to_owned)
     };
     let modes: Vec<_> = (0..System::ZooKeeper.nodes()).map(mode).collect::<Option<_>>()?;
