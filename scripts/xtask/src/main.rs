@@ -33,6 +33,8 @@ enum Task {
     Torture(long_tests::Torture),
     Fuzz(long_tests::Fuzz),
     Compare(compare::Options),
+    #[command(hide = true)]
+    Trial(compare::Trial),
     Recovery(recovery::Options),
     Backup(backup::Options),
     Failover(failover::Options),
@@ -60,6 +62,7 @@ fn run(task: &Task) -> Result {
         Task::Torture(options) => long_tests::torture(options),
         Task::Fuzz(options) => long_tests::fuzz(options),
         Task::Compare(options) => compare::run(options),
+        Task::Trial(trial) => trial.run(),
         Task::Recovery(options) => recovery::run(options),
         Task::Backup(options) => backup::run(options),
         Task::Failover(options) => failover::run(options),

@@ -53,7 +53,7 @@ pub fn draw(results: &Results) -> String {
     chart.text(COLUMNS[1], "note end", "operations per second");
     SECTIONS.into_iter().for_each(|section| chart.section(section));
     chart.y += 32.0;
-    chart.text(MARGIN, "note", results.setup.lines().next().unwrap_or_default());
+    chart.text(MARGIN, "note", results.environment());
     let height = chart.y + MARGIN;
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{height}' \
@@ -87,8 +87,9 @@ impl Chart<'_> {
         if ratio > self.full_scale {
             self.bar("gap", end - 14.0, 4.0);
         }
-        let errors: u64 = row.systems().iter().map(|&s| self.results.errors(row.case, s)).sum();
-        let remark = if errors > 0 { format!(", {errors} errors") } else { String::new() };
+        let errors: f64 =
+            row.systems().iter().filter_map(|&s| self.results.errors(row.case, s)).sum();
+        let remark = if errors > 0.0 { format!(", {errors} errors") } else { String::new() };
         // The label must not cross the line at 1.0.
         let parity = self.position(1.0);
         let label_left = if (parity - 44.0..parity).contains(&end) { parity } else { end };

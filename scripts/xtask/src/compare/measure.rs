@@ -6,7 +6,8 @@ use super::deployment::Deployment;
 use super::network::{Links, Ports};
 use super::quorate;
 use super::results::Results;
-use super::rows::{Case, Row, System};
+use super::rows::{Case, Row, Selection, System};
+use super::scenarios::Run;
 use super::tools::{Tools, describe_machine};
 use crate::Result;
 use crate::cluster::REPLICAS;
@@ -24,6 +25,7 @@ pub struct Comparison {
     directory: PathBuf,
     ports: Ports,
     rounds: NonZeroU32,
+    trials: NonZeroU32,
     duration: Duration,
     warm_up: Duration,
     extra_delay_us: u32,
@@ -33,13 +35,13 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    pub fn prepare(options: &Options, rows: &[Row]) -> Result<Self> {
+    pub fn prepare(options: &Options, selection: &Selection) -> Result<Self> {
         let seconds = Duration::try_from_secs_f64;
         let (rounds, duration) = (options.rounds, seconds(options.seconds)?);
         let (warm_up, extra_delay) = (seconds(options.warm_up)?, seconds(options.delay)? / 1000);
         let directory = scratch_directory("compare")?;
         let machine = describe_machine(&directory)?;
-        let tools = Tools::prepare(options, rows, &directory)?;
+        let tools = Tools::prepare(options, selection, &directory)?;
         let mut setup = format!(
             "{}. All servers and clients share {machine}.\n\
              Each figure is the median of {rounds} × {duration:?}. \
@@ -60,6 +62,7 @@ impl Comparison {
             tools,
             directory,
             rounds,
+            trials: options.trials,
             duration,
             warm_up,
             extra_delay_us,
@@ -67,14 +70,36 @@ impl Comparison {
     }
 
     /// Also returns the measurements that failed. They do not stop the others.
-    pub fn measure(mut self, rows: &[Row]) -> Result<(Results, Vec<String>)> {
+    pub fn measure(mut self, selection: &Selection) -> Result<(Results, Vec<String>)> {
         eprintln!("Writing the results to {}", self.results_file.display());
-        let plan = plan(rows);
+        let plan = plan(&selection.rows);
         for (done, (case, systems)) in plan.iter().enumerate() {
             eprintln!("[{}/{}] {}", done + 1, plan.len(), case.name());
             self.measure_case(*case, systems)?;
         }
+        for scenario in &selection.scenarios {
+            let mut runs = (0..self.trials.get()).flat_map(|_| scenario.plan());
+            runs.try_for_each(|run| self.measure_trial(run))?;
+        }
         Ok((self.results, self.failures))
+    }
+
+    fn measure_trial(&mut self, run: Run) -> Result {
+        let key = run.key();
+        eprintln!("{key}");
+        // A failed trial leaves its directory behind, so the next trial needs another one.
+        let directory = self.directory.join(format!("trial-{}", self.failures.len()));
+        match run.measure(&self.tools, &directory) {
+            Ok(figures) => {
+                eprintln!("  {figures}");
+                self.results.push(key, figures);
+            }
+            Err(error) => {
+                let logs = directory.display();
+                self.failures.push(format!("{key}: {error}; see the logs in {logs}"));
+            }
+        }
+        self.results.save(&self.results_file)
     }
 
     fn measure_case(&mut self, case: Case, systems: &[System]) -> Result {

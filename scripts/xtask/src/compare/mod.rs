@@ -1,6 +1,6 @@
 //! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under the
 //! same closed-loop load. `tests/benches/load` generates the load, and `tests/benches/delay`
-//! simulates distances.
+//! simulates distances. [`scenarios`] has the cases that need separate hosts.
 
 mod chart;
 mod deployment;
@@ -11,28 +11,39 @@ mod page;
 mod quorate;
 mod results;
 mod rows;
+mod scenarios;
 mod tables;
 mod tools;
 mod zookeeper;
+
+pub use scenarios::Trial;
 
 use crate::Result;
 use crate::process::Binary;
 use clap::Args;
 use measure::Comparison;
 use results::Results;
-use rows::{Row, Section};
+use rows::{Section, Selection};
+use scenarios::Table;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 /// Compare throughput and latency with etcd and ZooKeeper
 #[derive(Args)]
 pub struct Options {
-    /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get
-    #[arg(long, value_delimiter = ',', default_value = "loopback,20ms,native,scaling,regions")]
+    /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get,catch-up
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "loopback,20ms,native,scaling,regions,links,primaries"
+    )]
     only: Vec<String>,
     /// Repetitions of each measurement
     #[arg(long, default_value = "3")]
     rounds: NonZeroU32,
+    /// Repetitions in the sections links and primaries, which have fixed durations and delays
+    #[arg(long, default_value = "1")]
+    trials: NonZeroU32,
     /// Duration of a measurement
     #[arg(long, default_value = "3")]
     seconds: f64,
@@ -59,18 +70,18 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result {
-    let rows = rows::select(&options.only)?;
+    let selection = rows::select(&options.only)?;
     if options.write && options.delay != 0.0 {
         return Err(page::EXTRA_DELAY.into());
     }
     let (results, failures) = if options.from.is_empty() {
-        Comparison::prepare(options, &rows)?.measure(&rows)?
+        Comparison::prepare(options, &selection)?.measure(&selection)?
     } else {
         (Results::load(&options.from)?, Vec::new())
     };
-    print_tables(&results, &rows);
+    print_tables(&results, &selection);
     if options.write {
-        page::update(&results, &rows)?;
+        page::update(&results, &selection)?;
     }
     if failures.is_empty() {
         return Ok(());
@@ -78,12 +89,18 @@ pub fn run(options: &Options) -> Result {
     Err(format!("these measurements failed:\n  {}", failures.join("\n  ")).into())
 }
 
-fn print_tables(results: &Results, rows: &[Row]) {
-    println!("{}", results.setup);
+fn print_tables(results: &Results, selection: &Selection) {
+    println!("{}", if selection.rows.is_empty() { results.environment() } else { &results.setup });
     for section in Section::ALL {
-        let rows = results.measured(section, rows);
+        let rows = results.measured(section, &selection.rows);
         if !rows.is_empty() {
             println!("\n## {}\n\n{}", section.title(), tables::render(results, section, &rows));
+        }
+    }
+    for table in Table::ALL {
+        let measured = table.measured(results, &selection.scenarios);
+        if !measured.is_empty() {
+            println!("\n## {}\n\n{}", table.title(), scenarios::render(results, table, &measured));
         }
     }
 }

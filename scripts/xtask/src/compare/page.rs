@@ -1,7 +1,8 @@
 //! Puts the results into the documentation.
 
 use super::results::Results;
-use super::rows::{Row, Section};
+use super::rows::{Section, Selection};
+use super::scenarios::{self, Table};
 use super::{chart, tables};
 use crate::Result;
 use std::fs;
@@ -14,25 +15,39 @@ pub const EXTRA_DELAY: &str =
     "results with --delay do not fit the headings in the docs; leave out --write";
 
 /// Only complete sections are written, so that a partial run removes no rows.
-pub fn update(results: &Results, rows: &[Row]) -> Result {
+pub fn update(results: &Results, selection: &Selection) -> Result {
     if results.extra_delay_us > 0 {
         return Err(EXTRA_DELAY.into());
     }
+    let rows = &selection.rows;
     let is_complete = |section: &Section| results.measured(*section, rows) == section.rows();
     let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
     let (complete, incomplete): (Vec<_>, Vec<_>) = published.partition(is_complete);
-    if complete.is_empty() {
+    let (complete_tables, incomplete_tables): (Vec<_>, Vec<_>) = Table::ALL
+        .into_iter()
+        .partition(|table| table.measured(results, &selection.scenarios) == table.scenarios());
+    if complete.is_empty() && complete_tables.is_empty() {
         return Err("nothing was written: no section has results for all its rows".into());
     }
-    let mut page = replace_block(&fs::read_to_string(PAGE)?, "setup", &results.setup)?;
+    let mut page = fs::read_to_string(PAGE)?;
+    if !complete.is_empty() {
+        page = replace_block(&page, "setup", &results.setup)?;
+    }
     for section in complete {
         let table = tables::render(results, section, &section.rows());
         page = replace_block(&page, section.name(), &table)?;
     }
+    // These tables name their own versions, because they are often measured separately.
+    for table in complete_tables {
+        let text = scenarios::render(results, table, &table.scenarios());
+        let text = format!("{}\n{text}", results.environment());
+        page = replace_block(&page, &scenarios::name(table), &text)?;
+    }
     fs::write(PAGE, page)?;
     eprintln!("Updated {PAGE}");
-    for section in incomplete {
-        eprintln!("  except the section {}, which lacks results", section.name());
+    let incomplete = incomplete.into_iter().map(|section| section.name().to_owned());
+    for name in incomplete.chain(incomplete_tables.into_iter().map(scenarios::name)) {
+        eprintln!("  except the section {name}, which lacks results");
     }
     if chart::SECTIONS.iter().all(is_complete) {
         fs::create_dir_all(IMAGES)?;
@@ -58,7 +73,9 @@ mod tests {
     fn page_has_a_block_for_each_published_section() {
         let page = include_str!("../../../../docs/benchmarks.md");
         let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
-        for name in published.map(Section::name).chain(["setup"]) {
+        let tables = Table::ALL.map(scenarios::name);
+        let tables = tables.iter().map(String::as_str);
+        for name in published.map(|section| section.name()).chain(tables).chain(["setup"]) {
             let first = replace_block(page, name, "first figures").unwrap();
             assert!(first.contains("first figures"));
             let second = replace_block(&first, name, "second figures").unwrap();

@@ -58,7 +58,20 @@ impl Results {
     }
 
     pub fn add(&mut self, case: Case, system: System, sample: Value) {
-        self.samples.entry(key(case, system)).or_default().push(sample);
+        self.push(key(case, system), sample);
+    }
+
+    pub fn push(&mut self, key: String, sample: Value) {
+        self.samples.entry(key).or_default().push(sample);
+    }
+
+    pub fn contains(&self, key: &str) -> bool {
+        self.samples.contains_key(key)
+    }
+
+    /// The versions and the machine.
+    pub fn environment(&self) -> &str {
+        self.setup.lines().next().unwrap_or_default()
     }
 
     /// Those rows of a section that have results for all their systems.
@@ -68,17 +81,18 @@ impl Results {
         rows.iter().copied().filter(|row| row.section == section && is_measured(row)).collect()
     }
 
-    /// A field of the report, for each round.
     pub fn values(&self, case: Case, system: System, field: &str) -> Vec<f64> {
-        let samples = self.samples.get(&key(case, system)).into_iter().flatten();
+        self.field(&key(case, system), field)
+    }
+
+    /// A field of the report, for each round.
+    pub fn field(&self, key: &str, field: &str) -> Vec<f64> {
+        let samples = self.samples.get(key).into_iter().flatten();
         samples.filter_map(|sample| sample[field].as_f64()).collect()
     }
 
     pub fn median(&self, case: Case, system: System, field: &str) -> Option<f64> {
-        let mut values = self.values(case, system, field);
-        values.sort_by(f64::total_cmp);
-        let upper = values.get(values.len() / 2)?;
-        Some((values[(values.len() - 1) / 2] + upper) / 2.0)
+        median(self.values(case, system, field))
     }
 
     /// Quorate's median divided by that of a baseline.
@@ -87,9 +101,15 @@ impl Results {
     }
 
     /// The sum over all rounds: a median would hide errors.
-    pub fn errors(&self, case: Case, system: System) -> u64 {
-        self.values(case, system, "errors").iter().map(|&count| count as u64).sum()
+    pub fn errors(&self, case: Case, system: System) -> Option<f64> {
+        self.values(case, system, "errors").into_iter().reduce(|sum, count| sum + count)
     }
+}
+
+pub fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    let upper = values.get(values.len() / 2)?;
+    Some((values[(values.len() - 1) / 2] + upper) / 2.0)
 }
 
 fn key(case: Case, system: System) -> String {

@@ -1,6 +1,7 @@
 //! What is measured: the sections of the results, and their rows.
 
 use super::network::Network;
+use super::scenarios::{Scenario, Table};
 use crate::Result;
 use crate::cluster::REPLICAS;
 
@@ -229,15 +230,26 @@ impl Row {
     }
 }
 
-pub fn select(selectors: &[String]) -> Result<Vec<Row>> {
+/// What `--only` selects.
+pub struct Selection {
+    pub rows: Vec<Row>,
+    pub scenarios: Vec<Scenario>,
+}
+
+pub fn select(selectors: &[String]) -> Result<Selection> {
     let mut rows = Section::ALL.map(Section::rows).concat();
-    let is_known = |selector: &String| rows.iter().any(|row| row.selectors().contains(selector));
+    let mut scenarios = Table::ALL.map(Table::scenarios).concat();
+    let of_rows = rows.iter().map(|row| row.selectors().to_vec());
+    let known: Vec<_> = of_rows.chain(scenarios.iter().map(|it| it.selectors().to_vec())).collect();
+    let is_known = |selector: &String| known.iter().any(|names| names.contains(selector));
     if let Some(unknown) = selectors.iter().find(|selector| !is_known(selector)) {
-        let mut names: Vec<_> = rows.iter().map(|row| row.selectors()[4].clone()).collect();
+        let mut names: Vec<_> = known.iter().filter_map(|names| names.last().cloned()).collect();
         names.dedup();
         let names = names.join("\n  ");
         return Err(format!("--only {unknown} selects nothing; the rows are:\n  {names}").into());
     }
-    rows.retain(|row| row.selectors().iter().any(|selector| selectors.contains(selector)));
-    Ok(rows)
+    let is_selected = |names: &[String]| names.iter().any(|name| selectors.contains(name));
+    rows.retain(|row| is_selected(&row.selectors()));
+    scenarios.retain(|scenario| is_selected(&scenario.selectors()));
+    Ok(Selection { rows, scenarios })
 }

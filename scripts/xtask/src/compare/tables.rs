@@ -44,10 +44,7 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
     cells.extend(baselines.iter().map(|&baseline| throughput_ratio(results, row, baseline)));
     cells.extend([medians("p50_us", 1e3), medians("p99_us", 1e3), medians(CPU, 1.0)]);
     cells.extend(baselines.first().map(cpu_ratio));
-    cells.push(each_system(row, |system| match results.errors(row.case, system) {
-        0 => "0".into(),
-        errors => format!("**{errors}**"),
-    }));
+    cells.push(each_system(row, |system| error_count(results.errors(row.case, system))));
     cells
 }
 
@@ -94,7 +91,7 @@ fn placement(results: &Results, rows: &[Row]) -> String {
     )
 }
 
-fn table(header: Vec<String>, rows: impl Iterator<Item = Vec<String>>) -> String {
+pub fn table(header: Vec<String>, rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut alignments = vec!["---:".to_owned(); header.len()];
     alignments[0] = "---".into();
     let lines = [header, alignments].into_iter().chain(rows);
@@ -107,6 +104,10 @@ fn each_system(row: Row, cell: impl Fn(System) -> String) -> String {
 
 fn or_dash(value: Option<f64>, format: impl Fn(f64) -> String) -> String {
     value.map_or("-".into(), format)
+}
+
+pub fn error_count(count: Option<f64>) -> String {
+    or_dash(count, |count| if count == 0.0 { "0".into() } else { format!("**{count}**") })
 }
 
 /// One decimal below 100, and thousands separators above.

@@ -1,8 +1,8 @@
 //! The binaries that a comparison needs, and a description of them and of the machine.
 
 use super::Options;
-use super::rows::{Row, System};
-use super::zookeeper;
+use super::rows::{Selection, System};
+use super::{scenarios, zookeeper};
 use crate::Result;
 use crate::process::{CommandExt, is_installed};
 use std::fs;
@@ -21,20 +21,25 @@ pub struct Tools {
     pub etcd: PathBuf,
     pub load: PathBuf,
     pub delay: PathBuf,
+    pub scenario: PathBuf,
     /// Of the systems that are measured, e.g. `etcd 3.7.4`.
     pub versions: Vec<String>,
 }
 
 impl Tools {
-    /// Checks for everything that these rows need, and builds into `directory`.
-    pub fn prepare(options: &Options, rows: &[Row], directory: &Path) -> Result<Self> {
-        let needs = |system| rows.iter().any(|row| row.systems().contains(&system));
+    /// Checks for everything that the selection needs, and builds into `directory`.
+    pub fn prepare(options: &Options, selection: &Selection, directory: &Path) -> Result<Self> {
+        let needs = |system| selection.rows.iter().any(|row| row.systems().contains(&system));
+        let has_scenarios = !selection.scenarios.is_empty();
+        if has_scenarios {
+            scenarios::check_support()?;
+        }
         if !is_installed("go") {
             return Err("Go is missing; install Go 1.26 or later".into());
         }
         let etcd = options.etcd.clone().unwrap_or(directory.join("etcd"));
         let mut versions = Vec::new();
-        if needs(System::Etcd) {
+        if needs(System::Etcd) || has_scenarios {
             if options.etcd.is_none() {
                 build_go(ETCD_PACKAGE, &etcd)?;
             }
@@ -46,10 +51,9 @@ impl Tools {
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
-        let (load, delay) = (directory.join("load"), directory.join("delay"));
-        build_go("./load", &load)?;
-        build_go("./delay", &delay)?;
-        Ok(Self { quorate, etcd, load, delay, versions })
+        build_go("./...", directory)?;
+        let [load, delay, scenario] = ["load", "delay", "scenario"].map(|it| directory.join(it));
+        Ok(Self { quorate, etcd, load, delay, scenario, versions })
     }
 
     /// The real round trip through the delay proxy when 20 ms are configured, in milliseconds.
@@ -87,8 +91,9 @@ fn zookeeper_version() -> Result<String> {
     Ok(output.split([' ', '-']).find(is_version).unwrap_or("?").to_owned())
 }
 
-fn build_go(package: &str, binary: &Path) -> Result {
-    Command::new("go").words("build -o").arg(binary).arg(package).current_dir(GO_MODULE).run()
+/// `output` is a directory if there are several packages.
+fn build_go(packages: &str, output: &Path) -> Result {
+    Command::new("go").words("build -o").arg(output).arg(packages).current_dir(GO_MODULE).run()
 }
 
 /// Fails if `directory` is in memory.
