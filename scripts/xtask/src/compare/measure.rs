@@ -26,6 +26,7 @@ pub struct Comparison {
     ports: Ports,
     rounds: NonZeroU32,
     trials: NonZeroU32,
+    skips_etcd: bool,
     duration: Duration,
     warm_up: Duration,
     extra_delay_us: u32,
@@ -63,6 +64,7 @@ impl Comparison {
             directory,
             rounds,
             trials: options.trials,
+            skips_etcd: options.no_etcd,
             duration,
             warm_up,
             extra_delay_us,
@@ -72,13 +74,18 @@ impl Comparison {
     /// Also returns the measurements that failed. They do not stop the others.
     pub fn measure(mut self, selection: &Selection) -> Result<(Results, Vec<String>)> {
         eprintln!("Writing the results to {}", self.results_file.display());
-        let plan = plan(&selection.rows);
+        let skips_etcd = self.skips_etcd;
+        let mut plan = plan(&selection.rows);
+        for (_, systems) in &mut plan {
+            systems.retain(|&system| !(skips_etcd && system == System::Etcd));
+        }
         for (done, (case, systems)) in plan.iter().enumerate() {
             eprintln!("[{}/{}] {}", done + 1, plan.len(), case.name());
             self.measure_case(*case, systems)?;
         }
         for scenario in &selection.scenarios {
-            let mut runs = (0..self.trials.get()).flat_map(|_| scenario.plan());
+            let runs = (0..self.trials.get()).flat_map(|_| scenario.plan());
+            let mut runs = runs.filter(|run| !(skips_etcd && run.is_etcd()));
             runs.try_for_each(|run| self.measure_trial(run))?;
         }
         Ok((self.results, self.failures))

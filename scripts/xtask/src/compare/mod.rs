@@ -58,6 +58,9 @@ pub struct Options {
     /// Use this etcd binary instead of building the version in tests/benches/go.mod
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
+    /// Do not measure etcd
+    #[arg(long, conflicts_with_all = ["write", "from"])]
+    no_etcd: bool,
     /// Refuse older versions of etcd
     #[arg(long, default_value = "3.5")]
     min_etcd: String,
@@ -92,15 +95,15 @@ pub fn run(options: &Options) -> Result {
 fn print_tables(results: &Results, selection: &Selection) {
     println!("{}", if selection.rows.is_empty() { results.environment() } else { &results.setup });
     for section in Section::ALL {
-        let rows = results.measured(section, &selection.rows);
+        let rows = results.with_figures(section, &selection.rows);
         if !rows.is_empty() {
             println!("\n## {}\n\n{}", section.title(), tables::render(results, section, &rows));
         }
     }
     for table in Table::ALL {
-        let measured = table.measured(results, &selection.scenarios);
-        if !measured.is_empty() {
-            println!("\n## {}\n\n{}", table.title(), scenarios::render(results, table, &measured));
+        let cases = table.with_figures(results, &selection.scenarios);
+        if !cases.is_empty() {
+            println!("\n## {}\n\n{}", table.title(), scenarios::render(results, table, &cases));
         }
     }
 }

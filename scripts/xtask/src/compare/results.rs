@@ -81,6 +81,12 @@ impl Results {
         rows.iter().copied().filter(|row| row.section == section && is_measured(row)).collect()
     }
 
+    /// Those rows of a section that have results for Quorate, with or without its baselines.
+    pub fn with_figures(&self, section: Section, rows: &[Row]) -> Vec<Row> {
+        let has_figures = |row: &Row| self.contains(&key(row.case, row.system));
+        rows.iter().copied().filter(|row| row.section == section && has_figures(row)).collect()
+    }
+
     pub fn values(&self, case: Case, system: System, field: &str) -> Vec<f64> {
         self.field(&key(case, system), field)
     }

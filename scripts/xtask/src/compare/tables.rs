@@ -6,7 +6,7 @@ use super::rows::{LARGE_PUT, Row, Section, System};
 
 const CPU: &str = "cpu_us_per_operation";
 
-/// `rows` are measured rows of the section, and not empty.
+/// `rows` belong to the section, and are not empty.
 pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
     let mut paragraphs = Vec::new();
     if section == Section::Regions {

@@ -39,7 +39,7 @@ impl Tools {
         }
         let etcd = options.etcd.clone().unwrap_or(directory.join("etcd"));
         let mut versions = Vec::new();
-        if needs(System::Etcd) || has_scenarios {
+        if !options.no_etcd && (needs(System::Etcd) || has_scenarios) {
             if options.etcd.is_none() {
                 build_go(ETCD_PACKAGE, &etcd)?;
             }

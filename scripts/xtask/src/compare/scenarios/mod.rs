@@ -70,6 +70,12 @@ impl Table {
         self.scenarios().into_iter().filter(|it| selected.contains(it) && is_measured(it)).collect()
     }
 
+    /// Those of the selected scenarios of this table that have any result.
+    pub fn with_figures(self, results: &Results, selected: &[Scenario]) -> Vec<Scenario> {
+        let has_figures = |it: &Scenario| it.plan().any(|run| results.contains(&run.key()));
+        selected.iter().copied().filter(|it| it.table() == self && has_figures(it)).collect()
+    }
+
     /// On slow links, both systems send the same number of copies. Across regions, a fourth node
     /// would only make etcd slower.
     fn nodes(self, product: Product) -> &'static [Host] {
@@ -120,6 +126,10 @@ pub struct Run {
 }
 
 impl Run {
+    pub fn is_etcd(self) -> bool {
+        self.product == Product::Etcd
+    }
+
     pub fn key(self) -> String {
         let [.., scenario] = self.scenario.selectors();
         format!("{scenario}/{}-{}", name(self.product), self.primary.0)
@@ -128,7 +138,7 @@ impl Run {
     /// Keeps the logs in `directory` only after a failure.
     pub fn measure(self, tools: &Tools, directory: &Path) -> Result<Value> {
         fs::create_dir_all(directory)?;
-        let binary = if self.product == Product::Etcd { &tools.etcd } else { &tools.quorate };
+        let binary = if self.is_etcd() { &tools.etcd } else { &tools.quorate };
         let figures = hosts::isolated(std::env::current_exe()?)
             .args(["trial", &name(self.scenario), &name(self.product), &self.primary.0.to_string()])
             .args([binary, &tools.scenario, &tools.delay, directory])

@@ -73,7 +73,7 @@ fn cell(figure: Option<Figure>, format: fn(f64) -> String) -> String {
     }
 }
 
-/// `scenarios` are measured scenarios of the table.
+/// `scenarios` belong to the table. A figure that lacks one of its runs is a dash.
 pub fn render(results: &Results, kind: Table, scenarios: &[Scenario]) -> String {
     let mut header = ["case", "figure", "Quorate", "etcd", "ratio"].map(String::from).to_vec();
     if kind == Table::Primaries {
@@ -130,6 +130,17 @@ mod tests {
             Product::Etcd => json!({ "catch_up_s": 50, "catch_up_s_cut_off": 0 }),
         });
         assert!(table.contains("| **over 150** | 50.0 | **over 3.00** | - / - |"), "{table}");
+    }
+
+    #[test]
+    fn case_without_etcd_is_printed_but_not_published() {
+        let (mut results, selected) = (Results::new(String::new(), 0), [Scenario::Dark]);
+        for run in Scenario::Dark.plan().filter(|run| !run.is_etcd()) {
+            results.push(run.key(), json!({ "pause_s": 1.5, "errors": 2 }));
+        }
+        assert!(Table::Links.measured(&results, &selected).is_empty());
+        let table = render(&results, Table::Links, &Table::Links.with_figures(&results, &selected));
+        assert!(table.contains("| 1.5 | - | - | **2** / - |"), "{table}");
     }
 
     #[test]
