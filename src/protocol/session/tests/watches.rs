@@ -69,7 +69,7 @@ fn one_replica_can_neither_forge_omit_nor_end_events() {
         client.stream(1, page(1, &[(2, "a"), (3, "b")], 3));
         assert_eq!(client.progress(), None);
         client.stream(2, page(1, &[(2, "a")], 2));
-        client.stream(2, page(2, &[(3, "b")], 4));
+        client.stream(2, page(2, &[(3, "b")], 3));
         assert_eq!(client.progress(), events(&["a", "b"], 3));
     }
 }

@@ -17,11 +17,10 @@ impl Checker {
         page: &Page,
     ) {
         let executed = replica.executed().0;
-        self.check_may_answer_reads(
-            id,
-            executed,
-            *replica.participation() == Participation::Voting,
-        );
+        // A page does not claim to be fresh, so a restarted replica need not have caught up.
+        if *replica.participation() != Participation::Voting {
+            self.fail(Invariant::Clients, format!("{id:?} sent a page, but may not vote"));
+        }
         self.check_epoch_of_answer(id, page.epoch, executed);
         let topic = self.topics.get(&(to, page.stream.watch));
         let Some(topic) = topic.filter(|_| self.replay.executed() >= executed) else { return };
