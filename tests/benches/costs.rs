@@ -336,7 +336,7 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
         stable: Seq(0),
         executed: stable,
         slots: vec![SlotStatus::Empty; 512].into(),
-        view_changes: List::default(),
+        ..Status::default()
     };
     let conflict = (new_view(world, 5, [0, 1, 2]), new_view(world, 5, [1, 2, 3]));
     let evidence = Evidence::NewView(Box::new(conflict.0), Box::new(conflict.1));

@@ -222,13 +222,13 @@ async fn writes_stay_fast_under_refused_bundles() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// LI-5, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
+/// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_drops_nothing_of_a_flood_at_the_backups() {
     flood_backups_until(|dropped, _| dropped == 0).await;
 }
 
-/// LI-5, VC-2, X6
+/// NC-2, VC-2, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a release build: a debug build may keep a request waiting for several timeouts"]
 async fn primary_keeps_its_view_under_a_flood_at_the_backups() {

@@ -29,6 +29,15 @@ const CONFIGURATION: bincode::config::Configuration<
 pub trait Wire: Encode + Decode<()> {}
 impl<T: Encode + Decode<()>> Wire for T {}
 
+/// Whether a message may overtake others on its connection (TR-1).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Priority {
+    /// Overtakes bulk messages.
+    Urgent,
+    /// Overtakes nothing.
+    Bulk,
+}
+
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {

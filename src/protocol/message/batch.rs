@@ -28,7 +28,7 @@ pub enum Item {
 }
 
 /// Identifies an item. Only a faulty client signs different requests with the same key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum ItemKey {
     Request(RequestKey),
     /// A replica's announcement of a key, by the digest of its body.
@@ -38,7 +38,7 @@ pub enum ItemKey {
 }
 
 /// A request without its operations. The requests of a session sort by their first number.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct RequestKey {
     pub client: ClientId,
     pub session: SessionId,
@@ -51,7 +51,7 @@ pub struct RequestKey {
 
 /// A client's requests wait in two queues, so that its bulk data cannot cost it a lease, or delay its
 /// revocation (LI-6).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum Lane {
     /// Only commands (GV-1), and operations as small as those on leases.
     Control,

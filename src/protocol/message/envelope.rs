@@ -1,6 +1,6 @@
 //! All messages between replicas and clients, each as received and as verified.
 
-use super::batch::Batch;
+use super::batch::{Batch, ItemKey};
 use super::bodies::{
     Checkpoint, Commit, Confirmation, NewView, NextKey, PrePrepare, Prepare, Receipt, Request,
     Signed, TimerReport, ViewChange,
@@ -9,12 +9,13 @@ use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCerti
 use super::epoch::{EpochProof, VerifiedEpochProof};
 use super::ledger::{LedgerQuery, LedgerResponse};
 use super::stream::{Grant, Page};
+use super::transport::{Marker, Offer};
 use super::verified::Verified;
 use super::verified_batch::Proposed;
 use super::vote::{Evidence, SignedVote};
 use bincode::{Decode, Encode};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::Refusal;
@@ -47,7 +48,7 @@ pub enum PeerMessage {
     Fetch(Fetch),
     /// A batch, requested by digest.
     Batch(Batch),
-    /// A commit certificate with its batch; none for the null batch.
+    /// A commit certificate, with its batch if that is small (SY-1).
     Decided(CommitCertificate, Option<Batch>),
     /// A part of the state at a stable checkpoint.
     Part(Seq, Path, Part),
@@ -65,6 +66,8 @@ pub enum PeerMessage {
     EpochProofs(List<EpochProof>),
     /// The sender wants this view or a later one, and keeps voting meanwhile (VC-4).
     Complaint(View),
+    Marker(Marker),
+    Offer(Offer),
 }
 
 /// The index of [`PeerMessage::EpochProofs`] in an encoded message.
@@ -122,6 +125,8 @@ pub enum VerifiedPeerMessage {
     Evidence(Verified<Evidence>),
     EpochProofs(Vec<VerifiedEpochProof>),
     Complaint(View),
+    Marker(Marker),
+    Offer(Offer),
     /// Any message of another epoch. Its content is not decoded.
     OtherEpoch,
 }
@@ -139,8 +144,8 @@ pub enum SlotStatus {
     Decided,
 }
 
-/// What the sender has and lacks. Receivers send the messages that it lacks again (VC-15).
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+/// What the sender has and lacks. Receivers send the messages that it has lost again (VC-15).
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct Status {
     /// The sender's view, or the view that it asks for.
     pub view: View,
@@ -156,6 +161,14 @@ pub struct Status {
     pub slots: List<SlotStatus>,
     /// The replicas whose view-changes for this view the sender has.
     pub view_changes: List<ReplicaId>,
+    /// Whether the sender declines its routine turn as the primary (VC-22).
+    pub declines: bool,
+    /// Whether the sender is the primary, and waits for large messages to arrive (TR-3).
+    pub awaits_transfer: bool,
+    /// By the sender's monotonic clock. Markers return it (TR-2).
+    pub sent: Instant,
+    /// The time in the latest marker of each peer.
+    pub markers: List<(ReplicaId, Instant)>,
 }
 
 /// A request for missing data.
@@ -163,7 +176,7 @@ pub struct Status {
 pub enum Fetch {
     /// The batch with this digest.
     Batch(Digest),
-    /// The decided batches from this number on.
+    /// The commit certificates from this number on.
     Decided(Seq),
     /// The new-view of this view or a later one.
     NewView(View),
@@ -174,6 +187,8 @@ pub enum Fetch {
     Stable(Seq),
     /// The pre-prepare for this view and number.
     Proposal(View, Seq),
+    /// These items of the offer with this time.
+    Offered(Instant, List<ItemKey>),
 }
 
 /// What a replica tells a starting one (ST-4).
@@ -219,6 +234,8 @@ pub enum ClientMessage {
     EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
     Confirm(Nonce),
+    /// Asks for a marker (TR-2). Has the time by the process's monotonic clock.
+    Marker(Instant, SessionId),
     /// Asks for records of a snapshot or ledger (LG-1).
     Ledger(Nonce, LedgerQuery),
     /// Starts the stream of a watch, or gives it credit (RD-12).
@@ -237,6 +254,7 @@ pub enum VerifiedClientMessage {
     Receipt(SessionId, RequestNumber),
     EpochProofs(Epoch),
     Confirm(Nonce),
+    Marker(Instant, SessionId),
     Ledger(Nonce, LedgerQuery),
     Grant(Grant),
     CancelWatch(RequestNumber),
@@ -296,6 +314,9 @@ pub enum ToClient {
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
+    /// Answers the marker with this time (TR-2). Lists the first number of each request of its session that waits
+    /// at the replica.
+    Marker(Instant, List<RequestNumber>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),
     /// The next events of a watch (RD-8).
@@ -318,6 +339,7 @@ impl ToClient {
             | ToClient::Receipt(..)
             | ToClient::Confirmed(..) => 0,
             ToClient::EpochProofs(epoch_proofs) => wire::size(epoch_proofs),
+            ToClient::Marker(_, waiting) => wire::size(waiting),
             ToClient::Ledger(_, response) => wire::size(response),
             ToClient::Page(page) => wire::size(&page.events),
         }

@@ -28,6 +28,7 @@ pub mod proposal;
 mod reject;
 mod requests;
 pub mod stream;
+pub mod transport;
 pub mod unverified;
 mod verified;
 pub mod verified_batch;
@@ -65,6 +66,7 @@ pub use proposal::{
 };
 pub use reject::Reject;
 pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
+pub use transport::{Marker, Offer};
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;
 pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};

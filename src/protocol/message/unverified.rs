@@ -116,13 +116,18 @@ impl UnverifiedMessage {
     pub fn is_query(&self) -> bool {
         let peer = match &self.content {
             Received::Peer(_, peer) => peer,
-            Received::Client(query) => return matches!(query, VerifiedClientMessage::Ledger(..)),
+            Received::Client(query) => {
+                use VerifiedClientMessage::{Ledger, Marker};
+                return matches!(query, Ledger(..) | Marker(..));
+            }
         };
         matches!(
             **peer,
             VerifiedPeerMessage::Fetch(_)
                 | VerifiedPeerMessage::StartQuery(_)
                 | VerifiedPeerMessage::Status(_)
+                | VerifiedPeerMessage::Marker(_)
+                | VerifiedPeerMessage::Offer(_)
         )
     }
 

@@ -47,6 +47,15 @@ pub enum Proposed {
 }
 
 impl Proposed {
+    /// The bytes of the batch.
+    pub fn size(&self) -> usize {
+        match self {
+            Proposed::Null => 0,
+            Proposed::Unverified(batch) => batch.size(),
+            Proposed::Invalid(batch, _) => batch.size(),
+        }
+    }
+
     /// The batch without a check of signatures or limits; see [`UnverifiedBatch::exempt`].
     pub fn exempt(self) -> Option<Batch> {
         match self {

@@ -19,11 +19,12 @@ use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::genesis::VerifiedGenesis;
 use super::new_view;
 use super::reject::Reject;
+use super::transport::MAX_OFFERED;
 use super::verified::Verified;
 use super::verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 use super::vote::Evidence;
 use quorate_core::crypto::{self, Check, PublicKey, Scheme};
-use quorate_core::types::{Committee, Epoch, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +112,11 @@ impl<S: Scheme> Verifier<S> {
                 require_view(view)?;
                 VerifiedPeerMessage::Complaint(view)
             }
+            PeerMessage::Marker(marker) => VerifiedPeerMessage::Marker(marker),
+            PeerMessage::Offer(offer) => {
+                ensure(offer.items.len() <= MAX_OFFERED, Reject::TooLarge)?;
+                VerifiedPeerMessage::Offer(offer)
+            }
             PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.signed(new_view)?),
             PeerMessage::Stable(certificate) => {
                 VerifiedPeerMessage::Stable(self.certificate(certificate)?)
@@ -160,6 +166,7 @@ impl<S: Scheme> Verifier<S> {
                 VerifiedClientMessage::Receipt(session, number)
             }
             ClientMessage::EpochProofs(epoch) => VerifiedClientMessage::EpochProofs(epoch),
+            ClientMessage::Marker(sent, session) => VerifiedClientMessage::Marker(sent, session),
             ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
             ClientMessage::Ledger(nonce, query) => VerifiedClientMessage::Ledger(nonce, query),
             ClientMessage::Grant(grant) => {
@@ -260,7 +267,9 @@ impl<S: Scheme> Verifier<S> {
         certificate: CommitCertificate,
         batch: Option<Batch>,
     ) -> Result<VerifiedPeerMessage, Reject> {
-        require_body(certificate.digest(), batch.as_ref())?;
+        if batch.is_some() {
+            require_body(certificate.digest(), batch.as_ref())?;
+        }
         Ok(VerifiedPeerMessage::Decided(self.certificate(certificate)?, batch))
     }
 
@@ -312,6 +321,7 @@ impl<S: Scheme> Verifier<S> {
         let slots = status.slots.len() as u64;
         if slots > self.epoch.parameters.window
             || status.view_changes.len() > self.epoch.committee().size()
+            || status.markers.len() > usize::from(MAX_REPLICA_IDS)
         {
             return Err(Reject::TooLarge);
         }
@@ -329,6 +339,7 @@ impl<S: Scheme> Verifier<S> {
                 require_view(view)?;
                 require_number(seq)?;
             }
+            Fetch::Offered(_, ref items) => ensure(items.len() <= MAX_OFFERED, Reject::TooLarge)?,
             Fetch::Batch(_) => {}
         }
         Ok(fetch)

@@ -59,6 +59,8 @@ pub enum Input {
     Reserved(View, Seq),
     /// The connection from a peer has closed (VC-21).
     Disconnected(ReplicaId),
+    /// A part of a large message has arrived from a peer (TR-3).
+    Sending(ReplicaId),
     /// The process will stop soon. From now on, the replica resigns whenever it is the primary (VC-21).
     HandOver,
     /// The process shuts down. This is the last input.
@@ -475,8 +477,8 @@ impl Effects {
     }
 
     /// Sends a vote immediately, because a reservation of its number is on disk (OP-3).
-    pub(super) fn send_reserved(&mut self, vote: ReservableVote) {
-        self.parts.immediate.push(Outgoing::Peer(To::Everyone, self.epoch, Box::new(vote.into())));
+    pub(super) fn send_reserved(&mut self, to: To, vote: ReservableVote) {
+        self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(vote.into())));
     }
 
     /// Sends epoch proofs to replicas that are still in an earlier epoch.

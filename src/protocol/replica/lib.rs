@@ -81,8 +81,10 @@ use quorate_message::{
 use serve::agreed_timers::AgreedTimers;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use sync::deliveries::Deliveries;
 use sync::fetches::Fetches;
 use sync::peers::Peers;
+use sync::sources::{Download, Sources};
 use sync::transfer::Transfer;
 use watchdog::Watchdog;
 
@@ -129,6 +131,8 @@ pub struct Replica {
     mempool: Mempool,
     watchdog: Watchdog,
     peers: Peers,
+    deliveries: Deliveries,
+    sources: Sources,
     /// The batches and proposals that this replica fetches.
     fetches: Fetches,
     transfer: Option<Transfer>,
@@ -168,6 +172,11 @@ impl Replica {
                 }
                 Input::Disconnected(peer) => {
                     self.peers.note_disconnected(peer);
+                    (None, Ok(()))
+                }
+                Input::Sending(peer) => {
+                    self.peers.note_heard(peer, self.now.instant);
+                    self.sources.on_sending(peer, self.now.instant);
                     (None, Ok(()))
                 }
                 Input::HandOver => {
@@ -232,9 +241,9 @@ impl Replica {
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
             // A replica that has left stops when it has this certificate.
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
-            VerifiedPeerMessage::Fetch(_) | VerifiedPeerMessage::NextKey(_) => {
-                self.may_have_data(from)
-            }
+            VerifiedPeerMessage::Fetch(_)
+            | VerifiedPeerMessage::NextKey(_)
+            | VerifiedPeerMessage::Marker(_) => self.may_have_data(from),
             _ => self.committee.has(from),
         };
         if !is_allowed {
@@ -246,7 +255,7 @@ impl Replica {
             VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(report),
             VerifiedPeerMessage::NextKey(next) => self.on_next_key(next),
             VerifiedPeerMessage::Propose(proposal, batch) => {
-                self.on_pre_prepare(from, proposal, batch)
+                self.on_proposal_message(from, proposal, batch)
             }
             VerifiedPeerMessage::Prepare(vote) => self.on_prepare(vote),
             VerifiedPeerMessage::Commit(vote) => self.on_commit(vote),
@@ -259,9 +268,19 @@ impl Replica {
             VerifiedPeerMessage::NewView(new_view) => self.on_new_view(new_view),
             VerifiedPeerMessage::Stable(certificate) => self.on_stable(from, certificate),
             VerifiedPeerMessage::Status(status) => self.on_status(from, status),
+            VerifiedPeerMessage::Marker(marker) => {
+                self.on_marker(from, marker);
+                Ok(())
+            }
+            VerifiedPeerMessage::Offer(offer) => self.on_offer(from, &offer),
             VerifiedPeerMessage::Fetch(fetch) => self.on_fetch(from, fetch),
-            VerifiedPeerMessage::Batch(batch) => self.on_batch(batch),
-            VerifiedPeerMessage::Decided(certificate, batch) => self.on_decided(certificate, batch),
+            VerifiedPeerMessage::Batch(batch) => {
+                self.on_response(from, &Download::Batch(batch.digest()), batch.size());
+                self.on_batch(batch)
+            }
+            VerifiedPeerMessage::Decided(certificate, batch) => {
+                self.on_decided(from, certificate, batch)
+            }
             VerifiedPeerMessage::Part(seq, path, part) => self.on_part(from, seq, path, part),
             VerifiedPeerMessage::NoState(seq) => self.on_no_state(from, seq),
             VerifiedPeerMessage::StartQuery(nonce) => self.on_start_query(from, nonce),

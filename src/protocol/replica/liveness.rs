@@ -4,10 +4,12 @@
 //! received, and keep evidence. Each of these is safe at any time.
 
 use crate::observation::observe;
+use crate::watchdog::next_view;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Instant, ReplicaId, Seq, View};
 use quorate_execution::NextEpoch;
-use quorate_message::{Evidence, Item, PeerMessage, Reject, Verified};
+use quorate_message::batch::ItemKey;
+use quorate_message::{Evidence, Fetch, Item, Offer, PeerMessage, Reject, Verified};
 
 impl Replica {
     // Complaints.
@@ -17,9 +19,15 @@ impl Replica {
         self.watchdog.complaint_due(self.mempool.pool(), observe!(self)).map(|(due, _)| due)
     }
 
+    /// The view for which this replica would complain now (VC-22).
+    pub fn next_view(&self) -> View {
+        next_view(observe!(self))
+    }
+
     /// Complains if the watchdog has a reason.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
+        self.watchdog.on_tick(self.mempool.pool(), observe!(self));
         let now = self.now.instant;
         if self.complaint_due().is_none_or(|due| due > now) {
             return;
@@ -31,7 +39,7 @@ impl Replica {
         if matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::NewViewTimeout) {
             self.watchdog.timeouts.double(now);
         }
-        self.complain(self.view().next(), why);
+        self.complain(self.next_view(), why);
     }
 
     /// Tells all peers that this replica wants a later view. It keeps voting until they agree.
@@ -95,16 +103,46 @@ impl Replica {
         self.empty_batch_deadline().into_iter().chain(batching).min()
     }
 
-    /// Sends items to the primary (NC-2).
-    pub(crate) fn forward(&mut self, items: impl IntoIterator<Item = Item>) {
-        for item in items {
+    /// Offers the primary the items that wait at this backup (NC-2).
+    pub(crate) fn tick_offers(&mut self) {
+        if let Some(offer) = self.mempool.take_offer(observe!(self)) {
+            self.out.send(To::Peer(self.views.primary()), PeerMessage::Offer(offer));
+        }
+    }
+
+    /// Fetches the offered items that this primary lacks.
+    pub(crate) fn on_offer(&mut self, from: ReplicaId, offer: &Offer) -> Result<(), Reject> {
+        if !self.views.is_primary() {
+            return Err(Reject::Unrequested);
+        }
+        let wanted = self.mempool.choose_offered(from, offer, observe!(self));
+        if !wanted.is_empty() {
+            self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+            let fetch = Fetch::Offered(offer.sent, wanted.into());
+            self.out.send(To::Peer(from), PeerMessage::Fetch(fetch));
+        }
+        Ok(())
+    }
+
+    /// Sends the primary the items that it fetches from the offer with this time.
+    pub(crate) fn send_offered(
+        &mut self,
+        to: ReplicaId,
+        offered: Instant,
+        keys: &[ItemKey],
+    ) -> Result<(), Reject> {
+        if to != self.views.primary() {
+            return Err(Reject::Unrequested);
+        }
+        for item in self.mempool.take_offered(offered, keys, self.now.instant) {
             let message = match item {
                 Item::Request(request) => PeerMessage::Relay(request),
                 Item::NextKey(next) => PeerMessage::NextKey(next),
                 Item::TimerReport(report) => PeerMessage::TimerReport(report),
             };
-            self.out.send(To::Peer(self.views.primary()), message);
+            self.out.send(To::Peer(to), message);
         }
+        Ok(())
     }
 
     // Empty batches (CP-4).

@@ -4,6 +4,7 @@
 //! limits of all replicas should be of the same order of magnitude.
 
 use quorate_core::types::Span;
+use quorate_message::ActiveEpoch;
 
 /// The settings of one replica. All times are measured by its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,9 +16,11 @@ pub struct Settings {
     pub max_view_change_timeout: Span,
     /// Busy time after which the primary is replaced by the next one (VC-20).
     pub term: Span,
+    /// Whether this replica declines its routine turn as the primary (VC-22).
+    pub decline_turn: bool,
     /// Interval between two status messages to all peers.
     pub status_interval: Span,
-    /// Time after which a fetch is sent to another replica.
+    /// Time without any data from the source of a fetch, after which another replica is asked (TR-3).
     pub fetch_timeout: Span,
     /// Maximum batches that the primary has in progress.
     pub pipeline: u64,
@@ -44,14 +47,22 @@ pub struct Settings {
     pub vote_reservation: u64,
 }
 
+impl Settings {
+    /// `E`: the longest extension of a timeout by a transfer (TR-3).
+    pub fn max_extension(&self, epoch: &ActiveEpoch) -> Span {
+        epoch.max_extension().min(self.max_view_change_timeout)
+    }
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             view_change_timeout: Span::milliseconds(1_000),
             max_view_change_timeout: Span::seconds(20),
             term: Span::seconds(60),
+            decline_turn: false,
             status_interval: Span::milliseconds(200),
-            fetch_timeout: Span::milliseconds(300),
+            fetch_timeout: Span::milliseconds(500),
             pipeline: 8,
             eager_batches: 2,
             batching_delay: Span::milliseconds(10),

@@ -12,7 +12,7 @@ struct Timer {
 }
 
 /// All timers, in the order in which they run.
-const TIMERS: [Timer; 12] = [
+const TIMERS: [Timer; 13] = [
     Timer { deadline: Replica::execution_deadline, run: Replica::resume_execution },
     Timer { deadline: |replica| replica.participation.query_deadline(), run: Replica::tick_start },
     Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
@@ -23,10 +23,8 @@ const TIMERS: [Timer; 12] = [
     },
     Timer { deadline: |replica| Some(replica.peers.status_due()), run: Replica::tick_status },
     Timer { deadline: |replica| replica.fetches.deadline(), run: Replica::tick_fetches },
-    Timer {
-        deadline: |replica| replica.transfer.as_ref()?.deadline(),
-        run: Replica::tick_transfer,
-    },
+    Timer { deadline: |replica| replica.sources.deadline(), run: Replica::tick_transfer },
+    Timer { deadline: |replica| replica.mempool.offer_deadline(), run: Replica::tick_offers },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
     // A new primary stops waiting for missing batches after some time (VC-10).
     Timer { deadline: |_| None, run: Replica::try_send_new_view },

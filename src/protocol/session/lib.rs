@@ -20,7 +20,7 @@
 //!
 //! # Retries and unknown outcomes
 //!
-//! A request goes to the primary first (NC-1), then to all replicas at growing intervals. At
+//! A request goes to the primary first (NC-1), then to all replicas. It is repeated only where it was lost. At
 //! the caller's deadline its outcome becomes [`TicketOutcome::Unknown`], never a failure: it may
 //! still be executed. The session keeps asking at its slowest interval. It reports a later
 //! outcome under the same ticket, until the caller [abandons](Session::abandon) the ticket.
@@ -65,8 +65,10 @@
 //! [`Session::stay_ready`], it does so in advance. Its numbers continue across sessions.
 //! It sends up to `client_window` numbers above the lowest open one (CL-4).
 
+mod arrivals;
 mod birth;
 mod confirmation;
+mod delivery;
 pub mod epoch_proofs;
 mod epochs;
 pub mod lease;
@@ -78,7 +80,6 @@ mod reads;
 pub mod receipt;
 mod receipt_collection;
 pub mod requests;
-mod retry;
 mod session;
 mod settings;
 pub mod statement;

@@ -1,5 +1,6 @@
 //! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
 
+use super::arrivals::Arrivals;
 use super::outcome::{
     Freshness, ReadFailure, ReadResponse, ReadSource, Recipient, ReplicaResponses, Ticket,
     TicketOutcome,
@@ -10,9 +11,10 @@ use super::settings::Settings;
 use super::tally::Tally;
 use super::wrong_answers::{AcceptedReads, contradicts_latest, contradicts_revision};
 use quorate_core::types::{
-    Committee, Digest, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
+    Committee, Digest, Instant, Latency, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
 use quorate_core::wire::Blob;
+use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{ClientMessage, Reject};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MAX_READS: usize = 1_024;
 
 /// If the first replicas that are asked for earlier data do not answer in this part of `read_timeout`, the
-/// others are asked, too.
+/// others are asked, too. They have at least two round trips.
 const ASK_OTHERS_DIVISOR: u64 = 3;
 
 /// Time for which a replica that did not answer in time is asked last.
@@ -63,6 +65,9 @@ struct QuorumRead {
     /// When the read is ordered instead. The first answer brings this forward: before that,
     /// connections may still be opening.
     until: Instant,
+    asked: Instant,
+    /// How long the last answer took.
+    last_answer: Span,
     /// The caller's deadline.
     deadline: Instant,
     query: Query,
@@ -98,6 +103,16 @@ impl QuorumRead {
             && self.responses(committee, believed).and_then(|it| it.latest_revision()).is_some()
     }
 
+    /// Returns the new end of an expired timeout, if the awaited answers may be arriving (TR-3).
+    fn extended(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> Option<Instant> {
+        let awaited = committee.replicas().filter(|replica| self.check_sender(*replica).is_ok());
+        let senders = awaited.filter(|replica| arrivals.is_sending(*replica, now)).count();
+        let last_answer = (senders < committee.weak_quorum()).then_some(self.last_answer);
+        arrivals
+            .extend(now, self.asked, last_answer)
+            .filter(|_| senders > 0 && self.can_be_ordered())
+    }
+
     /// Checks that a replica was asked, and has not answered yet.
     fn check_sender(&self, replica: ReplicaId) -> Result<(), Reject> {
         if self.others_at.is_some() && !self.first_asked.contains(&replica) {
@@ -116,6 +131,8 @@ struct ProofRead {
     /// The replicas asked so far; the read waits for the last one.
     asked: Vec<ReplicaId>,
     answered: BTreeSet<ReplicaId>,
+    /// When the last of them was asked.
+    asked_at: Instant,
     /// When the next replica is asked.
     until: Instant,
     /// Whether the last replica sent a proof of an unknown epoch. The query is repeated when the
@@ -144,13 +161,21 @@ pub(super) struct Reads {
     to_order: Vec<OrderedRead>,
     /// The replicas that did not answer in time, and until when they are asked last.
     slow: BTreeMap<ReplicaId, Instant>,
+    pub(super) arrivals: Arrivals,
+    /// Of the first answers to reads, if they are small.
+    round_trip: Latency,
     pub(super) accepted: AcceptedReads,
     /// The highest revision that a watch has believed.
     believed: u64,
 }
 
 impl Reads {
-    pub(super) fn new(committee: Committee, settings: Settings, nonce: Nonce) -> Reads {
+    pub(super) fn new(
+        committee: Committee,
+        settings: Settings,
+        nonce: Nonce,
+        max_extension: Span,
+    ) -> Reads {
         Reads {
             committee,
             settings,
@@ -159,14 +184,21 @@ impl Reads {
             with_proof: BTreeMap::new(),
             to_order: Vec::new(),
             slow: BTreeMap::new(),
+            arrivals: Arrivals::new(max_extension),
+            round_trip: Latency::default(),
             accepted: AcceptedReads::default(),
             believed: 0,
         }
     }
 
     /// Forgets all answers to quorum reads, and asks the members of a new epoch.
-    pub(super) fn begin_epoch(&mut self, committee: Committee, out: &mut Output) {
-        self.committee = committee;
+    pub(super) fn begin_epoch(
+        &mut self,
+        committee: Committee,
+        max_extension: Span,
+        out: &mut Output,
+    ) {
+        (self.committee, self.arrivals.max_extension) = (committee, max_extension);
         for (number, read) in &mut self.by_quorum {
             read.answers = Tally::default();
             read.results.clear();
@@ -219,7 +251,8 @@ impl Reads {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
             first_asked.iter().for_each(|id| out.send(Recipient::One(*id), message.clone()));
-            others_at = Some(now.plus(Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR)));
+            let least = Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR);
+            others_at = Some(now.plus(self.round_trip.average().times(2).max(least)));
         } else {
             out.send(Recipient::All, message);
         }
@@ -232,6 +265,8 @@ impl Reads {
             answers: Tally::default(),
             results: Vec::new(),
             until: now.plus(timeout),
+            asked: now,
+            last_answer: Span::ZERO,
             deadline: now.plus(self.settings.timeout),
             query,
         };
@@ -284,6 +319,7 @@ impl Reads {
             freshness,
             asked: Vec::new(),
             answered: BTreeSet::new(),
+            asked_at: now,
             until: now,
             awaits_epoch_proofs: false,
             too_old: None,
@@ -321,7 +357,11 @@ impl Reads {
         let compared = known.map_or(&result, |(known, _)| known).clone();
         let matching = read.answers.record(from, Some((compared, changed)));
         let (weak_quorum, quorum) = (self.committee.weak_quorum(), self.committee.quorum());
-        let passed = self.settings.timeout.minus(read.deadline.since(now));
+        let passed = now.since(read.asked);
+        read.last_answer = passed;
+        if read.answers.count() == 1 && result.len() <= SMALL_BYTES {
+            self.round_trip.record(passed.min(self.settings.read_timeout));
+        }
         let spread = passed.max(MIN_SPREAD).min(self.settings.read_timeout);
         if let Some(others_at) = &mut read.others_at {
             // A faulty replica could always answer just before the others are asked.
@@ -538,13 +578,37 @@ impl Reads {
         };
         read.asked.push(next);
         read.awaits_epoch_proofs = false;
-        read.until = now.plus(self.settings.proof_timeout);
+        (read.asked_at, read.until) = (now, now.plus(self.settings.proof_timeout));
         let message = ClientMessage::Prove(number, read.operation.clone());
         out.send(Recipient::One(next), message);
     }
 
+    /// Extends the expired timeouts of reads whose answers may be arriving (TR-3).
+    fn extend_timeouts(&mut self, now: Instant) {
+        let is_due = |read: &&mut QuorumRead| {
+            read.until <= now || read.others_at.is_some_and(|at| at <= now)
+        };
+        for read in self.by_quorum.values_mut().filter(is_due) {
+            if let Some(end) = read.extended(&self.arrivals, self.committee, now) {
+                (read.until, read.others_at) =
+                    (read.until.max(end), read.others_at.map(|at| at.max(end)));
+            } else if read.others_at.is_some() {
+                // The others get their time, too.
+                read.until = read.until.max(now.plus(self.settings.read_timeout));
+            }
+        }
+        for read in self.with_proof.values_mut().filter(|read| read.until <= now) {
+            let Some(&source) = read.asked.last() else { continue };
+            self.slow.insert(source, now.plus(SLOW_FOR));
+            let end = self.arrivals.extend(now, read.asked_at, None);
+            read.until =
+                end.filter(|_| self.arrivals.is_sending(source, now)).unwrap_or(read.until);
+        }
+    }
+
     /// Runs expired timers.
     pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
+        self.extend_timeouts(now);
         let is_late = |until: Instant| until <= now;
         let waiting = self.by_quorum.iter().filter(|(_, read)| read.others_at.is_some_and(is_late));
         let waiting: Vec<RequestNumber> = waiting.map(|(number, _)| *number).collect();
@@ -561,8 +625,6 @@ impl Reads {
             }
         }
         let reads = self.with_proof.iter().filter(|(_, read)| is_late(read.until));
-        let late = reads.clone().filter_map(|(_, read)| read.asked.last().copied());
-        self.slow.extend(late.map(|replica| (replica, now.plus(SLOW_FOR))));
         let without_answer: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
         without_answer.into_iter().for_each(|number| self.ask_next(now, number, out));
         let (late, open): (Vec<OrderedRead>, _) =

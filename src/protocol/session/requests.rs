@@ -1,12 +1,11 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 
+use super::delivery::{Delivery, Sent};
 use super::outcome::{
-    Done, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient, SubmitError, Ticket,
-    TicketOutcome,
+    Done, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, SubmitError, Ticket, TicketOutcome,
 };
 use super::output::Output;
 use super::receipt_collection::ExecutedBundle;
-use super::retry::RetryPolicy;
 use super::settings::Settings;
 use super::tally::Tally;
 use super::wrong_answers::AcceptedResults;
@@ -15,7 +14,7 @@ use quorate_core::types::{
     ClientId, Committee, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span,
 };
 use quorate_core::wire::Blob;
-use quorate_message::{ClientMessage, Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
+use quorate_message::{Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,14 +110,6 @@ struct Bundle {
     declined: Option<Refusal>,
 }
 
-struct Sent {
-    request: Signed<Request>,
-    /// When it was last sent to the primary or to all replicas.
-    asked: Instant,
-    retry_at: Instant,
-    pause: Span,
-}
-
 impl Bundle {
     fn bytes(&self) -> u64 {
         bytes(&self.operations)
@@ -147,7 +138,7 @@ pub(super) struct Requests {
     executed: Vec<ExecutedBundle>,
     waiting_operations: u64,
     waiting_bytes: u64,
-    retry_policy: RetryPolicy,
+    pub(super) delivery: Delivery,
     /// When the session began or last had a result. None if it must not be used again once it is idle.
     active_at: Option<Instant>,
     /// The lowest `born` that the next session may have.
@@ -171,7 +162,7 @@ impl Requests {
             executed: Vec::new(),
             waiting_operations: 0,
             waiting_bytes: 0,
-            retry_policy: RetryPolicy::default(),
+            delivery: Delivery::new(config.committee, &config.parameters, config.settings),
             active_at: None,
             min_born: Seq::GENESIS,
             expiries: BTreeSet::new(),
@@ -342,12 +333,13 @@ impl Requests {
         parameters: Parameters,
     ) {
         (self.config.committee, self.config.parameters) = (committee, parameters);
+        self.delivery.begin_epoch(committee, &parameters);
         self.expiries.clear();
         self.open.values_mut().for_each(|operation| operation.reports = Tally::default());
         for bundle in self.bundles.values_mut() {
             bundle.refusals = Tally::default();
             if let Some(sent) = &mut bundle.sent {
-                sent.retry_at = now;
+                sent.begin_epoch(now);
             }
         }
     }
@@ -399,8 +391,8 @@ impl Requests {
         self.make_room();
         let acknowledged = self.acknowledged();
         let end = self.window_above(acknowledged);
-        let settings = self.config.settings;
-
+        let open = self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut());
+        self.delivery.follow_primary(now, primary, open, out);
         for (first, bundle) in self.bundles.range_mut(self.sent_through..) {
             if bundle.sent.is_some() {
                 continue;
@@ -416,10 +408,7 @@ impl Requests {
                 open.digest = Some(digest);
             }
             let bytes = bundle.bytes();
-            out.send(Recipient::One(primary), ClientMessage::Request(request.clone()));
-            let pause = self.retry_policy.retry_delay(bytes, &settings);
-            let retry_at = now.plus(pause);
-            bundle.sent = Some(Sent { request, asked: now, retry_at, pause });
+            bundle.sent = Some(self.delivery.send(now, request, out));
             self.waiting_operations -= count;
             self.waiting_bytes -= bytes;
             self.sent_through = RequestNumber(last);
@@ -433,15 +422,14 @@ impl Requests {
         if let Some(bundle) = bundle.filter(|bundle| bundle.outcomes.iter().all(Option::is_none))
             && let Some(sent) = &bundle.sent
         {
-            let latency = now.since(sent.asked);
-            self.retry_policy.record_latency(bundle.bytes(), latency);
+            self.delivery.on_outcome(now, sent);
         }
     }
 
     /// Signs requests that were refused for lack of room again, once more is acknowledged than
     /// in their last version.
     fn resend_without_room(&mut self, now: Instant, acknowledged: RequestNumber, out: &mut Output) {
-        let Requests { author, bundles, without_room, .. } = self;
+        let Requests { author, bundles, without_room, delivery, .. } = self;
         without_room.retain(|first| {
             let Some(bundle) = bundles.get_mut(first) else { return false };
             let Some(sent) = &mut bundle.sent else { return false };
@@ -456,9 +444,8 @@ impl Requests {
                 }
             };
             let rest = RequestNumber(first.0 + settled as u64);
-            sent.request = sign(author, rest, acknowledged, &bundle.operations[settled..]);
-            sent.asked = now;
-            out.send(Recipient::All, ClientMessage::Request(sent.request.clone()));
+            let request = sign(author, rest, acknowledged, &bundle.operations[settled..]);
+            delivery.replace(now, sent, request, out);
             false
         });
     }
@@ -649,24 +636,37 @@ impl Requests {
         Some(bundle)
     }
 
-    /// Repeats due requests, and ends the wait of callers at their deadline.
-    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
-        let max_interval = self.config.settings.max_retry_interval;
-        let mut late = Vec::new();
-        for (first, bundle) in &mut self.bundles {
-            if bundle.caller == Caller::Waits && bundle.deadline <= now {
-                late.push(*first);
+    /// Repeats the requests that a replica neither holds nor has answered when it answers a marker (TR-2).
+    pub(super) fn on_marker(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        marker: Instant,
+        waiting: &[RequestNumber],
+        out: &mut Output,
+    ) {
+        for sent in self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut()) {
+            let numbers = sent.request.body.numbers();
+            let mut open =
+                self.open.range(RequestNumber(*numbers.start())..=RequestNumber(*numbers.end()));
+            let is_answered =
+                open.all(|(_, it)| it.reports.of(from).is_some_and(Report::is_executed));
+            if !is_answered && !waiting.contains(&sent.request.body.first) {
+                self.delivery.repeat(now, (from, marker), sent, out);
             }
-            let Some(sent) = bundle.sent.as_mut().filter(|sent| sent.retry_at <= now) else {
-                continue;
-            };
-            sent.pause = match bundle.caller {
-                Caller::Waits => sent.pause.times(2).min(max_interval),
-                Caller::WasToldUnknown => max_interval,
-            };
-            (sent.asked, sent.retry_at) = (now, now.plus(sent.pause));
-            out.send(Recipient::All, ClientMessage::Request(sent.request.clone()));
         }
+    }
+
+    /// Retries due requests, and ends the wait of callers at their deadline.
+    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
+        let open = self
+            .bundles
+            .values_mut()
+            .filter_map(|it| Some((it.sent.as_mut()?, it.caller == Caller::Waits)));
+        self.delivery.retry(now, self.author.session, open, out);
+        let late =
+            self.bundles.iter().filter(|(_, it)| it.caller == Caller::Waits && it.deadline <= now);
+        let late: Vec<RequestNumber> = late.map(|(first, _)| *first).collect();
         late.into_iter().for_each(|first| self.stop_waiting(first, out));
     }
 

@@ -20,6 +20,7 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_message as message;
 use quorate_message::stream::Page;
+use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
     Signed, ToClient, VerifiedGenesis,
@@ -43,6 +44,8 @@ fn counts_members(message: &ToClient) -> bool {
         | ToClient::ReadAnswer { .. }
         | ToClient::Refused(..)
         | ToClient::Session { .. } => true,
+        // It must not overtake the replies before it.
+        ToClient::Marker(..) => true,
         // A watch keeps its pages within their credit, and compares them only with a confirmation.
         ToClient::Page(_)
         | ToClient::Proved { .. }
@@ -134,7 +137,7 @@ impl<S: Scheme> Session<S> {
             stays_ready: false,
             views: Views::default(),
             requests: Requests::new(author, config),
-            reads: Reads::new(committee, settings, nonce),
+            reads: Reads::new(committee, settings, nonce, parameters.max_extension(committee)),
             watches: Watches::new(committee, settings.retry_interval, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
             out: Output::default(),
@@ -308,6 +311,10 @@ impl<S: Scheme> Session<S> {
         if !may_be_later && !self.committee.has(from) {
             return Err(Reject::UnknownAuthor);
         }
+        self.requests.delivery.note_heard(from, now);
+        if message.result_bytes() > SMALL_BYTES {
+            self.on_sending(now, from);
+        }
         if let ToClient::ReadAnswer { epoch, .. }
         | ToClient::Session { epoch, .. }
         | ToClient::Page(Page { epoch, .. })
@@ -352,6 +359,10 @@ impl<S: Scheme> Session<S> {
                 self.watches
                     .on_page(now, from, page, &mut self.out)
                     .map(|()| self.believe(now, [id]))
+            }
+            ToClient::Marker(sent, waiting) => {
+                self.requests.on_marker(now, from, sent, &waiting, &mut self.out);
+                Ok(())
             }
             ToClient::Ledger(..) => Err(Reject::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
@@ -424,10 +435,18 @@ impl<S: Scheme> Session<S> {
         Ok(())
     }
 
-    /// Sends the open requests to all replicas at the next tick, because the primary's connection has
-    /// closed (NC-1).
-    pub fn on_primary_disconnected(&mut self, now: Instant) {
-        self.requests.retry_now(now);
+    /// Notes whether the primary's connection is closed. Meanwhile requests go to all replicas (NC-1).
+    pub fn set_primary_down(&mut self, now: Instant, is_down: bool) {
+        if self.requests.delivery.set_primary_down(is_down) {
+            self.requests.retry_now(now);
+        }
+    }
+
+    /// Notes that a part of a large message arrived from a replica at this time (TR-3).
+    pub fn on_sending(&mut self, at: Instant, from: ReplicaId) {
+        if self.committee.has(from) {
+            self.reads.arrivals.note_sending(from, at);
+        }
     }
 
     /// Notes that the clock stood still. The members may have changed, and the session may have been evicted.
@@ -544,7 +563,7 @@ impl<S: Scheme> Session<S> {
         self.unconfirmed.clear();
         self.views = Views::since(latest.committee().view_for_clients(View::FIRST));
         self.requests.begin_epoch(now, self.committee, latest.parameters);
-        self.reads.begin_epoch(self.committee, &mut self.out);
+        self.reads.begin_epoch(self.committee, latest.max_extension(), &mut self.out);
         self.watches.begin_epoch(now, self.committee, &mut self.out);
         self.receipts.begin_epoch(now, self.committee, latest.number());
         self.birth.cancel();

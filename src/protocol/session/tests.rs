@@ -1,5 +1,6 @@
 //! Tests of a session with correct and faulty replicas.
 
+mod delivery;
 mod epochs;
 mod numbers;
 mod ordered;
@@ -174,6 +175,16 @@ impl TestClient {
         outcomes.remove(0)
     }
 
+    /// Takes the outgoing messages, and answers the markers among them with these waiting requests.
+    fn answer_markers(&mut self, waiting: &[u64]) {
+        for outgoing in self.session.take_outgoing() {
+            if let (Recipient::One(to), ClientMessage::Marker(sent, _)) = outgoing {
+                let waiting = waiting.iter().copied().map(RequestNumber).collect();
+                assert_eq!(self.deliver(to.0, ToClient::Marker(sent, waiting)), Ok(()));
+            }
+        }
+    }
+
     /// Takes the outgoing requests and their recipients.
     fn requests(&mut self) -> Vec<(Recipient, Request)> {
         let outgoing = self.session.take_outgoing();
@@ -185,6 +196,7 @@ impl TestClient {
             | ClientMessage::Receipt(..)
             | ClientMessage::EpochProofs(_)
             | ClientMessage::Ledger(..)
+            | ClientMessage::Marker(..)
             | ClientMessage::Grant(_)
             | ClientMessage::CancelWatch(_)
             | ClientMessage::Confirm(_) => None,

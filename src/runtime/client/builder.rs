@@ -10,7 +10,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_kv::KeyValue;
 use quorate_message::ToClient;
-use quorate_net::{Directory, Endpoint, Limits, PeerConnections};
+use quorate_net::{Directory, Endpoint, Limits};
 use quorate_service::Service;
 use quorate_service::internal::into_raw;
 use quorate_session::{Session, Settings, Setup};
@@ -138,13 +138,13 @@ impl ClientBuilder {
         session.stay_ready();
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
-        let connections =
-            Connections { peers: PeerConnections::default(), endpoint, frames: sender };
+        let connections = Connections { peers: Arc::default(), endpoint, frames: sender };
         connections.peers.update_from_directory(&connections.endpoint, Some(&connections.frames));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let (data, data_receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
+        let peers = Arc::downgrade(&connections.peers);
         let mut driver = Driver::new(session, connections, began, self.observer);
         driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
@@ -159,6 +159,7 @@ impl ClientBuilder {
             service: self.service,
             epoch,
             wrong_answers,
+            peers,
             cluster_path: self.cluster_path,
         })
     }

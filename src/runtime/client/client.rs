@@ -9,6 +9,7 @@ use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
 use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
+use quorate_net::PeerConnections;
 use quorate_session::{
     Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WatchProgress, WrongAnswers,
@@ -16,7 +17,7 @@ use quorate_session::{
 use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,6 +35,8 @@ pub struct Client {
     pub(super) service: Arc<dyn RawService>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    /// The driver owns the connections.
+    pub(super) peers: Weak<PeerConnections>,
     /// The base of a restored cluster lies beside this file.
     pub(super) cluster_path: Option<Arc<Path>>,
 }

@@ -14,7 +14,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
-use quorate_message::{ActiveEpoch, ClientMessage, LedgerQuery, LedgerResponse, Member, ToClient};
+use quorate_message::{ActiveEpoch, LedgerQuery, LedgerResponse, Member, ToClient};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -84,7 +84,7 @@ struct Waiting {
 
 /// The connections of a client to the replicas.
 pub(super) struct Connections {
-    pub(super) peers: PeerConnections,
+    pub(super) peers: Arc<PeerConnections>,
     pub(super) endpoint: Endpoint,
     /// Receives the frames of all replicas.
     pub(super) frames: mpsc::Sender<Received>,
@@ -118,7 +118,6 @@ pub(super) struct Driver {
     /// When the bundler was last asked for a bundle.
     last_bundling: Instant,
     connection_check_due: Instant,
-    was_primary_down: bool,
     pub(super) cluster_file: Option<FileFollower>,
     /// The last read by which an idle client has asked for the current members.
     member_check: Option<Ticket>,
@@ -154,7 +153,6 @@ impl Driver {
             bundles: BTreeMap::new(),
             last_bundling: Instant(0),
             connection_check_due: Instant(0),
-            was_primary_down: false,
             cluster_file: None,
             member_check: None,
             wrong_answers: Arc::new(Mutex::new(WrongAnswers::new())),
@@ -222,6 +220,7 @@ impl Driver {
                 _ = member_checks.tick(), if self.in_progress.is_empty() => self.check_members(),
                 () = alarm.until(due) => {
                     let now = self.now();
+                    self.note_arrivals();
                     self.session.on_tick(now);
                     if self.connection_check_due <= now {
                         self.connection_check_due = now.plus(CONNECTION_CHECK);
@@ -267,6 +266,16 @@ impl Driver {
         self.bundler(lane).push(now, operations, deadline, reply);
     }
 
+    /// Tells the session which replicas are sending large messages (TR-3).
+    fn note_arrivals(&mut self) {
+        for peer in self.connections.peers.all() {
+            if let Some(at) = peer.sent_at() {
+                let at = Span::from(at.saturating_duration_since(self.began.into_std()));
+                self.session.on_sending(Instant(at.0), peer.to());
+            }
+        }
+    }
+
     fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
         let Ok(message) = wire::decode::<ToClient>(&frame, wire::MAX_BYTES) else {
             tracing::debug!(%from, "the replica sent a malformed message");
@@ -298,6 +307,8 @@ impl Driver {
         self.follow_members();
         self.report_wrong_answers();
         self.subscriptions.deliver(self.now(), &mut self.session);
+        let primary = self.connections.peers.to(self.session.primary());
+        self.session.set_primary_down(self.now(), primary.is_some_and(|primary| primary.is_down()));
         self.submit_waiting();
         // A finished bundle makes room for the next one.
         loop {
@@ -308,23 +319,18 @@ impl Driver {
             outcomes.into_iter().for_each(|(ticket, outcome)| self.on_outcome(ticket, outcome));
             self.submit_waiting();
         }
-        let primary = self.connections.peers.to(self.session.primary());
-        let is_primary_down = primary.is_some_and(|primary| primary.is_down());
-        if is_primary_down && !self.was_primary_down {
-            self.session.on_primary_disconnected(self.now());
-        }
-        self.was_primary_down = is_primary_down;
         for (to, message) in self.session.take_outgoing() {
-            let is_request = matches!(message, ClientMessage::Request(_));
-            let to = if is_request && is_primary_down { Recipient::All } else { to };
             let frame = Bytes::from(wire::encode(&message));
+            let priority = message.priority(frame.len());
             match to {
                 Recipient::All => {
-                    self.connections.peers.for_each(|peer| peer.outbox().push(frame.clone()));
+                    self.connections
+                        .peers
+                        .for_each(|peer| peer.outbox().push(frame.clone(), priority));
                 }
                 Recipient::One(id) => {
                     if let Some(peer) = self.connections.peers.to(id) {
-                        peer.outbox().push(frame);
+                        peer.outbox().push(frame, priority);
                     }
                 }
             }
@@ -738,7 +744,7 @@ mod tests {
         let endpoint =
             Endpoint::new(directory.expect("valid members"), identity, Limits::default());
         Connections {
-            peers: PeerConnections::idle((0..4).map(ReplicaId)),
+            peers: Arc::new(PeerConnections::idle((0..4).map(ReplicaId))),
             endpoint: endpoint.expect("a listed key"),
             frames: mpsc::channel(1).0,
         }
@@ -808,7 +814,7 @@ mod tests {
     }
 
     /// So many connections in each state.
-    fn peers_in_states(refused: u16, unreachable: u16, dialing: u16) -> PeerConnections {
+    fn peers_in_states(refused: u16, unreachable: u16, dialing: u16) -> Arc<PeerConnections> {
         let peers = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
         let why = Disconnection::new(DisconnectCause::Ended, "any reason");
         peers.for_each(|peer| {
@@ -818,7 +824,7 @@ mod tests {
                 peer.set_disconnected(ConnectionState::Unreachable(why.clone()));
             }
         });
-        peers
+        Arc::new(peers)
     }
 
     /// Whether a request fails at once, with this many connections in each state.

@@ -13,8 +13,7 @@
 //! ([`IDLE_GRANT`]).
 //!
 //! Requests that a replica relays have a budget of their own. So clients cannot use up the budget
-//! for the replica's votes. A backup forwards only half of that budget for one client, so the primary
-//! need not drop these requests (LI-5).
+//! for the replica's votes.
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.
@@ -22,7 +21,7 @@
 use crate::Platform;
 use crate::inbox::Source;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, Committee, Principal, RateLimit, Span};
+use quorate_core::types::{Committee, Principal, RateLimit, Span};
 use quorate_message::Parameters;
 use quorate_state::work::CLIENT_SHARE;
 use std::collections::BTreeMap;
@@ -38,10 +37,6 @@ const IDLE_GRANT: Span = Span::microseconds(500);
 
 /// CPU time charged for a bad signature, after the sender's reserve is used up.
 const PENALTY: Span = Span::seconds(2);
-
-/// Wait from which on a client pays for no further forwarded requests. A faulty primary can have the requests of
-/// a correct client forwarded again and again.
-const MAX_FORWARDING_DEBT: Duration = Duration::from_secs(1);
 
 /// Estimated cost of a message, in microseconds of CPU time.
 const MICROSECONDS_PER_MESSAGE: u64 = 5;
@@ -115,7 +110,7 @@ struct Account {
     long_work: Arc<Semaphore>,
 }
 
-/// The budgets of all senders: at most two for each listed replica and each client.
+/// The budgets of all senders: at most two for each listed replica, and one for each client.
 pub(crate) struct Budgets {
     platform: Arc<dyn Platform>,
     reserves: Mutex<Reserves>,
@@ -153,26 +148,6 @@ impl Budgets {
         let now = self.platform.now().instant;
         let cost = cost.times(regain_factor(source));
         self.with(source, |account| account.used.charge(now, cost));
-    }
-
-    /// Charges a client for a request that this node forwards (LI-5).
-    pub(crate) fn charge_forwarding(&self, client: ClientId, cost: Span) {
-        if self.excess(Source::Forwarded(client)) < MAX_FORWARDING_DEBT {
-            self.charge(Source::Forwarded(client), cost);
-        }
-    }
-
-    /// Waits until a client has paid for the requests that were forwarded so far (LI-5).
-    ///
-    /// An idle event loop does not end this wait: the work is the primary's. A client's connections wait
-    /// in turn. Otherwise, each could pass a request while the debt stays at [`MAX_FORWARDING_DEBT`].
-    pub(crate) async fn wait_for_forwarding(&self, client: ClientId) {
-        let source = Source::Forwarded(client);
-        let _turn = self.long_work_permit(source).await;
-        let excess = self.excess(source);
-        if !excess.is_zero() {
-            self.platform.sleep(excess.into()).await;
-        }
     }
 
     /// Runs some work on this thread, and charges a sender for the CPU time.
@@ -247,7 +222,6 @@ impl Budgets {
         let reserve = match source {
             Source::Peer(_) => self.reserves().replica,
             Source::Relayed(_) | Source::Client(_) => self.reserves().client,
-            Source::Forwarded(_) => self.reserves().client.halved(),
         };
         reserve.times(regain_factor(source))
     }
@@ -267,14 +241,13 @@ fn regain_factor(source: Source) -> u64 {
     match source {
         Source::Peer(_) => REPLICA_SHARE,
         Source::Relayed(_) | Source::Client(_) => CLIENT_SHARE,
-        Source::Forwarded(_) => 2 * CLIENT_SHARE,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::types::{Instant, ReplicaId, Timestamp};
+    use quorate_core::types::{ClientId, Instant, ReplicaId, Timestamp};
     use quorate_replica::Now;
     use tokio::time::timeout;
 
@@ -342,34 +315,6 @@ mod tests {
         for other in [CLIENT, Source::Relayed(ReplicaId(1)), Source::Peer(ReplicaId(2))] {
             assert!(budgets.excess(other).is_zero(), "{other:?}");
         }
-    }
-
-    /// LI-5
-    #[test]
-    fn repeated_forwarding_delays_a_client_for_a_limited_time() {
-        let budgets = budgets();
-        let waits = (0..1_000).map(|_| {
-            budgets.charge_forwarding(ClientId(0), Span::milliseconds(50));
-            budgets.excess(Source::Forwarded(ClientId(0)))
-        });
-        let wait = waits.max().expect("a charge");
-        assert!(wait >= MAX_FORWARDING_DEBT && wait < 2 * MAX_FORWARDING_DEBT, "{wait:?}");
-    }
-
-    /// LI-5
-    #[tokio::test]
-    async fn connections_of_a_client_wait_for_forwarding_in_turn() {
-        let budgets = budgets();
-        let (source, debt) = (Source::Forwarded(ClientId(0)), Span::seconds(1_000));
-        let wait = |client| budgets.wait_for_forwarding(ClientId(client));
-        budgets.charge(source, debt);
-        let mut first = Box::pin(wait(0));
-        assert!(timeout(Duration::ZERO, &mut first).await.is_err());
-        budgets.with(source, |account| account.used.refund(debt.times(regain_factor(source))));
-        assert!(timeout(Duration::ZERO, wait(0)).await.is_err(), "the first one still waits");
-        assert!(timeout(Duration::ZERO, wait(1)).await.is_ok(), "another client");
-        drop(first);
-        assert!(timeout(Duration::ZERO, wait(0)).await.is_ok());
     }
 
     #[tokio::test]

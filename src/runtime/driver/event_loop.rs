@@ -3,12 +3,11 @@
 //! So one sync serves all events that arrived during the previous one. The event loop makes no decision
 //! of the protocol, and never waits: [`EventLoop::advance`] tells its caller what to wait for.
 
-use crate::budget::{cost_of_bytes, cost_of_message, cost_of_signatures};
+use crate::budget::cost_of_bytes;
 use crate::event::{Event, input_of, principal_of};
 use crate::{Disk, Outlet, Server, Source, Stage, Step};
 use quorate_core::types::{Epoch, Instant, Principal, Span};
-use quorate_core::wire;
-use quorate_message::{ActiveEpoch, PeerMessage, UnverifiedMessage};
+use quorate_message::{ActiveEpoch, UnverifiedMessage};
 use quorate_replica::{
     DeferredAnswer, Effects, Input, Notice, Now, Outgoing, Participation, Record, Remote, Replica,
 };
@@ -283,12 +282,7 @@ impl Outlet for ServerOutlet<'_> {
     fn send(&mut self, outgoing: Outgoing) {
         let Server { budgets, inbox, outboxes, .. } = self.server;
         match &outgoing {
-            Outgoing::Peer(.., message) => {
-                if let PeerMessage::Relay(request) = &**message {
-                    let cost = cost_of_message(wire::size(request)).plus(cost_of_signatures(1));
-                    budgets.charge_forwarding(request.body.client, cost);
-                }
-            }
+            Outgoing::Peer(..) => {}
             Outgoing::Client(to, _) if !outboxes.is_connected(*to) => return,
             Outgoing::Client(to, message) => {
                 let cost = cost_of_bytes(message.result_bytes());

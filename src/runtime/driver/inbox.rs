@@ -31,8 +31,6 @@ pub enum Source {
     Relayed(ReplicaId),
     /// A client's messages.
     Client(ClientId),
-    /// Requests of a client that this node forwards to the primary. They have a budget, but no queue.
-    Forwarded(ClientId),
 }
 
 impl Source {
@@ -44,7 +42,7 @@ impl Source {
     pub(crate) fn principal(self) -> Principal {
         match self {
             Source::Peer(id) | Source::Relayed(id) => Principal::Replica(id),
-            Source::Client(id) | Source::Forwarded(id) => Principal::Client(id),
+            Source::Client(id) => Principal::Client(id),
         }
     }
 }

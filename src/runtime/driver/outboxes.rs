@@ -74,7 +74,7 @@ impl Outboxes {
                     let is_for_all = to == To::Everyone && !excluded.contains(peer);
                     if is_for_all || to == To::Peer(*peer) {
                         sent += frame.len();
-                        outbox.push(frame.clone());
+                        outbox.push(frame.clone(), message.priority());
                     }
                 }
                 self.bytes_to_replicas.fetch_add(sent as u64, Ordering::Relaxed);
@@ -85,7 +85,7 @@ impl Outboxes {
                 let Some(outbox) = outbox else { return 0 };
                 let frame = Bytes::from(wire::encode(&message));
                 let sent = frame.len();
-                outbox.push(frame);
+                outbox.push(frame, message.priority(sent));
                 if outbox.depth().1 > self.max_client_bytes / UNCHECKED_DIVISOR {
                     self.limit_bytes(to.client);
                 }

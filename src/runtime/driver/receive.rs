@@ -63,13 +63,17 @@ impl Server {
         reason
     }
 
-    /// Charges for the system calls that read a frame, and waits until the sender is within its budgets.
+    /// Charges for the system calls that read a frame, and waits until the sender is within its budget.
     pub async fn admit(&self, from: Principal, reads: usize) {
         self.budgets.charge(from.into(), Span(reads as u64));
         self.budgets.wait_within_budget(from.into()).await;
-        if let Principal::Client(id) = from {
-            self.budgets.wait_for_forwarding(id).await;
-        }
+    }
+
+    /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue is full.
+    pub fn note_sending(&self, from: ReplicaId) {
+        let event = Event::Input(Input::Sending(from));
+        // This fails only if the server stops.
+        let _ = self.inbox.try_put(Source::Peer(from), event, Weight::default());
     }
 
     /// Puts the message of a frame into the inbox, and waits while the sender's queue is full.
@@ -97,8 +101,7 @@ impl Server {
         (response, rest)
     }
 
-    /// Drops the request if the peer has relayed too many. While a request waits, this peer and others
-    /// relay it again.
+    /// Drops the request if the peer has relayed too many. While a request waits, its backups offer it again.
     async fn receive_relayed(&self, from: ReplicaId, frame: Bytes) -> Result<(), ReceiveError> {
         self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
         let source = Source::Relayed(from);

@@ -6,4 +6,4 @@ mod outbox;
 
 pub use backoff::Backoff;
 pub use limits::Limits;
-pub use outbox::{Outbox, Room};
+pub use outbox::{Outbox, PIECE_BYTES, Piece, Room};

@@ -34,7 +34,10 @@ pub struct Limits {
 }
 
 /// Minimum transfer rate of a connection, in bytes per second.
-pub const MIN_BYTES_PER_SECOND: usize = 256 << 10;
+pub const MIN_BYTES_PER_SECOND: usize = 32 << 10;
+
+/// Minimum time between two reports that a large frame is arriving (TR-3).
+pub const SENDING_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Default for Limits {
     fn default() -> Limits {

@@ -1,19 +1,26 @@
-//! A bounded queue of frames for one connection. Adding a frame never blocks.
+//! The bounded queues of frames for one connection (TR-1). Adding a frame never blocks.
 //!
-//! A full queue drops its oldest frames; the protocol repeats lost messages.
+//! Bulk frames leave in pieces, and urgent frames leave before the next piece. A full queue drops frames; the
+//! protocol repeats lost messages.
 
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
+use quorate_core::wire::Priority;
 use std::collections::VecDeque;
+use std::ops::Range;
 use tokio::sync::Notify;
 
 /// Maximum frames per write.
 const MAX_WRITE_FRAMES: usize = 512;
 
-/// Maximum bytes per write; one larger frame is allowed.
-const MAX_WRITE_BYTES: usize = 1 << 20;
+/// Maximum bytes of urgent frames per write; one larger frame is allowed.
+const MAX_URGENT_BYTES: usize = 1 << 20;
 
-/// Capacity of an outbox.
+/// Maximum bytes of bulk frames per write. An urgent frame may wait for them. With its length, a piece fills two TLS
+/// records.
+pub const PIECE_BYTES: usize = (32 << 10) - 4;
+
+/// Capacity of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Room {
     /// Maximum number of frames.
@@ -31,54 +38,103 @@ impl Room {
     pub const CLIENT: Room = Room { frames: 4_096, bytes: 8 << 20 };
 }
 
+/// A frame, or a part of a bulk frame.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Piece {
+    pub frame: Bytes,
+    pub range: Range<usize>,
+}
+
+impl Piece {
+    pub fn bytes(&self) -> &[u8] {
+        &self.frame[self.range.clone()]
+    }
+
+    /// Whether the frame is complete with this piece.
+    pub fn is_last(&self) -> bool {
+        self.range.end == self.frame.len()
+    }
+}
+
+impl From<Bytes> for Piece {
+    fn from(frame: Bytes) -> Piece {
+        Piece { range: 0..frame.len(), frame }
+    }
+}
+
+#[derive(Default)]
 struct Queue {
     frames: VecDeque<Bytes>,
     bytes: usize,
+}
+
+impl Queue {
+    fn exceeds(&self, room: Room) -> bool {
+        self.frames.len() > room.frames || self.bytes > room.bytes && self.frames.len() > 1
+    }
+
+    fn remove(&mut self, end: fn(&mut VecDeque<Bytes>) -> Option<Bytes>) -> Bytes {
+        let frame = end(&mut self.frames).expect("the queue has a frame");
+        self.bytes -= frame.len();
+        frame
+    }
+}
+
+struct Queues {
+    urgent: Queue,
+    bulk: Queue,
+    /// Bytes of the first bulk frame that have left.
+    taken: usize,
     room: Room,
     dropped: u64,
 }
 
-/// A bounded queue of frames for one connection.
+/// A queue for each priority, each with the same capacity.
 pub struct Outbox {
-    queue: Mutex<Queue>,
+    queues: Mutex<Queues>,
     filled: Notify,
 }
 
 impl Outbox {
-    /// Creates an empty outbox.
     pub fn new(room: Room) -> Outbox {
-        let queue = Queue { frames: VecDeque::new(), bytes: 0, room, dropped: 0 };
-        Outbox { queue: Mutex::new(queue), filled: Notify::new() }
+        let (urgent, bulk) = Default::default();
+        let queues = Queues { urgent, bulk, taken: 0, room, dropped: 0 };
+        Outbox { queues: Mutex::new(queues), filled: Notify::new() }
     }
 
-    /// Adds a frame. Drops the oldest frames if the outbox is full.
-    pub fn push(&self, frame: Bytes) {
-        let mut queue = self.queue.lock();
-        queue.make_room(1, frame.len());
+    pub fn push(&self, frame: Bytes, priority: Priority) {
+        let mut queues = self.queues.lock();
+        let queue = match priority {
+            Priority::Urgent => &mut queues.urgent,
+            Priority::Bulk => &mut queues.bulk,
+        };
         queue.bytes += frame.len();
         queue.frames.push_back(frame);
-        drop(queue);
+        queues.drop_excess();
+        drop(queues);
         self.filled.notify_one();
     }
 
-    /// Changes the capacity. Drops the oldest frames if there are too many.
-    pub fn resize(&self, room: Room) {
-        let mut queue = self.queue.lock();
-        queue.room = room;
-        queue.make_room(0, 0);
+    /// Prepares for another connection, with this capacity. A frame that has left in part starts again.
+    pub fn reconnect(&self, room: Room) {
+        let mut queues = self.queues.lock();
+        (queues.room, queues.taken) = (room, 0);
+        queues.drop_excess();
     }
 
-    /// Drops all frames.
+    /// Drops all frames, unless they have left in part.
     pub fn clear(&self) {
-        let mut queue = self.queue.lock();
-        queue.frames.clear();
-        queue.bytes = 0;
+        let mut queues = self.queues.lock();
+        queues.urgent = Queue::default();
+        while queues.bulk.frames.len() > usize::from(queues.taken > 0) {
+            queues.bulk.remove(VecDeque::pop_back);
+        }
     }
 
-    /// Waits for frames and takes the oldest ones, up to the limits of one write.
+    /// Waits for frames, and takes the pieces for one write.
     ///
     /// Only one task may call this.
-    pub async fn take(&self) -> Vec<Bytes> {
+    pub async fn take(&self) -> Vec<Piece> {
         loop {
             let taken = self.try_take();
             if !taken.is_empty() {
@@ -89,105 +145,140 @@ impl Outbox {
     }
 
     /// Like [`Outbox::take`], but does not wait.
-    pub fn try_take(&self) -> Vec<Bytes> {
-        self.queue.lock().take()
+    pub fn try_take(&self) -> Vec<Piece> {
+        let (mut queues, mut pieces) = (self.queues.lock(), Vec::new());
+        queues.take_urgent(&mut pieces);
+        // A marker must not overtake anything (TR-2).
+        if queues.urgent.frames.is_empty() {
+            queues.take_bulk(&mut pieces);
+        }
+        pieces
     }
 
-    /// The size of each queued frame, for checks that do not trust the counters.
-    pub fn sizes(&self) -> Vec<usize> {
-        self.queue.lock().frames.iter().map(Bytes::len).collect()
+    /// The size of each frame in each queue, for checks that do not trust the counters.
+    pub fn sizes(&self) -> [Vec<usize>; 2] {
+        let queues = self.queues.lock();
+        [&queues.urgent, &queues.bulk].map(|queue| queue.frames.iter().map(Bytes::len).collect())
     }
 
     /// Number of queued frames, and their bytes.
     pub fn depth(&self) -> (usize, usize) {
-        let queue = self.queue.lock();
-        (queue.frames.len(), queue.bytes)
+        let Queues { urgent, bulk, .. } = &*self.queues.lock();
+        (urgent.frames.len() + bulk.frames.len(), urgent.bytes + bulk.bytes)
     }
 
-    /// Whether the queued bytes exceed a quarter of the capacity. Then less urgent data should
-    /// wait.
+    /// Whether the queued bytes exceed a quarter of the capacity. Then responses should wait.
     pub fn is_busy(&self) -> bool {
-        let queue = self.queue.lock();
-        queue.bytes > queue.room.bytes / 4
+        let Queues { urgent, bulk, room, .. } = &*self.queues.lock();
+        urgent.bytes + bulk.bytes > room.bytes / 4
     }
 
     /// Total number of dropped frames.
     pub fn dropped(&self) -> u64 {
-        self.queue.lock().dropped
+        self.queues.lock().dropped
     }
 }
 
-impl Queue {
-    fn make_room(&mut self, frames: usize, bytes: usize) {
-        let is_full = |queue: &Queue| {
-            queue.frames.len() + frames > queue.room.frames
-                || queue.bytes + bytes > queue.room.bytes
-        };
-        while is_full(self) {
-            let Some(oldest) = self.frames.pop_front() else { return };
-            self.bytes -= oldest.len();
+impl Queues {
+    /// Later votes and statuses replace earlier ones, but a batch is useless without those before it.
+    fn drop_excess(&mut self) {
+        while self.urgent.exceeds(self.room) {
+            self.urgent.remove(VecDeque::pop_front);
+            self.dropped += 1;
+        }
+        while self.bulk.exceeds(self.room) {
+            self.bulk.remove(VecDeque::pop_back);
             self.dropped += 1;
         }
     }
 
-    fn take(&mut self) -> Vec<Bytes> {
+    fn take_urgent(&mut self, pieces: &mut Vec<Piece>) {
         let mut bytes = 0;
-        let mut count = 0;
-        for frame in self.frames.iter().take(MAX_WRITE_FRAMES) {
+        while pieces.len() < MAX_WRITE_FRAMES
+            && let Some(frame) = self.urgent.frames.front()
+            && (pieces.is_empty() || bytes + frame.len() <= MAX_URGENT_BYTES)
+        {
             bytes += frame.len();
-            if count > 0 && bytes > MAX_WRITE_BYTES {
-                break;
-            }
-            count += 1;
+            pieces.push(self.urgent.remove(VecDeque::pop_front).into());
         }
-        let taken: Vec<Bytes> = self.frames.drain(..count).collect();
-        self.bytes -= taken.iter().map(Bytes::len).sum::<usize>();
-        taken
+    }
+
+    /// Takes small frames, or one piece of a large frame.
+    fn take_bulk(&mut self, pieces: &mut Vec<Piece>) {
+        let mut left = PIECE_BYTES;
+        while pieces.len() < MAX_WRITE_FRAMES
+            && let Some(frame) = self.bulk.frames.front()
+        {
+            let range = self.taken..frame.len().min(self.taken + PIECE_BYTES);
+            let Some(rest) = left.checked_sub(range.len()) else { return };
+            (left, self.taken) = (rest, range.end);
+            let frame = if range.end < frame.len() {
+                frame.clone()
+            } else {
+                self.taken = 0;
+                self.bulk.remove(VecDeque::pop_front)
+            };
+            pieces.push(Piece { frame, range });
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use Priority::{Bulk, Urgent};
 
-    fn frame(bytes: usize) -> Bytes {
-        Bytes::from(vec![u8::try_from(bytes % 256).expect("a byte"); bytes])
+    fn outbox(room: Room, frames: &[(usize, Priority)]) -> Outbox {
+        let outbox = Outbox::new(room);
+        frames.iter().for_each(|(bytes, priority)| outbox.push(vec![0; *bytes].into(), *priority));
+        outbox
+    }
+
+    /// The sizes of the pieces of the next write.
+    fn take(outbox: &Outbox) -> Vec<usize> {
+        outbox.try_take().iter().map(|piece| piece.bytes().len()).collect()
     }
 
     /// Fault X6.
-    #[tokio::test]
-    async fn full_outbox_drops_oldest_frames() {
-        let outbox = Outbox::new(Room { frames: 2, bytes: 100 });
-        (1..=3).for_each(|bytes| outbox.push(frame(bytes)));
-        assert_eq!(outbox.take().await, [frame(2), frame(3)]);
-        assert_eq!(outbox.dropped(), 1);
-        outbox.push(frame(60));
-        outbox.push(frame(50));
-        assert_eq!(outbox.depth(), (1, 50));
+    #[test]
+    fn full_outbox_drops_oldest_urgent_and_newest_bulk_frames() {
+        let frames = [(1, Urgent), (2, Urgent), (3, Urgent), (50, Bulk), (60, Bulk), (4, Bulk)];
+        let outbox = outbox(Room { frames: 2, bytes: 100 }, &frames);
+        assert_eq!((outbox.dropped(), outbox.depth()), (2, (4, 59)));
+        assert_eq!(take(&outbox), [2, 3, 50, 4]);
     }
 
-    #[tokio::test]
-    async fn frame_larger_than_capacity_is_sent_alone() {
-        let outbox = Outbox::new(Room { frames: 2, bytes: 100 });
-        outbox.push(frame(1));
-        outbox.push(frame(200));
-        assert_eq!(outbox.take().await, [frame(200)]);
+    #[test]
+    fn frame_larger_than_capacity_is_sent_alone() {
+        let frames = [(1, Urgent), (200, Urgent), (300, Bulk), (2, Bulk)];
+        assert_eq!(take(&outbox(Room { frames: 2, bytes: 100 }, &frames)), [200, 300]);
     }
 
-    #[tokio::test]
-    async fn smaller_capacity_drops_oldest_frames() {
-        let outbox = Outbox::new(Room { frames: 10, bytes: 100 });
-        (1..=5).for_each(|bytes| outbox.push(frame(bytes)));
-        outbox.resize(Room { frames: 2, bytes: 100 });
-        assert_eq!(outbox.take().await, [frame(4), frame(5)]);
-    }
-
-    #[tokio::test]
-    async fn small_frames_are_combined_and_large_ones_split() {
-        let outbox = Outbox::new(Room::PEER);
-        (0..3).for_each(|_| outbox.push(frame(MAX_WRITE_BYTES / 2)));
-        assert_eq!(outbox.take().await.len(), 2);
-        assert_eq!(outbox.take().await.len(), 1);
+    /// TR-1
+    #[test]
+    fn urgent_frame_waits_for_one_piece_at_most() {
+        let outbox = outbox(Room::PEER, &[(2 * PIECE_BYTES + 5, Bulk), (6, Bulk)]);
+        assert_eq!(take(&outbox), [PIECE_BYTES]);
+        outbox.push(vec![0; 1].into(), Urgent);
+        assert_eq!(take(&outbox), [1, PIECE_BYTES]);
+        assert_eq!(take(&outbox), [5, 6]);
         assert_eq!(outbox.depth(), (0, 0));
+    }
+
+    /// TR-2
+    #[test]
+    fn bulk_frame_overtakes_nothing() {
+        let half = (MAX_URGENT_BYTES / 2, Urgent);
+        let outbox = outbox(Room::PEER, &[half, half, half, (1, Bulk)]);
+        assert_eq!(take(&outbox), [half.0, half.0]);
+        assert_eq!(take(&outbox), [half.0, 1]);
+    }
+
+    #[test]
+    fn new_connection_gets_whole_frames_within_its_capacity() {
+        let outbox = outbox(Room::PEER, &[(PIECE_BYTES + 1, Bulk), (2, Bulk), (3, Bulk)]);
+        assert_eq!(take(&outbox), [PIECE_BYTES]);
+        outbox.reconnect(Room { frames: 2, bytes: usize::MAX });
+        assert_eq!([take(&outbox), take(&outbox)], [vec![PIECE_BYTES], vec![1, 2]]);
     }
 }

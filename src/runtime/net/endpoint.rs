@@ -275,6 +275,10 @@ fn refused(replica: String, address: &str, refusal: Refusal) -> DialError {
 /// after a firewall has lost the old one.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
+/// Maximum unsent bytes in the kernel, which an urgent frame cannot overtake (TR-1).
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 32 << 10;
+
 /// Disables the send delay of a socket and enables detection of dead peers.
 pub(crate) fn prepare(stream: &TcpStream, max_silence: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
@@ -283,7 +287,10 @@ pub(crate) fn prepare(stream: &TcpStream, max_silence: Duration) -> io::Result<(
         socket2::TcpKeepalive::new().with_time(max_silence).with_interval(max_silence / 3);
     socket.set_tcp_keepalive(&keepalive)?;
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(max_silence))?;
+    {
+        socket.set_tcp_user_timeout(Some(max_silence))?;
+        socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
+    }
     Ok(())
 }
 

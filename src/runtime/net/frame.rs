@@ -1,5 +1,8 @@
 //! Reads and writes frames: a length of four bytes, little-endian, and the payload.
 //!
+//! A large bulk frame is sent in pieces, with whole frames between them (TR-1). The two highest bits of the length mark
+//! a piece, and the last piece.
+//!
 //! The length is checked against the limit but not allocated: the buffer grows with the received
 //! data (fault D1).
 
@@ -7,6 +10,9 @@ use crate::admission::Permit;
 use crate::alarm::Alarm;
 use crate::limits::Limits;
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_link::Piece;
+use quorate_link::limits::SENDING_INTERVAL;
+use quorate_message::transport::SMALL_BYTES;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +24,10 @@ pub type Stream = tokio_rustls::TlsStream<tokio::net::TcpStream>;
 
 /// Size of the length field, in bytes.
 const LENGTH_BYTES: usize = 4;
+
+/// Flags in the length field.
+const IS_PIECE: u32 = 1 << 31;
+const IS_LAST_PIECE: u32 = 1 << 30;
 
 /// Maximum bytes per read: the size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
@@ -68,6 +78,8 @@ pub struct FrameReader<R = ReadHalf<Stream>> {
     /// Buffer of a single read, zeroed only once.
     read_buffer: Box<[u8]>,
     buffer: BytesMut,
+    /// The pieces of an incomplete bulk frame.
+    pieces: Vec<u8>,
     limit: usize,
     limits: Limits,
     idle_timeout: Option<Duration>,
@@ -80,6 +92,13 @@ pub struct FrameReader<R = ReadHalf<Stream>> {
     idle_since: Option<Instant>,
     alarm: Alarm,
     permit: Option<Arc<Permit>>,
+    observer: Option<Observer>,
+}
+
+/// Is told when a large frame is arriving (TR-3).
+struct Observer {
+    due: Instant,
+    report: Box<dyn Fn() + Send + Sync>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -89,6 +108,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             stream,
             read_buffer: vec![0; READ_BYTES].into(),
             buffer: BytesMut::new(),
+            pieces: Vec::new(),
             limit,
             limits,
             idle_timeout: None,
@@ -98,7 +118,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             idle_since: None,
             alarm: Alarm::default(),
             permit: None,
+            observer: None,
         }
+    }
+
+    /// Calls `report` again and again while parts of a large frame arrive (TR-3).
+    pub fn observe_arrivals(&mut self, report: impl Fn() + Send + Sync + 'static) {
+        self.observer = Some(Observer { due: Instant::now(), report: Box::new(report) });
     }
 
     /// Sets the limits that apply after the handshake.
@@ -122,26 +148,52 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return Ok(Some(frame));
             }
             if self.read().await? == 0 {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Truncated) };
+                return if self.is_between_frames() {
+                    Ok(None)
+                } else {
+                    Err(FrameError::Truncated)
+                };
             }
         }
     }
 
     /// Returns a frame that is already complete, without waiting.
     pub fn buffered(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(length) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
-        let claimed = u32::from_le_bytes(*length);
-        let claimed = usize::try_from(claimed).unwrap_or(usize::MAX);
-        if claimed > self.limit {
-            return Err(FrameError::TooLarge { claimed, limit: self.limit });
+        while let Some(field) = self.buffer.first_chunk::<LENGTH_BYTES>() {
+            let field = u32::from_le_bytes(*field);
+            let is_piece = field & IS_PIECE != 0;
+            let length = if is_piece { field & !(IS_PIECE | IS_LAST_PIECE) } else { field };
+            let length = usize::try_from(length).unwrap_or(usize::MAX);
+            let claimed = length.saturating_add(if is_piece { self.pieces.len() } else { 0 });
+            if claimed > self.limit {
+                return Err(FrameError::TooLarge { claimed, limit: self.limit });
+            }
+            let is_complete = !is_piece || field & IS_LAST_PIECE != 0;
+            // Such pieces cost their sender nothing until the frame is complete.
+            if !is_complete && length < MIN_READ_BYTES {
+                return Err(FrameError::TooManyPieces);
+            }
+            if self.buffer.len() - LENGTH_BYTES < length {
+                break;
+            }
+            self.frame_start = None;
+            self.buffer.advance(LENGTH_BYTES);
+            if !is_piece {
+                self.reads_of_last = std::mem::take(&mut self.reads);
+                return Ok(Some(self.buffer.split_to(length).freeze()));
+            }
+            self.pieces.extend_from_slice(&self.buffer[..length]);
+            self.buffer.advance(length);
+            if is_complete {
+                self.reads_of_last = std::mem::take(&mut self.reads);
+                return Ok(Some(std::mem::take(&mut self.pieces).into()));
+            }
         }
-        if self.buffer.len() - LENGTH_BYTES < claimed {
-            return Ok(None);
-        }
-        self.frame_start = None;
-        self.reads_of_last = std::mem::take(&mut self.reads);
-        self.buffer.advance(LENGTH_BYTES);
-        Ok(Some(self.buffer.split_to(claimed).freeze()))
+        Ok(None)
+    }
+
+    fn is_between_frames(&self) -> bool {
+        self.buffer.is_empty() && self.pieces.is_empty()
     }
 
     /// The number of reads for the last frame. Each costs time, however few bytes it returned.
@@ -157,13 +209,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Allocated bytes.
     #[cfg(test)]
     pub fn capacity(&self) -> usize {
-        self.read_buffer.len() + self.buffer.capacity()
+        self.read_buffer.len() + self.buffer.capacity() + self.pieces.capacity()
     }
 
     /// Reads once, with the idle timeout or the deadline of the incomplete frame.
     async fn read(&mut self) -> Result<usize, FrameError> {
         let now = Instant::now();
-        let (deadline, timeout_error) = if self.buffer.is_empty() {
+        let (deadline, timeout_error) = if self.is_between_frames() {
             let since = *self.idle_since.get_or_insert(now);
             (self.idle_timeout.map(|timeout| since + timeout), FrameError::Idle)
         } else {
@@ -190,12 +242,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 };
                 self.buffer.extend_from_slice(&self.read_buffer[..bytes]);
                 self.reads += 1;
-                if self.reads > MAX_SMALL_READS + self.buffer.len() / MIN_READ_BYTES {
+                let incomplete = self.buffer.len() + self.pieces.len();
+                if self.reads > MAX_SMALL_READS + incomplete / MIN_READ_BYTES {
                     return Err(FrameError::TooManyPieces);
+                }
+                if let Some(observer) = self.observer.as_mut().filter(|_| incomplete > SMALL_BYTES) {
+                    observer.report_if_due();
                 }
                 Ok(bytes)
             }
             () = self.alarm.until(deadline) => Err(timeout_error),
+        }
+    }
+}
+
+impl Observer {
+    fn report_if_due(&mut self) {
+        let now = Instant::now();
+        if self.due <= now {
+            self.due = now + SENDING_INTERVAL;
+            (self.report)();
         }
     }
 }
@@ -218,20 +284,25 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self._permit = permit;
     }
 
-    /// Writes frames, combined into few writes, before a deadline that depends on their size.
+    /// Writes whole frames.
+    pub async fn write(&mut self, frames: &[Bytes]) -> io::Result<()> {
+        self.write_pieces(&Vec::from_iter(frames.iter().cloned().map(Piece::from))).await
+    }
+
+    /// Writes pieces, combined into few writes, before a deadline that depends on their size.
     ///
     /// After an error or a cancelled call, the stream may end in the middle of a frame. Then every
     /// further write fails.
-    pub async fn write(&mut self, frames: &[Bytes]) -> io::Result<()> {
+    pub async fn write_pieces(&mut self, pieces: &[Piece]) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::new(
                 io::ErrorKind::BrokenPipe,
                 "an earlier write to this connection was incomplete",
             ));
         }
-        let bytes = frames.iter().map(|frame| frame.len() + LENGTH_BYTES).sum();
+        let bytes = pieces.iter().map(|piece| piece.range.len() + LENGTH_BYTES).sum();
         self.is_broken = true;
-        match tokio::time::timeout(self.limits.transfer_timeout(bytes), self.write_all(frames))
+        match tokio::time::timeout(self.limits.transfer_timeout(bytes), self.write_all(pieces))
             .await
         {
             Ok(written) => written?,
@@ -246,13 +317,11 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Ok(())
     }
 
-    async fn write_all(&mut self, frames: &[Bytes]) -> io::Result<()> {
+    async fn write_all(&mut self, pieces: &[Piece]) -> io::Result<()> {
         self.buffer.clear();
-        for frame in frames {
-            let length = u32::try_from(frame.len()).map_err(|_| {
-                io::Error::new(io::ErrorKind::InvalidInput, "a frame exceeds 4 GiB")
-            })?;
-            self.buffer.extend_from_slice(&length.to_le_bytes());
+        for piece in pieces {
+            let frame = piece.bytes();
+            self.buffer.extend_from_slice(&length_field(piece)?.to_le_bytes());
             if frame.len() >= WRITE_BYTES {
                 self.stream.write_all(&self.buffer).await?;
                 self.buffer.clear();
@@ -276,4 +345,14 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
+}
+
+fn length_field(piece: &Piece) -> io::Result<u32> {
+    let length = u32::try_from(piece.range.len()).ok().filter(|length| *length < IS_LAST_PIECE);
+    let length = length.ok_or_else(|| io::Error::other("a frame exceeds 1 GiB"))?;
+    Ok(match (piece.range.start, piece.is_last()) {
+        (0, true) => length,
+        (_, true) => length | IS_PIECE | IS_LAST_PIECE,
+        (_, false) => length | IS_PIECE,
+    })
 }

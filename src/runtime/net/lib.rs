@@ -37,6 +37,7 @@ pub mod peer_connection;
 mod peer_connections;
 
 pub mod refusal;
+mod saturation;
 pub mod status;
 mod tls;
 pub mod trace;
@@ -55,5 +56,5 @@ pub use identity::Identity;
 pub use peer_connection::{ConnectionState, PeerConnection, Received};
 pub use peer_connections::PeerConnections;
 pub use quorate_core::types::Principal;
-pub use quorate_link::{Limits, Outbox, Room, limits};
+pub use quorate_link::{Limits, Outbox, Piece, Room, limits};
 pub use refusal::Refusal;

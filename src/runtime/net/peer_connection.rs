@@ -3,6 +3,7 @@
 //! Frames to send wait in an outbox, even while the peer is unreachable. They are not interpreted.
 
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
+use crate::saturation::Saturation;
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
@@ -50,6 +51,9 @@ pub struct PeerConnection {
     /// Whether this connection or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
     capacity: Arc<Semaphore>,
+    /// When the replica was last found to be sending (TR-3).
+    sent_at: Arc<Mutex<Option<Instant>>>,
+    saturation: Mutex<Saturation>,
 }
 
 impl PeerConnection {
@@ -61,6 +65,8 @@ impl PeerConnection {
             state: Mutex::new(ConnectionState::Dialing),
             was_connected,
             capacity: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
+            sent_at: Arc::default(),
+            saturation: Mutex::default(),
         }
     }
 
@@ -82,6 +88,16 @@ impl PeerConnection {
     /// Whether the connection has closed, or an attempt to connect has failed.
     pub fn is_down(&self) -> bool {
         !matches!(*self.state.lock(), ConnectionState::Dialing | ConnectionState::Connected)
+    }
+
+    /// When the replica was last found to be sending (TR-3).
+    pub fn sent_at(&self) -> Option<Instant> {
+        *self.sent_at.lock()
+    }
+
+    /// The rate at which the replica takes data, if that limits the sender.
+    pub fn saturated_kbit_per_second(&self) -> Option<u64> {
+        self.saturation.lock().kbit_per_second(Instant::now())
     }
 
     /// Connects and reconnects forever, and passes received frames to `received`.
@@ -120,6 +136,8 @@ impl PeerConnection {
         received: Option<&mpsc::Sender<Received>>,
     ) -> String {
         let Connection { tls_key, mut reader, mut writer, .. } = connection;
+        let sent_at = Arc::clone(&self.sent_at);
+        reader.observe_arrivals(move || *sent_at.lock() = Some(Instant::now()));
         let reading = async {
             let Some(received) = received else {
                 return match reader.closed().await {
@@ -141,10 +159,12 @@ impl PeerConnection {
         };
         let writing = async {
             loop {
-                let frames = self.outbox.take().await;
-                if let Err(error) = writer.write(&frames).await {
+                let (pieces, began) = (self.outbox.take().await, Instant::now());
+                if let Err(error) = writer.write_pieces(&pieces).await {
                     return error.to_string();
                 }
+                let bytes = pieces.iter().map(|piece| piece.range.len()).sum();
+                self.saturation.lock().on_written(bytes, began, Instant::now());
             }
         };
         tokio::select! {
@@ -164,7 +184,7 @@ impl PeerConnection {
 
     pub fn set_connected(&self) {
         self.was_connected.store(true, Ordering::SeqCst);
-        self.outbox.resize(Room::PEER);
+        self.outbox.reconnect(Room::PEER);
         self.set_state(ConnectionState::Connected);
     }
 
@@ -183,7 +203,7 @@ impl PeerConnection {
     }
 
     pub fn set_disconnected(&self, state: ConnectionState) {
-        self.outbox.resize(Room::DISCONNECTED);
+        self.outbox.reconnect(Room::DISCONNECTED);
         self.set_state(state);
     }
 

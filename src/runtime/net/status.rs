@@ -254,6 +254,8 @@ pub struct PeerStatus {
     pub last_seen_ago_ms: Option<u64>,
     /// How long this replica had been ahead of its last status when that arrived, in milliseconds.
     pub behind_ms: Option<u64>,
+    /// The rate at which it takes data, in kbit/s. Null unless this replica has mostly waited for that lately.
+    pub saturated_kbit_s: Option<u64>,
     /// Its view, as it reported.
     pub view: Option<u64>,
     /// Its last executed sequence number, as it reported.

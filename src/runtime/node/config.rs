@@ -146,6 +146,7 @@ table!(RawSettings of Settings {
     view_change_timeout: RawSpan > 0,
     max_view_change_timeout: RawSpan,
     term: RawSpan > 0,
+    decline_turn: bool,
     status_interval: RawSpan > 0,
     fetch_timeout: RawSpan > 0,
     pipeline: u64 > 0,

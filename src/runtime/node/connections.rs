@@ -90,8 +90,12 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
 }
 
 async fn serve(connection: Connection, context: ConnectionContext) {
-    let Connection { principal, process, tls_key, address, reader, writer } = connection;
+    let Connection { principal, process, tls_key, address, mut reader, writer } = connection;
     tracing::debug!(%principal, %address, "accepted a connection");
+    if let Principal::Replica(id) = principal {
+        let server = Arc::clone(&context.server);
+        reader.observe_arrivals(move || server.note_sending(id));
+    }
     let mut incoming = Incoming { context: &context, principal, tls_key, reader };
     let serving = async {
         let first = incoming.next_frame().await?;
@@ -196,6 +200,6 @@ impl Incoming<'_> {
 
 async fn write_all(outbox: &Outbox, mut writer: FrameWriter) -> Served {
     loop {
-        writer.write(&outbox.take().await).await?;
+        writer.write_pieces(&outbox.take().await).await?;
     }
 }

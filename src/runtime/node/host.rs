@@ -281,7 +281,7 @@ impl NodeHost {
             next_deadline_ms: milliseconds(replica.next_deadline().since(now)),
             view_change_timer: replica.complaint_due().map(|due| TimerStatus {
                 suspected_primary: primary,
-                next_view: replica.view().next().0,
+                next_view: replica.next_view().0,
                 expires_in_ms: milliseconds(due.since(now)),
             }),
             last_view_change: self.monitor.last_view_change(now),
@@ -311,6 +311,7 @@ impl NodeHost {
                 },
                 last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
                 behind_ms: latest.behind.map(milliseconds),
+                saturated_kbit_s: connection.saturated_kbit_per_second(),
                 view: latest.status.map(|(view, ..)| view),
                 executed: latest.status.map(|(_, executed, _)| executed),
                 stable: latest.status.map(|(.., stable)| stable),

@@ -272,6 +272,8 @@ impl Visit for PeerMessage {
             | PeerMessage::Part(_, _, _)
             | PeerMessage::NoState(_)
             | PeerMessage::Complaint(_)
+            | PeerMessage::Marker(_)
+            | PeerMessage::Offer(_)
             | PeerMessage::StartQuery(_) => false,
         }
     }
@@ -290,6 +292,7 @@ impl Visit for ToClient {
             ToClient::Ledger(_, _) => false,
             ToClient::Reply(_)
             | ToClient::Page(_)
+            | ToClient::Marker(..)
             | ToClient::NotReady(_)
             | ToClient::Refused(_, _, _)
             | ToClient::ReadAnswer { number: _, epoch: _, operation: _, result: _, changed: _ }

@@ -199,6 +199,8 @@ fn describe_message(message: &PeerMessage) -> String {
             format!("the certificate of checkpoint {}", certificate.seq())
         }
         PeerMessage::Fetch(_) => "a fetch".to_owned(),
+        PeerMessage::Marker(_) => "a marker".to_owned(),
+        PeerMessage::Offer(offer) => format!("an offer of {} requests", offer.items.len()),
         PeerMessage::Batch(batch) => format!("batch {}", batch.digest().short()),
         PeerMessage::Decided(certificate, _) => format!("the decided batch {}", certificate.seq()),
         PeerMessage::Part(seq, ..) => format!("a part of the state at {seq}"),
@@ -232,6 +234,7 @@ fn describe_reply(message: &ToClient) -> String {
         ToClient::Ledger(_, LedgerResponse::Records(records)) => {
             format!("{} ledger records", records.len())
         }
+        ToClient::Marker(..) => "a marker".to_owned(),
         ToClient::Ledger(_, LedgerResponse::Gone) => "that the ledger records are gone".to_owned(),
         ToClient::Ledger(_, LedgerResponse::Forbidden) => {
             "that it may not read the ledger".to_owned()

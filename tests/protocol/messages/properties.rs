@@ -8,16 +8,16 @@ use proptest::sample::select;
 use proptest::test_runner::TestRunner;
 use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, VotingSecret};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
-    Timestamp, View,
+    ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
+    Span, Timestamp, View,
 };
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
-    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Item, NewView, NextKey,
-    Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, ReceiptCertificate,
-    Reject, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer, Status, TimerReport,
-    ToClient, Verifier, ViewChange,
+    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Item, Marker, NewView, NextKey,
+    Offer, Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt,
+    ReceiptCertificate, Reject, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer,
+    Status, TimerReport, ToClient, Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::Refusal;
@@ -250,6 +250,10 @@ fn status() -> impl Strategy<Value = Status> {
         stable: Seq(stable),
         executed: Seq(executed),
         slots: List(slots),
+        declines: active,
+        awaits_transfer: !active,
+        sent: Instant(stable),
+        markers: view_changes.iter().map(|of| (*of, Instant(executed))).collect(),
         view_changes: List(view_changes),
     })
 }
@@ -282,6 +286,17 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         stable().prop_map(PeerMessage::Stable),
         status().prop_map(PeerMessage::Status),
         fetch().prop_map(PeerMessage::Fetch),
+        (number(), number(), number()).prop_map(|(sent, status, proposed)| {
+            PeerMessage::Marker(Marker {
+                sent: Instant(sent),
+                status: Instant(status),
+                proposed: Seq(proposed),
+            })
+        }),
+        (number(), vec(request(), 0..3)).prop_map(|(number, requests)| {
+            let items = requests.into_iter().map(|it| (Item::Request(it).key(), 100)).collect();
+            PeerMessage::Offer(Offer { sent: Instant(number), executed: Seq(number), items })
+        }),
         batch().prop_map(PeerMessage::Batch),
         (committed(), body()).prop_map(|(proof, body)| PeerMessage::Decided(proof, body)),
         (number(), path()).prop_map(|(seq, path)| PeerMessage::Part(
@@ -637,6 +652,8 @@ fn signature_covers_each_bit_of_a_message() {
             | PeerMessage::Part(..)
             | PeerMessage::NoState(_)
             | PeerMessage::Complaint(_)
+            | PeerMessage::Marker(_)
+            | PeerMessage::Offer(_)
             | PeerMessage::StartQuery(_)
             | PeerMessage::StartAnswer(_) => false,
         };

@@ -5,14 +5,14 @@
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature};
 use quorate_core::types::{
-    ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View,
+    ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View,
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
 use quorate_message::{
     Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof, Evidence, Fetch,
-    Genesis, Item, LedgerQuery, LedgerRecord, LedgerResponse, NewView, PeerMessage,
+    Genesis, Item, LedgerQuery, LedgerRecord, LedgerResponse, Marker, NewView, Offer, PeerMessage,
     PreparedCertificate, Reply, ReplyOutcome, Signed, SignedVote, SlotStatus, StartAnswer, Status,
     ToClient, ViewChange,
 };
@@ -59,6 +59,8 @@ variants! {
         TimerReport(_) => "timer-report",
         EpochProofs(_) => "links",
         Complaint(_) => "complaint",
+        Marker(_) => "marker",
+        Offer(_) => "offer",
     }
     name_of_client, CLIENT, ClientMessage, "client": {
         Request(_) => "request",
@@ -71,6 +73,7 @@ variants! {
         Ledger(..) => "ledger",
         Grant(_) => "grant",
         CancelWatch(_) => "cancel-watch",
+        Marker(..) => "marker",
     }
     name_of_to_client, TO_CLIENT, ToClient, "to-client": {
         Reply(_) => "reply",
@@ -84,6 +87,7 @@ variants! {
         Confirmed(..) => "confirmed",
         Ledger(..) => "ledger",
         Page(_) => "page",
+        Marker(..) => "marker",
     }
     name_of_fetch, FETCH, Fetch, "fetch": {
         Batch(_) => "batch",
@@ -92,6 +96,7 @@ variants! {
         Part(..) => "part",
         Stable(_) => "stable",
         Proposal(..) => "proposal",
+        Offered(..) => "offered",
     }
     name_of_held, HELD, SignedVote, "held": {
         PrePrepare(_) => "pre-prepare",
@@ -240,6 +245,7 @@ impl Samples {
             Fetch::Part(Seq(8), path(&[6, 6, 7]), None, 4096),
             Fetch::Stable(Seq(4)),
             Fetch::Proposal(View(2), Seq(9)),
+            Fetch::Offered(Instant(800), self.batch().items().iter().map(Item::key).collect()),
         ]
     }
 
@@ -290,6 +296,10 @@ impl Samples {
             executed: Seq(9),
             slots: self.slots().into(),
             view_changes: List(vec![ReplicaId(0), ReplicaId(3)]),
+            declines: false,
+            awaits_transfer: true,
+            sent: Instant(900),
+            markers: List(vec![(ReplicaId(3), Instant(700))]),
         }
     }
 
@@ -325,6 +335,16 @@ impl Samples {
             PeerMessage::TimerReport(cluster.timer_report(2, &[(7, Seq(4)), (8, Seq(5))])),
             PeerMessage::EpochProofs(self.epoch_proofs()),
             PeerMessage::Complaint(View(3)),
+            PeerMessage::Marker(Marker {
+                sent: Instant(700),
+                status: Instant(600),
+                proposed: Seq(9),
+            }),
+            PeerMessage::Offer(Offer {
+                sent: Instant(800),
+                executed: Seq(8),
+                items: self.batch().items().iter().map(|item| (item.key(), 200)).collect(),
+            }),
         ]
     }
 
@@ -354,6 +374,7 @@ impl Samples {
                 is_source: false,
             }),
             ClientMessage::CancelWatch(RequestNumber(5)),
+            ClientMessage::Marker(Instant(500), world::SESSION),
         ]
     }
 
@@ -417,6 +438,7 @@ impl Samples {
                 through: 9,
                 is_refused: false,
             }),
+            ToClient::Marker(Instant(500), vec![RequestNumber(7)].into()),
         ]
     }
 

@@ -122,7 +122,8 @@ impl Node {
 }
 
 fn drain(outbox: &Outbox) -> impl Iterator<Item = Bytes> {
-    std::iter::repeat_with(|| outbox.try_take()).take_while(|taken| !taken.is_empty()).flatten()
+    let writes = std::iter::repeat_with(|| outbox.try_take()).take_while(|taken| !taken.is_empty());
+    writes.flatten().filter(|piece| piece.is_last()).map(|piece| piece.frame)
 }
 
 struct CountingDisk {

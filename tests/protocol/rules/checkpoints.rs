@@ -14,7 +14,7 @@ fn stable_checkpoint_keeps_the_fetches_of_later_proposals() {
     let batch = solo.batch(9);
     solo.prepare_from(2, 0, 9, batch.digest());
     solo.stabilise(8);
-    let fetches = solo.pass(Span::milliseconds(100)).fetches();
+    let fetches = solo.pass(solo.settings.fetch_timeout).fetches();
     assert!(fetches.iter().any(|(_, fetch)| matches!(fetch, Fetch::Proposal(_, Seq(9)))));
 }
 

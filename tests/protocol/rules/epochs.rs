@@ -98,10 +98,11 @@ fn replica_announces_next_key_after_first_checkpoint() {
 fn backup_forwards_next_key_and_waits_for_it() {
     let mut solo = Solo::new(1);
     let next = solo.next_key(3, 1);
-    assert_eq!(solo.peer(3, PeerMessage::NextKey(next.clone())).reject(), None);
+    let out = solo.peer(3, PeerMessage::NextKey(next.clone()));
+    let mut out = solo.fetch_offers(out);
     let again = solo.peer(2, PeerMessage::NextKey(next.clone()));
-    assert_eq!(again.reject(), Some(Reject::Duplicate));
-    let out = solo.pass(Span::seconds(2));
+    assert_eq!((out.reject(), again.reject()), (None, Some(Reject::Duplicate)));
+    out.extend(solo.pass(Span::seconds(2)));
     let is_forwarded = |(to, message): &(To, &PeerMessage)| {
         *to == To::Peer(R0) && **message == PeerMessage::NextKey(next.clone())
     };

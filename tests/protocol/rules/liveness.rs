@@ -52,7 +52,7 @@ fn late_part_of_state_is_accepted() {
     assert!(world.have_all_executed(20));
 }
 
-/// An idle cluster keeps its view and sends only statuses.
+/// An idle cluster keeps its view and sends only statuses and markers.
 #[test]
 fn idle_cluster_sends_few_messages() {
     let mut world = World::new(4);
@@ -61,7 +61,7 @@ fn idle_cluster_sends_few_messages() {
     let before = world.history.len();
     world.pass(Span::seconds(10));
     let links = 4 * 3;
-    assert!(world.history.len() - before <= 12 * links, "more than about one per second and link");
+    assert!(world.history.len() - before <= 24 * links, "more than about two per second and link");
     assert_eq!(world.views(), [View(0); 4]);
 }
 
@@ -411,8 +411,7 @@ fn status_at_genesis() -> PeerMessage {
         votes: true,
         stable: Seq(0),
         executed: Seq(0),
-        slots: List::default(),
-        view_changes: List::default(),
+        ..Status::default()
     })
 }
 

@@ -14,6 +14,8 @@ fn backup_forwards_request_to_primary_and_waits_for_it() {
     let mut solo = Solo::new(1);
     let request = solo.write(0, 1);
     let out = solo.submit(&request);
+    assert_eq!(out.relays(), []);
+    let out = solo.fetch_offers(out);
     assert_eq!(out.relays(), [(To::Peer(ReplicaId(0)), request)]);
     assert_eq!(solo.replica().memory_usage().waiting, 1);
 }
@@ -49,10 +51,10 @@ fn requests_beyond_pipeline_depth_share_next_batch() {
     assert_eq!(later[0].1.items().len(), 3, "all waiting requests are in one batch");
 }
 
-/// The undecided proposals have at most the bytes of one full batch, or slightly more.
+/// NC-3: the undecided proposals have at most the bytes of two full batches, or slightly more.
 #[test]
 fn requests_beyond_undecided_bytes_limit_share_next_batch() {
-    let parameters = Parameters { batch_bytes: 9_000, bundle_bytes: 2_000, ..parameters() };
+    let parameters = Parameters { batch_bytes: 4_500, bundle_bytes: 2_000, ..parameters() };
     let mut solo = Solo::with(4, 0, parameters, Settings::default());
     let mut out = Out::default();
     for number in 1..=7 {
@@ -408,7 +410,8 @@ fn rejects_batch_with_time_beyond_tolerance() {
     let at = |solo: &Solo, time: u64, number: u64| {
         Batch::new(Timestamp(time), vec![Item::Request(solo.write(0, number))])
     };
-    let oldest = wall - tolerance - solo.replica().view_change_timeout().0;
+    let oldest =
+        wall - tolerance - solo.replica().view_change_timeout().plus(solo.epoch.max_extension()).0;
     let (early, late) = (at(&solo, oldest, 1), at(&solo, wall + tolerance, 2));
     assert!(has_prepared(&solo.propose(0, 1, &early)));
     assert!(has_prepared(&solo.propose(0, 2, &late)));
@@ -696,10 +699,10 @@ fn replica_shows_proposal_to_peer_that_prepared_another() {
 }
 
 /// The replica has the commit certificate and the batch, but not the pre-prepare. It fetches
-/// that, so that it can vote. It gives up after three requests, and fetches no large proposal.
+/// that, so that it can vote. It asks each voter once while no response is lost, and fetches no large proposal.
 #[test]
-fn decided_proposal_is_fetched_at_most_three_times() {
-    for (is_large, fetches) in [(false, 3), (true, 0)] {
+fn decided_proposal_is_fetched_only_if_it_is_small() {
+    for (is_large, fetches) in [(false, 2), (true, 0)] {
         let mut solo = Solo::new(1);
         let batch = if is_large { solo.huge_batch(1) } else { solo.batch(1) };
         for by in [0, 2, 3] {
@@ -709,23 +712,6 @@ fn decided_proposal_is_fetched_at_most_three_times() {
         assert_eq!(solo.executed(), 1);
         assert_eq!(fetched_proposals(&mut solo, Span::seconds(60)).len(), fetches);
     }
-}
-
-/// A faulty primary leaves out another backup each time, so that agreement takes long.
-#[test]
-fn slow_agreement_does_not_delay_the_fetch_of_a_proposal() {
-    let mut solo = Solo::new(1);
-    for seq in 1..=16 {
-        let batch = solo.batch(seq);
-        solo.prepare_batch(0, seq, &batch);
-        solo.pass(Span::milliseconds(250));
-        for by in [0, 2, 3] {
-            solo.commit_from(by, 0, seq, batch.digest());
-        }
-        assert_eq!(solo.executed(), seq);
-    }
-    solo.commit_from(2, 0, 17, solo.batch(17).digest());
-    assert_eq!(fetched_proposals(&mut solo, Span::milliseconds(10)), [17]);
 }
 
 #[test]

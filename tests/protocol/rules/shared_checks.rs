@@ -2,7 +2,7 @@
 //! of replica 1 to check a batch at once.
 
 use quorate_core::types::{Digest, Span};
-use quorate_message::{Batch, Item, PeerMessage, Reject, SlotStatus};
+use quorate_message::{Batch, Item, PeerMessage, Reject};
 use quorate_replica::{Record, Settings};
 use world::parameters;
 use world::solo::{Out, Solo};
@@ -188,7 +188,6 @@ fn unchecked_batch_stays_unchecked_after_restart() {
 /// OP-1: the replica reads its own prepare from its log.
 #[test]
 fn own_prepare_does_not_count_for_shared_check_after_restart() {
-    // Long enough that the replica sends its status before it checks the batch.
     let timeout = Span::seconds(5);
     let settings = Settings { shared_checks_timeout: timeout, ..settings() };
     let mut solo = Solo::with(7, 1, parameters(), settings);
@@ -199,9 +198,10 @@ fn own_prepare_does_not_count_for_shared_check_after_restart() {
     solo.restart();
     solo.propose(0, 1, &batch);
     solo.prepare_from(2, 0, 1, batch.digest());
-    assert_eq!(first_slot(&mut solo), SlotStatus::Empty);
+    let is_accepted = |solo: &Solo| solo.replica().memory_usage().batches == 1;
+    assert!(!is_accepted(&solo));
     solo.prepare_from(3, 0, 1, batch.digest());
-    assert_eq!(first_slot(&mut solo), SlotStatus::Proposed);
+    assert!(is_accepted(&solo));
 }
 
 /// P1, P5: the primary proposes two batches for one number. Votes for one do not count for the
@@ -247,14 +247,4 @@ fn prepared(out: &Out) -> usize {
 /// The time after which a replica checks a batch itself.
 fn checks_timeout() -> Span {
     settings().shared_checks_timeout
-}
-
-/// The state of number 1 in the status that the replica sends.
-fn first_slot(solo: &mut Solo) -> SlotStatus {
-    let out = solo.pass(settings().status_interval);
-    let mut statuses = out.peers().into_iter().filter_map(|(_, message)| match message {
-        PeerMessage::Status(status) => Some(status.slots[0]),
-        _ => None,
-    });
-    statuses.next_back().expect("a status")
 }

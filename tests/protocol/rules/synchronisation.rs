@@ -70,7 +70,8 @@ fn request_in_skipped_batch_is_forwarded_again() {
     let batch = behind.solo.batch_of(&[&request]);
     behind.solo.propose(0, 1, &batch);
     behind.finish();
-    let out = behind.solo.pass(Span::seconds(1));
+    behind.solo.status_from(0, 0, 0, 0);
+    let out = behind.solo.pass_and_fetch_offers(Span::seconds(1));
     assert!(out.relays().contains(&(To::Peer(ReplicaId(0)), request)));
 }
 

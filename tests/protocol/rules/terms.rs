@@ -134,7 +134,7 @@ fn successor_fetches_few_of_the_batches_that_were_hidden_from_it() {
 
 /// VC-10: all faulty replicas have voted for the batch, and none of them sends it.
 #[test]
-fn successor_asks_a_correct_voter_within_a_quarter_of_the_timeout() {
+fn successor_asks_a_correct_voter_within_half_of_the_timeout() {
     let mut solo = Solo::of(13, 1);
     let hidden = solo.prepared(0, 1, solo.batch(1).digest(), &[2, 3, 4, 5, 6, 7, 8, 9]);
     let mut out = Out::default();
@@ -142,7 +142,7 @@ fn successor_asks_a_correct_voter_within_a_quarter_of_the_timeout() {
         let view_change = solo.view_change_with(ReplicaId(by), 1, None, vec![hidden.clone()]);
         out.extend(solo.peer(by, PeerMessage::ViewChange(view_change)));
     }
-    out.extend(solo.pass(Span::milliseconds(250)));
+    out.extend(solo.pass(Span::milliseconds(450)));
     assert_eq!(out.fetches().len(), solo.committee.weak_quorum());
 }
 

@@ -213,17 +213,22 @@ fn timers_run_if_missing_number_was_executed_by_too_few() {
 
 /// NC-2.
 #[test]
-fn backup_forwards_request_until_execution() {
+fn backup_forwards_lost_request_until_execution() {
     let settings = Settings { view_change_timeout: Span::seconds(60), ..Settings::default() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
     let request = solo.write(0, 1);
-    solo.submit(&request);
-    let out = solo.pass(Span::seconds(3));
-    assert!(out.relays().len() >= 3);
-    assert!(out.relays().iter().all(|relay| *relay == (To::Peer(ReplicaId(0)), request.clone())));
+    let out = solo.submit(&request);
+    solo.fetch_offers(out);
+    let relays = |solo: &mut Solo| solo.pass_and_fetch_offers(Span::seconds(1)).relays();
+    for _ in 0..3 {
+        assert_eq!(relays(&mut solo), [], "the primary has not taken the last offer");
+        solo.status_from(0, 0, 0, 0);
+        assert_eq!(relays(&mut solo), [(To::Peer(ReplicaId(0)), request.clone())]);
+    }
+    solo.status_from(0, 0, 0, 0);
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 1, &batch);
-    assert!(solo.pass(Span::seconds(3)).relays().is_empty());
+    assert_eq!(relays(&mut solo), []);
 }
 
 /// VC-1.
@@ -711,6 +716,7 @@ fn waiting_requests_go_to_new_primary_with_new_timer() {
     let timeout = solo.replica().view_change_timeout();
     solo.pass(Span(timeout.0 - 1));
     let out = solo.enter(1, Vec::new());
+    let out = solo.fetch_offers(out);
     assert_eq!(out.relays().len(), 1);
     assert_eq!(out.relays()[0].0, To::Peer(ReplicaId(1)));
     let timeout = solo.replica().view_change_timeout();
@@ -725,6 +731,7 @@ fn undecided_requests_go_to_new_primary() {
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
     let out = solo.enter(1, Vec::new());
+    let out = solo.fetch_offers(out);
     assert_eq!(out.relays(), [(To::Peer(ReplicaId(1)), solo.write(0, 1))]);
 }
 
@@ -774,7 +781,8 @@ fn new_view_is_sent_to_peer_in_earlier_view() {
     solo.enter(1, Vec::new());
     assert_eq!(solo.status_from(2, 0, 0, 0).new_views().len(), 1);
     assert_eq!(solo.status_from(2, 1, 0, 0).new_views().len(), 0);
-    assert_eq!(solo.peer(2, PeerMessage::Fetch(Fetch::NewView(View(1)))).new_views().len(), 1);
+    let mut fetch = || solo.peer(2, PeerMessage::Fetch(Fetch::NewView(View(1)))).new_views().len();
+    assert_eq!([fetch(), fetch()], [1, 0], "the first copy may be on its way");
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::NewView(View(2))));
     assert_eq!(out.reject(), Some(Reject::NotHere));
 }
@@ -810,22 +818,6 @@ fn primary_repeats_proposal_that_peer_lacks() {
     assert_eq!(solo.hear_status(2, message).proposals(), first);
     let message = status_with_slots(&solo, &[SlotStatus::Proposed]);
     assert!(solo.hear_status(2, message).proposals().is_empty());
-}
-
-/// VC-15: a batch is repeated only after twice the usual time of agreement. If that is long, the
-/// first copy may still be on its way.
-#[test]
-fn batches_are_repeated_less_often_if_agreement_is_slow() {
-    let mut solo = Solo::new(0);
-    let (_, batch) = solo.submit(&solo.write(0, 1)).proposals()[0].clone();
-    solo.pass(Span::milliseconds(120));
-    solo.decide(0, 1, &batch);
-    solo.submit(&solo.write(0, 2));
-    let mut status = status_with_slots(&solo, &[]);
-    status.executed = Seq(1);
-    let again: Vec<usize> =
-        (0..10).map(|_| solo.hear_status(2, status.clone()).proposals().len()).collect();
-    assert_eq!(again, [0, 0, 1, 0, 0, 1, 0, 0, 1, 0], "statuses come every 100 ms");
 }
 
 /// VC-15.
@@ -885,15 +877,4 @@ fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate_message::Sta
     let mut status = solo.status(0, 0, 0);
     status.slots = List(states.to_vec());
     status
-}
-
-/// VC-15: a peer that still verifies the first copy reports again and again that it lacks the new-view.
-#[test]
-fn large_new_view_is_repeated_no_faster_than_it_can_be_verified() {
-    let parameters = Parameters { window: 512, ..parameters() };
-    let mut solo = Solo::with(4, 2, parameters, Settings::default());
-    let prepared = (1..=500).map(|seq| solo.prepared(0, seq, NULL, &[1, 3])).collect();
-    solo.enter(1, prepared);
-    let copies = (0..10).map(|_| solo.status_from(3, 0, 0, 0).new_views().len());
-    assert_eq!(copies.collect::<Vec<_>>(), [0, 0, 0, 0, 1, 0, 0, 0, 0, 1]);
 }

@@ -23,7 +23,7 @@
 
 use crate::invariants;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
-use quorate_core::wire::{Blob, List};
+use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_message::batch::NULL;
 use quorate_message::{
@@ -661,8 +661,7 @@ impl Scenario {
                 votes: true,
                 stable: Seq(words.number("stable").unwrap_or(0)),
                 executed: Seq(words.number("executed").unwrap_or(0)),
-                slots: List::default(),
-                view_changes: List::default(),
+                ..Status::default()
             }),
             "fetch" => PeerMessage::Fetch(Fetch::Decided(words.seq())),
             "evidence" => {

@@ -27,6 +27,8 @@ pub fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::NewView(_) => "new-view",
         PeerMessage::Stable(_) => "stable",
         PeerMessage::Status(_) => "status",
+        PeerMessage::Marker(_) => "marker",
+        PeerMessage::Offer(_) => "offer",
         PeerMessage::Fetch(_) => "fetch",
         PeerMessage::Batch(_) => "batch",
         PeerMessage::Decided(..) => "decided",
@@ -61,6 +63,8 @@ pub fn seq(message: &PeerMessage) -> Option<Seq> {
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)
         | PeerMessage::Complaint(_)
+        | PeerMessage::Marker(_)
+        | PeerMessage::Offer(_)
         | PeerMessage::EpochProofs(_) => None,
     }
 }
@@ -150,6 +154,7 @@ pub fn to_client(message: &ToClient) -> String {
         ToClient::Ledger(_, response) => format!("{response:?}"),
         ToClient::Page(page) => format!("{} events through {}", page.events.len(), page.through),
         ToClient::NotReady(_) => "not ready".to_string(),
+        ToClient::Marker(_, waiting) => format!("marker, {} waiting", waiting.len()),
         ToClient::Proved { certificate, .. } => format!("proved at {}", certificate.seq()),
         ToClient::Session { executed, bound, .. } => {
             format!("executed {executed}, bound {bound}")

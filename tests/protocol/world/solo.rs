@@ -330,7 +330,7 @@ impl Solo {
         self.now = self.now.plus(self.settings.status_interval);
         let mut status = self.status(view, 0, 0);
         status.slots = List(vec![SlotStatus::Empty; 8]);
-        self.peer(2, PeerMessage::Status(status))
+        self.hear_status(2, status)
     }
 
     pub fn status(&self, view: u64, stable: u64, executed: u64) -> Status {
@@ -340,8 +340,7 @@ impl Solo {
             votes: true,
             stable: Seq(stable),
             executed: Seq(executed),
-            slots: List::default(),
-            view_changes: List::default(),
+            ..Status::default()
         }
     }
 
@@ -351,9 +350,47 @@ impl Solo {
     }
 
     /// The replica receives a status, after a pause long enough that it answers again.
-    pub fn hear_status(&mut self, by: u16, status: Status) -> Out {
-        self.now = self.now.plus(self.settings.status_interval.halved());
+    ///
+    /// Unless the status names markers, the replica first sends its next one, and the sender has taken it (TR-2).
+    pub fn hear_status(&mut self, by: u16, mut status: Status) -> Out {
+        if status.markers.is_empty() {
+            status.markers = List(vec![(self.id, self.next_marker())]);
+        } else {
+            self.now = self.now.plus(self.settings.status_interval.halved());
+        }
         self.peer(by, PeerMessage::Status(status))
+    }
+
+    /// Lets time pass until the replica sends a marker, and returns its time.
+    pub fn next_marker(&mut self) -> Instant {
+        loop {
+            let markers =
+                self.pass(self.settings.status_interval.halved()).pick(|message| match message {
+                    PeerMessage::Marker(marker) => Some(marker.sent),
+                    _ => None,
+                });
+            if let Some(sent) = markers.last() {
+                return *sent;
+            }
+        }
+    }
+
+    /// The recipients of these offers fetch all their items (NC-2).
+    pub fn fetch_offers(&mut self, mut out: Out) -> Out {
+        let offers = out.peers().into_iter().filter_map(|sent| match sent {
+            (To::Peer(to), PeerMessage::Offer(offer)) => Some((to, offer.clone())),
+            _ => None,
+        });
+        for (to, offer) in offers.collect::<Vec<_>>() {
+            let keys = offer.items.iter().map(|(key, _)| *key).collect();
+            out.extend(self.peer(to.0, PeerMessage::Fetch(Fetch::Offered(offer.sent, keys))));
+        }
+        out
+    }
+
+    pub fn pass_and_fetch_offers(&mut self, span: Span) -> Out {
+        let out = self.pass(span);
+        self.fetch_offers(out)
     }
 
     /// The status of a peer that is in this view and has nothing undecided.

@@ -2,7 +2,7 @@
 
 use super::tally::{Counted, Tally};
 use crate::serve::deferred::DeferredAnswer;
-use crate::sync::fetches::Missing;
+use crate::sync::fetches::{Missing, Whereabouts};
 use crate::{Compaction, Notice, Record, Replica, To};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::{
@@ -470,8 +470,10 @@ impl Replica {
         self.checkpoints.advance(certificate);
         self.entries.remove_through(seq);
         self.views.remove_through(seq);
-        for digest in self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant) {
-            self.fetch_batch(digest, Vec::new());
+        for (seq, digest) in
+            self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant)
+        {
+            self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
         self.delete_unused_batches();
         self.vote_guard.forget_settled(seq, self.view());

@@ -4,6 +4,7 @@ use super::slot::Slot;
 use crate::effects::Record;
 use quorate_core::types::{Committee, Digest, Seq};
 use quorate_message::batch::NULL;
+use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
     Batch, CommitCertificate, PeerMessage, PreparedCertificate, Signed, SlotStatus, Verified,
 };
@@ -103,18 +104,14 @@ impl Entries {
         self.decided(seq).filter(|certificate| self.has_batch(certificate.digest()))
     }
 
-    /// Returns up to `max` decided batches from `start` on, for a peer. Adds none after `max_bytes`.
-    pub(crate) fn decided_from(&self, start: Seq, max: u64, max_bytes: usize) -> Vec<PeerMessage> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        for seq in (start.0..start.plus(max).0).map(Seq) {
-            let Some(certificate) = self.executable(seq).filter(|_| bytes < max_bytes) else {
-                break;
-            };
-            let batch = self.batch(certificate.digest()).cloned();
-            bytes += batch.as_ref().map_or(0, Batch::size);
-            messages.push(PeerMessage::Decided(CommitCertificate::clone(certificate), batch));
-        }
-        messages
+    /// Returns up to `max` commit certificates from `start` on, for a peer. Small batches come with them.
+    pub(crate) fn decided_from(&self, start: Seq, max: u64) -> Vec<PeerMessage> {
+        let certificates = (start.0..start.plus(max).0).map_while(|seq| self.executable(Seq(seq)));
+        let message = |certificate: &Verified<CommitCertificate>| {
+            let batch = self.batch(certificate.digest()).filter(|it| it.size() <= SMALL_BYTES);
+            PeerMessage::Decided(CommitCertificate::clone(certificate), batch.cloned())
+        };
+        certificates.map(message).collect()
     }
 
     /// Returns how far agreement on a number has come.
@@ -122,7 +119,7 @@ impl Entries {
         if self.is_decided(seq) {
             return SlotStatus::Decided;
         }
-        match slot.filter(|slot| slot.digest().is_some_and(|digest| self.has_batch(digest))) {
+        match slot.filter(|slot| slot.proposal.is_some() || slot.unaccepted.is_some()) {
             Some(slot) if slot.is_prepared(committee) => SlotStatus::Prepared,
             Some(_) => SlotStatus::Proposed,
             None => SlotStatus::Empty,

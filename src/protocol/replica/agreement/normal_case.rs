@@ -5,7 +5,7 @@ use super::tally::Counted;
 use super::views::EarlyVote;
 use super::vote_reservation::ReservableVote;
 use crate::observation::observe;
-use crate::sync::fetches::Missing;
+use crate::sync::fetches::{Missing, Whereabouts};
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_execution::ItemOutcome;
@@ -16,7 +16,7 @@ use quorate_message::{
 use quorate_state::work;
 
 /// A backup holds proposals of this many times `batch_bytes` (NC-13). A correct primary has less than
-/// half of that in progress.
+/// that in progress.
 const MAX_HELD_BATCHES: u64 = 4;
 
 impl Replica {
@@ -49,8 +49,8 @@ impl Replica {
             && self.views.is_primary()
             && in_flight < self.pipeline()
             && next <= self.window_end()
-            // More bytes would only queue up in the network, until backups suspect the primary.
-            && self.proposed_bytes_above(self.executed()) < self.epoch.parameters.batch_bytes
+            && self.proposed_bytes_above(self.executed())
+                < self.mempool.allowance(&self.epoch.parameters)
             && !self.vote_guard.is_lost(self.view(), next);
         may_propose.then_some(next)
     }
@@ -69,7 +69,15 @@ impl Replica {
         let proposal =
             self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
-        self.send_vote(seq, ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone()));
+        let (vote, bytes) = (
+            ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone()),
+            batch.size() as u64,
+        );
+        for to in self.proposal_recipients(seq, bytes) {
+            self.send_vote(to, seq, vote.clone());
+        }
+        let in_progress = self.proposed_bytes_above(self.executed()) + bytes;
+        self.mempool.on_proposed(seq, in_progress, self.now.instant);
         self.views.note_proposed(seq);
         self.accept_proposal(proposal, Some(batch));
     }
@@ -81,7 +89,6 @@ impl Replica {
     /// Another module checks the batch, which may take time (NC-5, NC-6).
     pub(crate) fn on_pre_prepare(
         &mut self,
-        from: ReplicaId,
         proposal: Verified<Signed<PrePrepare>>,
         batch: Proposed,
     ) -> Result<(), Reject> {
@@ -116,14 +123,14 @@ impl Replica {
                 self.reject_proposal(proposal);
                 Err(reject)
             }
-            Proposed::Unverified(batch) => self.on_unchecked_batch(from, proposal, batch),
+            Proposed::Unverified(batch) => self.on_unchecked_batch(proposal, batch),
         }
     }
 
     /// Whether the successor of the primary could still fetch all unexecuted batches in time (NC-13).
     ///
     /// The next number is exempt, so proposals in any order cannot block execution.
-    fn has_room_for_proposal(&self, seq: Seq) -> bool {
+    pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
         // A replica that fetches a state keeps voting.
         let done = self.executed().max(self.checkpoints.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
@@ -131,7 +138,7 @@ impl Replica {
     }
 
     /// Returns the size of the proposed batches above a number.
-    fn proposed_bytes_above(&self, seq: Seq) -> u64 {
+    pub(crate) fn proposed_bytes_above(&self, seq: Seq) -> u64 {
         let bytes = |slot: &Slot| match &slot.unaccepted {
             Some(unaccepted) => unaccepted.body.size(),
             None => {
@@ -235,6 +242,7 @@ impl Replica {
             self.report_evidence(vote.conflict(&earlier));
         }
         self.send_conflicting_proposal(seq, digest, by);
+        self.deliveries.on_prepare(by, seq);
         self.measure_checker(by, seq);
         self.try_accept(seq);
         self.note_missing_proposal(seq);
@@ -306,8 +314,10 @@ impl Replica {
         }
         let vote = self.vote_guard.sign(body);
         self.out.record(Record::Prepare(Signed::clone(&vote)));
-        self.send_vote(seq, ReservableVote::Prepare(Signed::clone(&vote)));
-        self.views.slot_mut(seq, self.now.instant).prepares.count_own(vote);
+        self.send_vote(To::Everyone, seq, ReservableVote::Prepare(Signed::clone(&vote)));
+        let slot = self.views.slot_mut(seq, self.now.instant);
+        slot.prepares.count_own(vote);
+        slot.voted_at = self.now.instant;
     }
 
     /// Sends a commit for a prepared batch, after recording its certificate and the batch (NC-8,
@@ -337,7 +347,9 @@ impl Replica {
         self.reads.raise_barrier(self.view(), seq);
         let vote = self.vote_guard.sign(body);
         self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
-        self.views.slot_mut(seq, self.now.instant).commits.count_own(vote);
+        let slot = self.views.slot_mut(seq, self.now.instant);
+        slot.commits.count_own(vote);
+        slot.voted_at = self.now.instant;
     }
 
     /// Decides a number once `Q` commits match.
@@ -365,7 +377,8 @@ impl Replica {
         }
         if !self.entries.has_batch(digest) {
             let voters = certificate.voters().collect();
-            self.fetch_batch(digest, voters);
+            let primary = Some(self.committee.primary(certificate.view()));
+            self.fetch_batch(digest, Whereabouts { seq, voters, primary });
         }
         self.entries.add_decided(certificate);
         self.execute_decided();
@@ -391,7 +404,6 @@ impl Replica {
         let before = self.executed();
         while self.execution_deadline().is_none() && self.execute_next() {}
         if self.executed() > before {
-            self.fetch_next_batches();
             self.propose();
         }
     }

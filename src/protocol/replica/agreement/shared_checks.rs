@@ -12,7 +12,6 @@
 
 use super::slot::{BatchState, UnacceptedProposal};
 use crate::Replica;
-use crate::sync::fetches::Missing;
 use quorate_core::types::{
     Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
 };
@@ -76,7 +75,6 @@ impl Replica {
     /// Handles a proposal of the current view for a number without an accepted proposal.
     pub(crate) fn on_unchecked_batch(
         &mut self,
-        from: ReplicaId,
         proposal: Verified<Signed<PrePrepare>>,
         batch: UnverifiedBatch,
     ) -> Result<(), Reject> {
@@ -101,12 +99,6 @@ impl Replica {
             if batch.is_empty() && !self.accepts_empty_batch() {
                 return Err(Reject::EmptyBatchTooSoon);
             }
-            let is_from_primary = from == proposal.body.by;
-            if is_from_primary {
-                let lateness = self.fetches.missing_for(Missing::Proposal(seq), now);
-                self.watchdog.timeouts.measure_lateness(lateness);
-            }
-            self.fetches.on_proposal_received(is_from_primary, batch.size());
             let body = BatchState::Unverified(batch);
             self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
         }
@@ -150,11 +142,12 @@ impl Replica {
 
     /// Whether a proposed time is close to this replica's clock (NC-6).
     ///
-    /// The proposal has aged on its way. The timeout is the estimate of that delay, and grows if it is
+    /// The proposal has aged on its way. The extended timeout is the estimate of that delay, and grows if it is
     /// too low.
     fn is_time_near(&self, time: Timestamp) -> bool {
-        let delay =
-            if time < self.now.wall { self.watchdog.timeouts.view_change() } else { Span::ZERO };
+        let age =
+            self.watchdog.timeouts.view_change().plus(self.settings.max_extension(&self.epoch));
+        let delay = if time < self.now.wall { age } else { Span::ZERO };
         time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
     }
 

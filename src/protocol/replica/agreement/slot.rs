@@ -76,8 +76,8 @@ pub(crate) struct Slot {
     pub(crate) rejected: Option<Verified<Signed<PrePrepare>>>,
     pub(crate) prepares: Tally<Prepare>,
     pub(crate) commits: Tally<Commit>,
-    /// When this replica first learned of the number.
-    pub(crate) since: Instant,
+    /// This replica has sent no proposal or vote for the number after this time.
+    pub(crate) voted_at: Instant,
     /// When the proposal was accepted.
     pub(crate) accepted_at: Option<Instant>,
     /// Whether this replica has sent its proposal to a voter for another one.
@@ -85,14 +85,14 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    pub(crate) fn new(since: Instant) -> Slot {
+    pub(crate) fn new(now: Instant) -> Slot {
         Slot {
             proposal: None,
             unaccepted: None,
             rejected: None,
             prepares: Tally::default(),
             commits: Tally::default(),
-            since,
+            voted_at: now,
             accepted_at: None,
             conflict_shown: false,
         }

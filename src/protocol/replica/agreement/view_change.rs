@@ -1,10 +1,9 @@
 //! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-13).
 
 use super::views::{EarlyVote, EnteredView};
-use crate::observation::observe;
-use crate::serve::deferred::DeferredAnswer;
+use crate::sync::fetches::Whereabouts;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
-use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_core::types::{Digest, ReplicaId, Seq, Span, View};
 use quorate_message::batch::NULL;
 use quorate_message::{
     NewView, PeerMessage, PrePrepare, Reject, Signed, Verified, ViewChange, new_view,
@@ -133,12 +132,18 @@ impl Replica {
             if missing.is_empty() {
                 return Some(chosen);
             }
-            for (digest, voters) in &missing {
-                self.fetch_batch(*digest, voters.clone());
+            for (digest, whereabouts) in &missing {
+                self.fetch_batch(*digest, whereabouts.clone());
             }
             // The other half of the timeout remains for the new-view to reach the backups.
             let (now, timeout) = (self.now.instant, self.watchdog.timeouts.view_change().halved());
-            if now.since(self.views.note_missing_batches(now)) < timeout {
+            let is_receiving = self.sources.is_receiving(now);
+            let extension = if is_receiving {
+                self.settings.max_extension(&self.epoch).halved()
+            } else {
+                Span::ZERO
+            };
+            if now.since(self.views.note_missing_batches(now)) < timeout.plus(extension) {
                 return None;
             }
             let author = candidates.iter().find(|(sender, view_change)| {
@@ -208,18 +213,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends the new-view of the current view to a peer.
-    pub(crate) fn answer_with_new_view(&mut self, to: ReplicaId) {
-        let Some(entered) = self.views.entered().cloned() else { return };
-        let view_changes = entered.body.view_changes.iter();
-        if !self.try_repeat_view(to, view_changes.map(|signed| signed.body.prepared.len()).sum()) {
-            return;
-        }
-        self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
-            vec![PeerMessage::NewView(Signed::clone(&entered))]
-        }));
-    }
-
     /// Enters a view, and votes on its chosen batches again (VC-12).
     fn enter_view(&mut self, entered: EnteredView) {
         let entered = Arc::new(entered);
@@ -245,7 +238,7 @@ impl Replica {
         self.fetch_chosen_batches(body);
         self.delete_unused_batches();
         self.advance_all_slots();
-        self.forward(self.mempool.items_for_new_primary(observe!(self)));
+        self.tick_offers();
         self.propose();
         for vote in early_votes {
             // A vote that no longer fits is dropped, as if it had arrived now.
@@ -268,7 +261,9 @@ impl Replica {
                     .flat_map(|signed| &signed.body.prepared)
                     .filter(|certificate| certificate.digest() == *digest)
                     .flat_map(|certificate| certificate.voters());
-                self.fetch_batch(*digest, holders.collect());
+                let whereabouts =
+                    Whereabouts { voters: holders.collect(), ..Whereabouts::unknown(*seq) };
+                self.fetch_batch(*digest, whereabouts);
             }
         }
     }
@@ -279,15 +274,16 @@ fn missing_batches(
     start: Seq,
     view_changes: &[Verified<Signed<ViewChange>>],
     is_missing: impl Fn(Seq, Digest) -> bool,
-) -> BTreeMap<Digest, Vec<ReplicaId>> {
+) -> BTreeMap<Digest, Whereabouts> {
     let outcome = new_view::decide(start, view_changes.iter().map(|signed| &signed.body));
     let chosen = outcome.chosen.into_iter().filter(|(seq, digest)| is_missing(*seq, *digest));
     let chosen: BTreeSet<Digest> = chosen.map(|(_, digest)| digest).collect();
-    let mut missing: BTreeMap<Digest, Vec<ReplicaId>> = BTreeMap::new();
+    let mut missing: BTreeMap<Digest, Whereabouts> = BTreeMap::new();
     for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
         if chosen.contains(&certificate.digest()) {
-            let voters = certificate.voters();
-            missing.entry(certificate.digest()).or_default().extend(voters);
+            let unknown = || Whereabouts::unknown(certificate.seq());
+            let whereabouts = missing.entry(certificate.digest()).or_insert_with(unknown);
+            whereabouts.voters.extend(certificate.voters());
         }
     }
     missing

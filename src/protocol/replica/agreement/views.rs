@@ -152,7 +152,7 @@ impl Views {
             return None;
         }
         let slot = self.slot_mut(seq, now);
-        slot.accepted_at = Some(now);
+        (slot.accepted_at, slot.voted_at) = (Some(now), Instant(0));
         Some(slot)
     }
 
@@ -188,6 +188,7 @@ impl Views {
         self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
         let slot = self.slot_mut(seq, now);
         (slot.proposal, slot.unaccepted, slot.accepted_at) = (Some(proposal), None, Some(now));
+        slot.voted_at = now;
     }
 
     /// Returns evidence if this replica rejected another proposal for the same number.
@@ -270,8 +271,13 @@ impl Views {
 
     /// Accepts the proposals of the new-view that are in the window (VC-12).
     ///
-    /// Returns the digests of the newly accepted ones.
-    pub(crate) fn accept_chosen(&mut self, stable: Seq, end: Seq, now: Instant) -> Vec<Digest> {
+    /// Returns the newly accepted ones.
+    pub(crate) fn accept_chosen(
+        &mut self,
+        stable: Seq,
+        end: Seq,
+        now: Instant,
+    ) -> Vec<(Seq, Digest)> {
         let mut accepted = Vec::new();
         if self.active().is_none_or(|active| active.chosen_up_to <= stable) {
             return accepted;
@@ -284,7 +290,7 @@ impl Views {
                 let slot = self.slot_mut(seq, now);
                 slot.proposal = Some(proposal);
                 slot.accepted_at = Some(now);
-                accepted.push(digest);
+                accepted.push((seq, digest));
             }
         }
         accepted

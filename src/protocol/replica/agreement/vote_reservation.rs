@@ -18,6 +18,7 @@ use quorate_message::{Batch, PeerMessage, PrePrepare, Prepare, Signed};
 
 /// The votes that a reservation can cover. A commit is not one: after a crash, the replica must still show
 /// its prepared certificate in view changes.
+#[derive(Clone)]
 pub(crate) enum ReservableVote {
     PrePrepare(Signed<PrePrepare>, Batch),
     Prepare(Signed<Prepare>),
@@ -113,16 +114,16 @@ impl VoteReservation {
 
 impl Replica {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
-    pub(crate) fn send_vote(&mut self, seq: Seq, vote: ReservableVote) {
+    pub(crate) fn send_vote(&mut self, to: To, seq: Seq, vote: ReservableVote) {
         let (view, ahead) = (self.view(), self.settings.vote_reservation);
         if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
             self.out.record(Record::Reserved(view, up_to));
             self.out.send_to_self(Outgoing::Reserved(view, up_to));
         }
         if seq <= self.vote_reservation.durable {
-            self.out.send_reserved(vote);
+            self.out.send_reserved(to, vote);
         } else {
-            self.out.send(To::Everyone, vote.into());
+            self.out.send(to, vote.into());
         }
     }
 
@@ -141,7 +142,7 @@ impl Replica {
         if self.views.is_primary()
             && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
         {
-            self.complain(self.view().next(), ViewChangeReason::CannotPropose);
+            self.complain(self.next_view(), ViewChangeReason::CannotPropose);
         }
     }
 }

@@ -10,8 +10,10 @@ use crate::agreement::views::Views;
 use crate::agreement::vote_guard::VoteGuard;
 use crate::agreement::vote_reservation::VoteReservation;
 use crate::serve::deferred::DeferredAnswer;
+use crate::sync::deliveries::Deliveries;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
+use crate::sync::sources::Sources;
 use crate::{Compaction, Notice, Participation, Record, Replica, To};
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
 use quorate_core::types::{
@@ -282,6 +284,8 @@ impl Replica {
         self.entries = Entries::new(seq);
         self.checkpoints.begin_epoch(seq);
         self.peers = Peers::new(self.now.instant);
+        self.deliveries = Deliveries::new(self.id);
+        self.sources = Sources::new(&self.settings, &self.epoch);
         self.fetches = Fetches::default();
         self.vote_reservation = VoteReservation::default();
         self.watchdog.complaints.begin_epoch();

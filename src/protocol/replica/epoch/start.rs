@@ -10,8 +10,10 @@ use crate::mempool::Mempool;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
 use crate::serve::reads::Reads;
-use crate::sync::fetches::Fetches;
+use crate::sync::deliveries::Deliveries;
+use crate::sync::fetches::{Fetches, Whereabouts};
 use crate::sync::peers::Peers;
+use crate::sync::sources::Sources;
 use crate::watchdog::Watchdog;
 use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, To, VerifiedRecord};
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
@@ -237,6 +239,8 @@ impl Replica {
                 now.instant,
             ),
             peers: Peers::new(now.instant),
+            deliveries: Deliveries::new(options.id),
+            sources: Sources::new(&options.settings, &disk.epoch),
             fetches: Fetches::default(),
             transfer: None,
             empty_batch_limit: RateLimit::default(),
@@ -462,6 +466,9 @@ impl Replica {
         {
             self.out.send(To::Peer(from), PeerMessage::StartQuery(*nonce));
         }
+        if !self.deliveries.try_answer_start(from, nonce, self.now.instant) {
+            return Err(Reject::Duplicate);
+        }
         let latest = self.peers.latest_of(from);
         let highest = self.highest_open_prepared().cloned();
         let stable = self.checkpoints.certificate.clone();
@@ -537,7 +544,9 @@ impl Replica {
         self.execute_decided();
         // The log may hold proposals without their batches.
         let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
-        accepted.into_iter().for_each(|(_, digest)| self.fetch_batch(digest, Vec::new()));
+        accepted
+            .into_iter()
+            .for_each(|(seq, digest)| self.fetch_batch(digest, Whereabouts::unknown(seq)));
         self.resign_if_votes_lost();
         self.process_complaints();
         self.try_send_new_view();

@@ -12,19 +12,25 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | this one | the events, and forwarding to the primary (NC-2) |
+//! | this one | the events |
+//! | `offers` | how items get from a backup to the primary (NC-2) |
+//! | `allowance` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
 //! | `shares` | how much the primary proposes for one client (LI-6) |
 //! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
+mod allowance;
 mod batching_delay;
+mod offers;
 mod pool;
 mod shares;
 
 pub(crate) use pool::Pool;
 
 use crate::observation::Observation;
+use allowance::Allowance;
 use batching_delay::{BatchingDelay, batch_limits};
+use offers::Offers;
 use pool::requester_of;
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
 use quorate_execution::{Executed, ExecutedItem, ItemOutcome};
@@ -34,23 +40,26 @@ use quorate_state::{NumberStatus, State};
 use shares::{Shares, share};
 use std::collections::BTreeMap;
 
-/// Maximum requests of each client that a replica forwards to a new primary.
-const MAX_FORWARDED_PER_CLIENT: usize = 512;
-
 /// Maximum waiting requests in one queue of a client, in client windows (LI-6).
 const MAX_WINDOWS: u64 = 4;
+
+fn max_requests(parameters: &Parameters) -> u64 {
+    parameters.client_window.saturating_mul(MAX_WINDOWS)
+}
 
 /// The waiting items, and the rules for batching and forwarding them.
 pub(crate) struct Mempool {
     pool: Pool,
     shares: Shares,
     delay: BatchingDelay,
+    allowance: Allowance,
+    offers: Offers,
 }
 
 impl Mempool {
     pub(crate) fn new(max_bytes_per_client: usize) -> Mempool {
-        let (shares, delay) = Default::default();
-        Mempool { pool: Pool::new(max_bytes_per_client), shares, delay }
+        let (shares, delay, allowance, offers) = Default::default();
+        Mempool { pool: Pool::new(max_bytes_per_client), shares, delay, allowance, offers }
     }
 
     pub(crate) fn pool(&self) -> &Pool {
@@ -62,8 +71,8 @@ impl Mempool {
     /// Adds a verified item. Returns false if it waits already or its requester's queue is full.
     pub(crate) fn add(&mut self, item: Item, now: Instant, parameters: &Parameters) -> bool {
         let requester = requester_of(item.key());
-        let max_requests = parameters.client_window.saturating_mul(MAX_WINDOWS);
-        let is_added = self.pool.insert(item, now, max_requests);
+        self.on_arrived(item.key());
+        let is_added = self.pool.insert(item, now, max_requests(parameters));
         self.pool.delay_timers(requester, self.shares.paused_until(requester));
         is_added
     }
@@ -111,6 +120,8 @@ impl Mempool {
         }
         self.delay.count_expected_clients(&executed.items, &self.pool);
         self.delay.measure_agreement(replica);
+        self.allowance.on_executed(replica.executed, replica.now);
+        self.schedule_offer(replica);
     }
 
     fn count_against_share(&mut self, request: &ExecutedItem, replica: &Observation<'_>) {
@@ -158,6 +169,7 @@ impl Mempool {
     /// Restarts the timers of all items for a new view.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.restart_timers(now);
+        (self.allowance, self.offers) = (Allowance::default(), Offers::due_at(now));
     }
 
     /// Removes announcements and timer reports, which are signed for one epoch.
@@ -171,6 +183,15 @@ impl Mempool {
     }
 
     // Batching, as the primary (NC-3).
+
+    /// The bytes of unexecuted batches above which the primary proposes no further one.
+    pub(crate) fn allowance(&self, parameters: &Parameters) -> u64 {
+        self.allowance.bytes(parameters)
+    }
+
+    pub(crate) fn on_proposed(&mut self, seq: Seq, in_progress: u64, now: Instant) {
+        self.allowance.on_proposed(seq, in_progress, now);
+    }
 
     /// Whether to hold the batch for this number back until more requests arrive.
     pub(crate) fn should_delay_batch(
@@ -201,8 +222,11 @@ impl Mempool {
         self.delay.end();
         // A request that has expired while it waited would fill the ledger without a pause (LI-6).
         let is_stale = |item: &Item| matches!(item, Item::Request(it) if replica.executor.require_open(&it.body).is_err());
+        // One batch can be agreed on while the next one is sent.
+        let half = usize::try_from(self.allowance(&replica.epoch.parameters) / 2);
         self.pool.pick(
             batch_limits(&replica.epoch.parameters),
+            half.unwrap_or(usize::MAX),
             is_stale,
             |pool, requester, bytes| {
                 self.shares.hold(requester, pool, replica).map_or(Ok(()), Err)?;
@@ -210,48 +234,5 @@ impl Mempool {
                 Ok(())
             },
         )
-    }
-
-    // Forwarding, as a backup (NC-2).
-
-    /// Whether to forward a request that its client has just sent. `is_new` is the result of [`Self::add`].
-    pub(crate) fn should_forward(
-        &mut self,
-        key: ItemKey,
-        is_new: bool,
-        replica: &Observation<'_>,
-    ) -> bool {
-        let is_needed = if is_new {
-            !self.pool.is_proposed(key)
-        } else {
-            // The request may have been lost on the way to the primary.
-            self.pool.try_forward_again(key, replica.now, replica.settings.status_interval)
-        };
-        is_needed && !replica.views.is_primary()
-    }
-
-    /// Returns the items to forward to the primary of a new view.
-    ///
-    /// The amount is limited. The remaining items follow when they are overdue, or when their
-    /// clients repeat them.
-    pub(crate) fn items_for_new_primary(&self, replica: &Observation<'_>) -> Vec<Item> {
-        if !replica.is_active_backup() {
-            return Vec::new();
-        }
-        self.pool.earliest_of_each(MAX_FORWARDED_PER_CLIENT, usize::from(replica.id.0))
-    }
-
-    /// Returns the items to forward again, because the primary has not proposed them.
-    pub(crate) fn take_overdue(
-        &mut self,
-        view_change_timeout: Span,
-        replica: &Observation<'_>,
-    ) -> Vec<Item> {
-        if !replica.is_active_backup() {
-            return Vec::new();
-        }
-        let (interval, max_interval) =
-            (replica.settings.status_interval, view_change_timeout.halved());
-        self.pool.take_overdue(replica.now, interval, max_interval, usize::from(replica.id.0))
     }
 }

@@ -8,11 +8,12 @@
 
 use super::shares::Hold;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId, Span};
+use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId};
 use quorate_core::wire;
 use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::Item;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
+use quorate_message::transport::MAX_OFFERED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -25,16 +26,11 @@ const MAX_BYTES: usize = 1 << 30;
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
-/// Maximum bytes of large items forwarded to the primary at once; one larger item is
-/// allowed. Every backup forwards them, and the primary has most of them from the clients.
-const MAX_BYTES_FORWARDED: usize = 1 << 20;
+/// Only the oldest unproposed items of a queue are offered, up to this many bytes; one larger item is allowed.
+const MAX_OFFERED_BYTES: usize = 1 << 20;
 
-/// Maximum small items forwarded again at once, besides the oldest of each requester. The primary
-/// accepts about as many in one `status_interval` (LI-2).
-const MAX_FURTHER_FORWARDED: usize = 512;
-
-/// Minimum bytes of a large item. Smaller ones are forwarded without a limit.
-const MIN_LARGE_BYTES: usize = 4 << 10;
+/// Bytes of ordered requests that count as another operation of a share (LI-6).
+const BYTES_PER_OPERATION: usize = 1 << 10;
 
 /// The replica or client that sent an item. The primary serves requesters in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -83,21 +79,10 @@ pub struct PendingItem {
     pub since: Instant,
     proposed: bool,
     arrival: Arrival,
-    /// When the item was last forwarded to the primary.
-    forwarded: Instant,
-    /// The pause until it is forwarded again, unless its client repeats it.
-    pause: Span,
-}
-
-impl PendingItem {
-    /// Whether the pause since the item was last forwarded is over.
-    fn is_due(&self, now: Instant, min_pause: Span) -> bool {
-        self.forwarded.plus(self.pause.max(min_pause)) <= now
-    }
-
-    fn double_pause(&mut self, min: Span, max: Span) {
-        self.pause = self.pause.max(min).times(2).min(max);
-    }
+    bytes: usize,
+    /// When the item was last offered to the primary of this view, and last sent to it.
+    offered: Option<Instant>,
+    forwarded: Option<Instant>,
 }
 
 /// The items of one requester.
@@ -168,15 +153,23 @@ impl Pool {
         self.unproposed += 1;
         queue.arrived.insert(arrival, key);
         queue.unproposed.insert(arrival, key);
-        let pending =
-            PendingItem { item, since, proposed: false, arrival, forwarded: since, pause: Span(0) };
+        let pending = PendingItem {
+            item,
+            since,
+            proposed: false,
+            arrival,
+            bytes,
+            offered: None,
+            forwarded: None,
+        };
         queue.items.insert(key, pending);
         self.arrived.insert(arrival, key);
         self.ready.insert(requester);
         true
     }
 
-    fn has_room(&self, key: ItemKey, max_requests: u64) -> bool {
+    /// Whether [`Pool::insert`] would add an item.
+    pub(super) fn has_room(&self, key: ItemKey, max_requests: u64) -> bool {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get(&requester) else { return true };
         let is_full = match requester {
@@ -192,6 +185,10 @@ impl Pool {
     /// Returns the number of items.
     pub(crate) fn held(&self) -> usize {
         self.arrived.len()
+    }
+
+    pub(super) fn has_unproposed(&self) -> bool {
+        self.unproposed > 0
     }
 
     /// Returns the number of requesters that have an item, and are not held back.
@@ -218,37 +215,47 @@ impl Pool {
 
     /// Picks the items of a batch: one of each requester in turn, until the batch is full. Drops stale items.
     ///
+    /// The first item that does not fit begins the next batch, and those of other requesters fill this one. So large items
+    /// get their turn, and do not cost small ones theirs.
+    ///
     /// `admit` gets the requester and the bytes of its next item. A hold stays until [`Pool::review_holds`].
     pub(super) fn pick(
         &mut self,
         (max_items, max_bytes): (usize, usize),
+        usual_bytes: usize,
         is_stale: impl Fn(&Item) -> bool,
         mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
     ) -> Vec<Item> {
-        let mut picked = Vec::new();
-        let (mut bytes, mut operations) = (0, 0);
+        let (mut picked, mut too_large) = (Vec::new(), Vec::new());
+        let (mut bytes, mut operations, mut limit) = (0, 0, usual_bytes.min(max_bytes));
         while picked.len() < max_items && operations < ENOUGH_OPERATIONS {
             let Some(requester) = self.next_requester() else { break };
             let queue = &self.queues[&requester];
             let key = *queue.unproposed.values().next().expect("a ready requester has an item");
-            let item = &queue.items[&key].item;
+            let PendingItem { item, bytes: size, .. } = &queue.items[&key];
             if is_stale(item) {
                 self.remove(key);
                 continue;
             }
-            let size = wire::size(item);
-            if bytes + size > max_bytes && !picked.is_empty() {
-                break;
+            if bytes + size > limit && !picked.is_empty() {
+                self.ready.remove(&requester);
+                too_large.push(requester);
+                continue;
             }
-            if let Err(hold) = admit(self, requester, size) {
+            if let Err(hold) = admit(self, requester, *size) {
                 self.held_back.insert(requester, hold);
                 continue;
+            }
+            if picked.is_empty() && *size > limit {
+                limit = max_bytes.min(size + limit);
             }
             (bytes, operations) = (bytes + size, operations + item.operations());
             picked.push(item.clone());
             self.set_proposed(key);
             self.turn = Bound::Excluded(requester);
         }
+        self.turn = too_large.first().map_or(self.turn, |first| Bound::Included(*first));
+        self.ready.extend(too_large);
         picked
     }
 
@@ -288,7 +295,7 @@ impl Pool {
     /// Repeated requests take up the share, too. But with these alone, a faulty primary cannot stop the timers.
     pub(super) fn count_ordered(&mut self, item: &ExecutedItem, share: u64, now: Instant) {
         let Some(queue) = self.queues.get_mut(&requester_of(item.key)) else { return };
-        queue.ordered_operations += item.operations;
+        queue.ordered_operations += item.operations + (item.bytes / BYTES_PER_OPERATION) as u64;
         if queue.ordered_operations >= share && item.outcome == ItemOutcome::Executed {
             (queue.ordered_operations, queue.timers_from) = (0, queue.timers_from.max(now));
         }
@@ -304,8 +311,17 @@ impl Pool {
         requesters.into_iter().filter_map(|requester| self.queues.get(&requester))
     }
 
-    fn find(&self, key: ItemKey) -> Option<&PendingItem> {
-        self.queues.get(&requester_of(key))?.items.get(&key)
+    /// The first numbers of a session's waiting requests.
+    pub(crate) fn waiting_of(
+        &self,
+        (client, session): (ClientId, SessionId),
+    ) -> impl Iterator<Item = RequestNumber> {
+        self.queues_of(client).flat_map(move |queue| {
+            queue.items.range(lowest_key(client, session)..).map_while(move |(key, _)| match key {
+                ItemKey::Request(key) if key.session == session => Some(key.first),
+                _ => None,
+            })
+        })
     }
 
     /// The sessions of a client's waiting requests.
@@ -329,7 +345,7 @@ impl Pool {
         let Some(pending) = queue.items.get_mut(&key) else { return };
         if !pending.proposed {
             pending.proposed = true;
-            let bytes = wire::size(&pending.item);
+            let bytes = pending.bytes;
             queue.proposed_operations += pending.item.operations();
             queue.unproposed_bytes -= bytes;
             self.unproposed_bytes -= bytes;
@@ -348,7 +364,7 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.get_mut(&key).filter(|it| it.proposed) else { return };
         pending.proposed = false;
-        let bytes = wire::size(&pending.item);
+        let bytes = pending.bytes;
         queue.proposed_operations -= pending.item.operations();
         queue.unproposed_bytes += bytes;
         self.unproposed_bytes += bytes;
@@ -363,7 +379,7 @@ impl Pool {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
             pending.since = now;
-            (pending.forwarded, pending.pause) = (now, Span(0));
+            (pending.offered, pending.forwarded) = (None, None);
         }
     }
 
@@ -383,7 +399,7 @@ impl Pool {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.remove(&key) else { return };
-        let bytes = wire::size(&pending.item);
+        let bytes = pending.bytes;
         queue.bytes -= bytes;
         self.bytes -= bytes;
         if pending.proposed {
@@ -414,13 +430,11 @@ impl Pool {
         through: u64,
         is_open: impl Fn(RequestNumber) -> bool,
     ) {
-        let (first, key, lane) = (RequestNumber(0), PublicKey([0; 32]), Lane::Control);
-        let lowest = RequestKey { client, session, first, acknowledged: first, key, lane };
         let mut settled = Vec::new();
         for queue in self.queues_of(client) {
             // Requests may overlap. Each search for an open number continues where the last one ended.
             let mut searched_to = acknowledged.0;
-            for (key, pending) in queue.items.range(ItemKey::Request(lowest)..) {
+            for (key, pending) in queue.items.range(lowest_key(client, session)..) {
                 let ItemKey::Request(request) = key else { break };
                 if request.session != session || request.first.0 > through.max(acknowledged.0) {
                     break;
@@ -458,150 +472,51 @@ impl Pool {
         self.queues.values().filter_map(start).min()
     }
 
-    /// Returns the oldest items of each requester, to forward them to a new primary.
-    ///
-    /// Requesters take turns until the forwarding budget is used up. Each replica starts with
-    /// another requester, so that together they forward more items.
-    pub(super) fn earliest_of_each(&self, max_each: usize, start: usize) -> Vec<Item> {
-        let mut queues: Vec<_> = self
-            .queues
-            .values()
-            .map(|queue| (queue, queue.arrived.values().take(max_each)))
-            .collect();
-        rotate(&mut queues, start);
-        let mut budget = ForwardingBudget::default();
-        let mut items = Vec::new();
-        while !queues.is_empty() {
-            queues.retain_mut(|(queue, keys)| {
-                let pending = keys.next().and_then(|key| queue.items.get(key));
-                let forwarded = pending.filter(|pending| budget.try_add(&pending.item));
-                items.extend(forwarded.map(|pending| pending.item.clone()));
-                pending.is_some()
-            });
-        }
-        items
-    }
-
-    /// Whether an item is in an accepted proposal that was not executed.
-    pub(super) fn is_proposed(&self, key: ItemKey) -> bool {
-        self.find(key).is_some_and(|pending| pending.proposed)
-    }
-
-    /// Whether to forward an item again because its client repeated it; at most once per interval.
-    pub(super) fn try_forward_again(&mut self, key: ItemKey, now: Instant, interval: Span) -> bool {
-        let requester = requester_of(key);
-        let queue = self.queues.get_mut(&requester);
-        let Some(pending) = queue.and_then(|queue| queue.items.get_mut(&key)) else {
-            return false;
-        };
-        let is_due = !pending.proposed && pending.forwarded.plus(interval) <= now;
-        if is_due {
-            pending.forwarded = now;
-        }
-        is_due
-    }
-
-    /// Returns unproposed items that are due to be forwarded again: the oldest of each requester, and
-    /// further small ones.
-    ///
-    /// The pause doubles each time, up to `max_interval`: the primary may have the item already. Only
-    /// for a small oldest item, it stays the same. Large items that do not fit into the forwarding budget
-    /// come first the next time. Among equally old ones, each replica starts with another requester.
-    pub(super) fn take_overdue(
-        &mut self,
-        now: Instant,
-        interval: Span,
-        max_interval: Span,
-        start: usize,
-    ) -> Vec<Item> {
-        let mut items = self.take_oldest_overdue(now, interval, max_interval, start);
-        // The timers of all these items run. One for each interval would be too slow.
-        let mut left = MAX_FURTHER_FORWARDED;
-        for key in self.arrived.values() {
-            let queue = self.queues.get_mut(&requester_of(*key)).expect("items have a queue");
-            if queue.timers_from > now {
-                continue;
-            }
-            let pending = queue.items.get_mut(key).expect("arrived items are in the pool");
-            if left == 0 || pending.since.plus(interval) > now {
-                break;
-            }
-            if !pending.proposed && pending.is_due(now, interval) && !is_large(&pending.item) {
-                pending.forwarded = now;
-                pending.double_pause(interval, max_interval);
-                items.push(pending.item.clone());
-                left -= 1;
-            }
-        }
-        items
-    }
-
-    fn take_oldest_overdue(
-        &mut self,
-        now: Instant,
-        interval: Span,
-        max_interval: Span,
-        start: usize,
-    ) -> Vec<Item> {
-        let overdue = |requester: &Requester| -> Option<(Instant, Requester, ItemKey)> {
-            let queue = self.queues.get(requester).filter(|queue| queue.timers_from <= now)?;
-            let key = queue.unproposed.values().next()?;
-            let pending = queue.items.get(key)?;
-            pending.is_due(now, interval).then_some((pending.forwarded, *requester, *key))
-        };
-        let mut due: Vec<(Instant, Requester, ItemKey)> =
-            self.ready.iter().filter_map(overdue).collect();
-        rotate(&mut due, start);
-        due.sort_by_key(|(forwarded, ..)| *forwarded);
-        let mut budget = ForwardingBudget::default();
-        let mut items = Vec::new();
-        for (_, requester, key) in due {
-            let queue = self.queues.get_mut(&requester);
-            let pending = queue.and_then(|queue| queue.items.get_mut(&key));
-            let pending = pending.expect("due items are in the pool");
-            if budget.try_add(&pending.item) {
-                pending.forwarded = now;
-                if is_large(&pending.item) {
-                    pending.double_pause(interval, max_interval);
-                } else {
-                    pending.pause = interval;
+    /// Returns the keys and sizes for an offer: the oldest unproposed items of each queue in turn, as far as they were
+    /// not offered since `repeats_before`.
+    pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<(ItemKey, u32)> {
+        let mut due = Vec::new();
+        for queue in self.ready.iter().map(|it| &self.queues[it]).filter(|it| it.timers_from <= now)
+        {
+            let mut bytes = 0;
+            for (place, key) in queue.unproposed.values().take(MAX_OFFERED).enumerate() {
+                let pending = &queue.items[key];
+                bytes += pending.bytes;
+                if place > 0 && bytes > MAX_OFFERED_BYTES {
+                    break;
                 }
-                items.push(pending.item.clone());
+                if pending.offered.is_none_or(|offered| offered < repeats_before) {
+                    due.push((place, *key, u32::try_from(pending.bytes).unwrap_or(u32::MAX)));
+                }
             }
         }
-        items
-    }
-}
-
-/// Limits the large items that are forwarded at once.
-#[derive(Default)]
-struct ForwardingBudget {
-    bytes: usize,
-}
-
-impl ForwardingBudget {
-    /// Adds an item if it fits. Small items always do.
-    fn try_add(&mut self, item: &Item) -> bool {
-        if !is_large(item) {
-            return true;
+        due.sort_by_key(|(place, ..)| *place);
+        due.truncate(MAX_OFFERED);
+        for (_, key, _) in &due {
+            self.find_mut(*key).expect("due items are in the pool").offered = Some(now);
         }
-        let bytes = wire::size(item);
-        let fits = self.bytes == 0 || self.bytes + bytes <= MAX_BYTES_FORWARDED;
-        if fits {
-            self.bytes += bytes;
+        due.into_iter().map(|(_, key, bytes)| (key, bytes)).collect()
+    }
+
+    /// Returns an unproposed item of the offer with this time, unless it was forwarded since.
+    pub(super) fn forward(&mut self, key: ItemKey, offered: Instant, now: Instant) -> Option<Item> {
+        let pending = self.find_mut(key).filter(|pending| !pending.proposed)?;
+        if pending.forwarded >= Some(pending.offered?.min(offered)) {
+            return None;
         }
-        fits
+        pending.forwarded = Some(now);
+        Some(pending.item.clone())
+    }
+
+    fn find_mut(&mut self, key: ItemKey) -> Option<&mut PendingItem> {
+        self.queues.get_mut(&requester_of(key))?.items.get_mut(&key)
     }
 }
 
-fn is_large(item: &Item) -> bool {
-    wire::size(item) >= MIN_LARGE_BYTES
-}
-
-fn rotate<T>(items: &mut [T], start: usize) {
-    if !items.is_empty() {
-        items.rotate_left(start % items.len());
-    }
+/// Sorts before all requests of a session.
+fn lowest_key(client: ClientId, session: SessionId) -> ItemKey {
+    let (first, key, lane) = (RequestNumber(0), PublicKey([0; 32]), Lane::Control);
+    ItemKey::Request(RequestKey { client, session, first, acknowledged: first, key, lane })
 }
 
 #[cfg(test)]
@@ -649,55 +564,58 @@ mod tests {
         assert_eq!(pool.backlog().0, 3);
     }
 
+    /// NC-3
     #[test]
-    fn unproposed_large_requests_are_forwarded_with_doubling_pauses() {
+    fn large_requests_get_their_turn_without_delaying_small_ones() {
         let mut pool = Pool::new(usize::MAX);
-        add(&mut pool, request(BERT, 1, &[SMALL]), 0);
-        let times = (0..350).filter(|now| !forwarded(&mut pool, *now).is_empty());
-        assert_eq!(times.collect::<Vec<_>>(), [100, 200, 300], "small requests, fixed pauses");
-        pool.remove(request(BERT, 1, &[SMALL]).key());
-        let (first, second) =
-            (request(ANNA, 1, &[&[7; MIN_LARGE_BYTES]]), request(ANNA, 2, &[SMALL]));
-        add(&mut pool, first.clone(), 1_000);
-        add(&mut pool, second, 1_000);
-        let times = (1_000..3_000).filter(|now| !forwarded(&mut pool, *now).is_empty());
-        assert_eq!(times.collect::<Vec<_>>(), [1_100, 1_300, 1_700, 2_400]);
-        pool.mark_proposed(&first);
-        assert_eq!(forwarded(&mut pool, 3_100), [(ANNA, 2)]);
-        assert!(!pool.try_forward_again(first.key(), Instant(9_000), Span(100)));
-        pool.restart_timers(Instant(9_000));
-        assert_eq!(forwarded(&mut pool, 9_099), []);
-        assert_eq!(forwarded(&mut pool, 9_100), [(ANNA, 1), (ANNA, 2)]);
-    }
-
-    #[test]
-    fn large_requests_beyond_the_forwarding_budget_come_next() {
-        let mut pool = Pool::new(usize::MAX);
-        let large = vec![7; MAX_BYTES_FORWARDED];
-        for client in [ANNA, BERT] {
-            add(&mut pool, request(client, 1, &[&large]), 1);
-            add(&mut pool, request(client, 2, &[SMALL]), 1);
+        for first in 1..=2 {
+            add(&mut pool, request(ANNA, first, &[SMALL]), 0);
+            add(&mut pool, request(BERT, first, &[&[7; 5_000]]), 0);
         }
-        let earliest = |start| -> Vec<_> {
-            let items = pool.earliest_of_each(9, start);
-            items.iter().map(name).collect()
+        let pick = |pool: &mut Pool| -> Vec<_> {
+            pool.pick((9, usize::MAX), 1_000, |_| false, |_, _, _| Ok(()))
+                .iter()
+                .map(name)
+                .collect()
         };
-        assert_eq!(earliest(0), [(ANNA, 1), (ANNA, 2), (BERT, 2)], "small requests always fit");
-        assert_eq!(earliest(3), [(BERT, 1), (BERT, 2), (ANNA, 2)], "another replica's start");
-        assert_eq!(forwarded(&mut pool, 101), [(ANNA, 1), (ANNA, 2), (BERT, 2)]);
-        assert_eq!(forwarded(&mut pool, 102), [(BERT, 1)]);
-        assert_eq!(forwarded(&mut pool, 103), []);
+        assert_eq!(pick(&mut pool), [(ANNA, 1), (ANNA, 2)]);
+        add(&mut pool, request(ANNA, 3, &[SMALL]), 0);
+        assert_eq!(pick(&mut pool), [(BERT, 1), (ANNA, 3)]);
+        assert_eq!(pick(&mut pool), [(BERT, 2)]);
     }
 
+    /// NC-2, TR-2
     #[test]
-    fn oldest_request_of_each_client_is_forwarded_besides_a_limited_number_of_others() {
-        let mut pool = Pool::new(usize::MAX);
+    fn request_is_forwarded_again_only_for_an_offer_that_followed_it() {
+        let (mut pool, item) = (Pool::new(usize::MAX), request(ANNA, 1, &[SMALL]));
+        add(&mut pool, item.clone(), 0);
+        let forwards = |pool: &mut Pool, offered, now| {
+            pool.forward(item.key(), Instant(offered), Instant(now)).is_some()
+        };
+        assert!(!forwards(&mut pool, 5, 5), "it was not offered");
+        assert_eq!(offer(&mut pool, 0, 10), [(ANNA, 1)]);
+        assert_eq!(offer(&mut pool, 10, 20), []);
+        assert_eq!(offer(&mut pool, 11, 20), [(ANNA, 1)]);
+        assert!(forwards(&mut pool, 10, 30));
+        assert!(!forwards(&mut pool, 20, 40) && !forwards(&mut pool, 99, 40));
+        assert_eq!(offer(&mut pool, 21, 50), [(ANNA, 1)]);
+        assert!(forwards(&mut pool, 50, 60));
+    }
+
+    /// NC-2
+    #[test]
+    fn offers_have_the_oldest_requests_of_each_client_in_turn() {
+        let (mut pool, large) = (Pool::new(usize::MAX), vec![7; MAX_OFFERED_BYTES]);
         (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[SMALL]), 0)));
-        add(&mut pool, request(BERT, 1, &[SMALL]), 0);
-        let first = forwarded(&mut pool, 100);
-        assert_eq!(first.len(), 2 + MAX_FURTHER_FORWARDED);
-        assert!(first.contains(&(BERT, 1)));
-        assert_eq!(forwarded(&mut pool, 101).len(), 599 - MAX_FURTHER_FORWARDED);
+        (1..=2).for_each(|number| assert!(add(&mut pool, request(BERT, number, &[&large]), 0)));
+        let first = offer(&mut pool, 0, 1);
+        assert_eq!(
+            (first.len(), &first[..3]),
+            (MAX_OFFERED, &[(ANNA, 1), (BERT, 1), (ANNA, 2)][..])
+        );
+        assert_eq!(offer(&mut pool, 0, 2), [(ANNA, MAX_OFFERED as u64)]);
+        pool.mark_proposed(&request(BERT, 1, &[&large]));
+        assert_eq!(offer(&mut pool, 0, 3), [(BERT, 2)]);
     }
 
     #[test]
@@ -759,7 +677,7 @@ mod tests {
         pool.remove(items[0].key());
         assert_eq!(pool.held(), 3);
         pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
-        assert_eq!(pool.pick((9, usize::MAX), |_| false, |_, _, _| Ok(())), items[3..]);
+        assert_eq!(pool.pick((9, usize::MAX), usize::MAX, |_| false, |_, _, _| Ok(())), items[3..]);
     }
 
     #[test]
@@ -801,16 +719,25 @@ mod tests {
 
     /// The client and the first number of a request.
     fn name(item: &Item) -> (ClientId, u64) {
-        let ItemKey::Request(key) = item.key() else { panic!("not a request") };
+        name_of(item.key())
+    }
+
+    fn name_of(key: ItemKey) -> (ClientId, u64) {
+        let ItemKey::Request(key) = key else { panic!("not a request") };
         (key.client, key.first.0)
     }
 
     fn pick_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
-        pool.pick((100, usize::MAX), |_| false, |_, _, _| Ok(())).iter().map(name).collect()
+        pool.pick((100, usize::MAX), usize::MAX, |_| false, |_, _, _| Ok(()))
+            .iter()
+            .map(name)
+            .collect()
     }
 
-    fn forwarded(pool: &mut Pool, now: u64) -> Vec<(ClientId, u64)> {
-        let overdue = pool.take_overdue(Instant(now), Span(100), Span(700), 0);
-        overdue.iter().map(name).collect()
+    fn offer(pool: &mut Pool, repeats_before: u64, now: u64) -> Vec<(ClientId, u64)> {
+        pool.offer(Instant(repeats_before), Instant(now))
+            .into_iter()
+            .map(|(key, _)| name_of(key))
+            .collect()
     }
 }

@@ -151,8 +151,8 @@ impl Replica {
         let is_connected = self.may_vote()
             && self.is_active()
             && self.transfer.is_none()
-            && self.peers.count_heard(self.committee, now, max_pause) + 1
-                >= self.committee.quorum();
+            && self.peers.hears_quorum(self.committee, now, max_pause)
+            && !self.watchdog.suspects_primary(self.id, self.view());
         self.agreed_timers.advance(now, is_connected, max_pause);
         if self.agreed_timers.report_due > now || self.epoch.member(self.id).is_none() {
             return;

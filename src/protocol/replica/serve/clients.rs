@@ -5,10 +5,11 @@ use super::reads::Query;
 use crate::Replica;
 use crate::observation::observe;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Epoch, Nonce, RequestNumber, SessionId,
+    ClientId, ClientProcess, Digest, Epoch, Instant, Nonce, RequestNumber, SessionId,
 };
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
+use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{
     CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
     Verified, VerifiedClientMessage,
@@ -45,6 +46,10 @@ impl Replica {
             }
             VerifiedClientMessage::EpochProofs(epoch) => self.on_client_epoch_proofs(from, epoch),
             VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
+            VerifiedClientMessage::Marker(sent, session) => {
+                self.on_client_marker(from, sent, session);
+                Ok(())
+            }
             VerifiedClientMessage::Ledger(nonce, query) => {
                 self.on_ledger_query(from, nonce, query);
                 Ok(())
@@ -55,7 +60,7 @@ impl Replica {
     /// Handles a request that the client sent itself.
     ///
     /// Sends stored results of executed numbers (CL-1). If a number is open, the request enters the
-    /// pool, and a backup forwards it to the primary (NC-2).
+    /// pool, and a backup offers it to the primary (NC-2).
     fn on_request(
         &mut self,
         from: ClientProcess,
@@ -73,12 +78,7 @@ impl Replica {
         self.report_expiry(from, body.session, body.numbers());
         self.resend_results(from, body);
         open?;
-        let item = Item::Request(request.into_inner());
-        let result = self.enqueue_item(item.clone());
-        if self.mempool.should_forward(item.key(), result.is_ok(), observe!(self)) {
-            self.forward([item]);
-        }
-        result
+        self.enqueue_item(Item::Request(request.into_inner()))
     }
 
     /// Handles a request that a backup forwards (NC-2).
@@ -100,8 +100,19 @@ impl Replica {
             self.mempool.mark_proposed(&item);
         }
         self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        self.mempool.schedule_offer(observe!(self));
+        self.tick_offers();
         self.propose();
         Ok(())
+    }
+
+    /// Tells a process which of its requests wait here, after all answers to its earlier messages (TR-2).
+    fn on_client_marker(&mut self, from: ClientProcess, sent: Instant, session: SessionId) {
+        let waiting =
+            self.mempool.pool().waiting_of((from.client, session)).take(MAX_OFFERED).collect();
+        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
+            vec![ToClient::Marker(sent, waiting)]
+        }));
     }
 
     /// Reports the numbers from which a process chooses `born`, however far behind this replica is (CL-16).

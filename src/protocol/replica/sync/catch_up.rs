@@ -1,31 +1,28 @@
-//! Statuses, retransmission and fetching of missing data (VC-15, SY-1).
+//! Statuses, markers, responses to fetches, and fetches of commit certificates (TR-2, SY-1).
 //!
-//! Each replica reports its status to the others now and then. The others answer with the messages
-//! that the status shows to be missing. So replicas catch up after lost messages or a partition,
-//! even if no client sends a request.
+//! Each replica reports its status to the others now and then. So replicas catch up after lost messages or a
+//! partition, even if no client sends a request.
 
+use super::fetches::Missing;
+use super::sources::Download;
 use crate::observation::observe;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Replica, To};
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{ReplicaId, Seq};
+use quorate_core::wire;
 use quorate_message::{
-    Batch, CheckpointCertificate, CommitCertificate, Fetch, Parameters, PeerMessage, Reject,
-    Signed, SlotStatus, Status, Verified,
+    Batch, CheckpointCertificate, CommitCertificate, Fetch, Marker, PeerMessage, Reject, Status,
+    Verified,
 };
 
-/// Maximum decided batches in one answer.
-const MAX_BATCHES_PER_ANSWER: u64 = 32;
-
-/// About twice the time that a replica needs to verify a signature.
-const SIGNATURE_CHECK_TIME: Span = Span(100);
+/// Maximum commit certificates in one answer.
+const MAX_DECIDED_PER_ANSWER: u64 = 32;
 
 /// An idle replica sends its status this many times less often.
 pub(crate) const IDLE_FACTOR: u64 = 5;
 
-/// Returns the bytes of batches after which an answer gets no further batch.
-fn max_answer_bytes(parameters: &Parameters) -> usize {
-    usize::try_from(parameters.batch_bytes).unwrap_or(usize::MAX)
-}
+/// Fewer bytes reach all backups well within the view-change timeout, on any supported link.
+const TRANSFER_BYTES: u64 = 16 << 10;
 
 impl Replica {
     /// Sends messages that a peer fetched, or lacks according to its status.
@@ -52,8 +49,7 @@ impl Replica {
             // These batches are deleted.
             Fetch::Decided(start) if start <= self.stable() => self.send_stable(from),
             Fetch::Decided(start) => {
-                let max_bytes = max_answer_bytes(&self.epoch.parameters);
-                let messages = self.entries.decided_from(start, MAX_BATCHES_PER_ANSWER, max_bytes);
+                let messages = self.entries.decided_from(start, MAX_DECIDED_PER_ANSWER);
                 if messages.is_empty() {
                     return Err(Reject::NotHere);
                 }
@@ -67,6 +63,7 @@ impl Replica {
             Fetch::Stable(above) if self.checkpoints.highest_certified() > above => {
                 self.send_stable(from);
             }
+            Fetch::Offered(sent, items) => self.send_offered(from, sent, &items)?,
             Fetch::NewView(_) | Fetch::Stable(_) => return Err(Reject::NotHere),
             Fetch::Part(seq, path, since, bytes) => self.send_part(from, seq, path, since, bytes),
         }
@@ -75,7 +72,7 @@ impl Replica {
 
     // Status.
 
-    /// Sends the status if it is due, forwards overdue requests, and fetches decided batches.
+    /// Sends the status if it is due, with everything that is repeated as often.
     pub(crate) fn tick_status(&mut self) {
         let now = self.now.instant;
         if self.peers.status_due() > now {
@@ -91,9 +88,12 @@ impl Replica {
         if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
             self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
-        let overdue =
-            self.mempool.take_overdue(self.watchdog.timeouts.view_change(), observe!(self));
-        self.forward(overdue);
+        for peer in self.followers() {
+            let marker = self.deliveries.next_marker(peer, self.highest_proposed(), now);
+            // Answers to one peer leave in order, so the marker follows all earlier ones.
+            self.answer(peer, vec![PeerMessage::Marker(marker)]);
+        }
+        self.mempool.repeat_offers(self.deliveries.taken(self.views.primary()), observe!(self));
         self.fetch_decided();
         self.free_unused_states();
     }
@@ -136,6 +136,38 @@ impl Replica {
             executed,
             slots,
             view_changes,
+            declines: self.settings.decline_turn,
+            awaits_transfer: self.awaits_transfer(),
+            sent: self.now.instant,
+            markers: self.deliveries.received_markers(),
+        }
+    }
+
+    /// Whether this replica is the primary, and only needs time for large messages to arrive (TR-3).
+    fn awaits_transfer(&self) -> bool {
+        let (now, timeout) = (self.now.instant, self.watchdog.timeouts.view_change());
+        let own_bytes = || match self.views.own_view_change() {
+            Some(view_change) => wire::size(&view_change.body) as u64,
+            None => self.proposed_bytes_above(self.provable_through()),
+        };
+        self.views.is_primary()
+            && self.peers.hears_quorum(self.committee, now, timeout)
+            && (own_bytes() > TRANSFER_BYTES
+                || self.sources.is_receiving(now)
+                || self.mempool.awaits_large_item(now))
+    }
+
+    pub(crate) fn on_marker(&mut self, from: ReplicaId, marker: Marker) {
+        self.deliveries.on_marker(from, marker);
+        self.sources.on_marker(from, marker, self.now.instant);
+        self.fetches.examine_at(self.now.instant);
+        let (now, interval) = (self.now.instant, self.settings.status_interval);
+        let is_waiting =
+            marker.proposed > self.provable_through() || !self.is_active() || !self.may_vote();
+        if is_waiting && now.since(self.watchdog.last_progress()) >= interval.halved() {
+            // Something may be lost. The peer need not wait for the next status to learn that.
+            self.peers.hasten_status(now, interval);
+            self.out.send(To::Peer(from), PeerMessage::Status(self.status()));
         }
     }
 
@@ -152,55 +184,16 @@ impl Replica {
         if status.votes {
             self.peers.measure_lag(from, status.executed, self.provable_through(), now);
         }
+        let is_beyond_window = status.stable.plus(self.epoch.parameters.window) < self.stable();
+        self.deliveries.on_status(from, &status, is_beyond_window);
         let of_member = self.committee.has(from).then(|| status.clone());
         if self.peers.on_status(from, of_member, now, pause) {
-            let may_have_data = self.may_have_data(from);
-            if may_have_data {
-                self.help_with_view(from, &status);
-            }
             self.help_with_checkpoints(from, &status);
-            if may_have_data {
-                self.help_with_slots(from, &status);
-            }
+        }
+        if self.may_have_data(from) {
+            self.repeat_lost(from, &status);
         }
         Ok(())
-    }
-
-    /// Helps a peer into the current view: with the evidence against its primary, and with the new-view or
-    /// this replica's view-change.
-    fn help_with_view(&mut self, from: ReplicaId, status: &Status) {
-        let evidence = self.watchdog.accusations.against(self.committee.primary(status.view));
-        let has_complained = self.wanted_view() > self.views.last_entered().max(status.view);
-        if let Some(evidence) = evidence.filter(|_| has_complained).cloned() {
-            self.answer(from, vec![PeerMessage::Evidence(evidence.into_inner())]);
-        }
-        let is_there = status.view > self.view() || (status.view == self.view() && status.active);
-        if is_there {
-            return;
-        }
-        if self.is_active() {
-            self.answer_with_new_view(from);
-            return;
-        }
-        let is_missing = status.view < self.view() || !status.view_changes.contains(&self.id);
-        if let Some(own) = self.views.own_view_change().filter(|_| is_missing).cloned()
-            && self.try_repeat_view(from, own.body.prepared.len())
-        {
-            self.answer(from, vec![PeerMessage::ViewChange(own.into_inner())]);
-        }
-    }
-
-    /// Whether to send a peer view-changes or a new-view with this many prepared certificates again.
-    ///
-    /// The peer verifies each copy in full, and all other replicas may send one. Copies must not arrive
-    /// faster than that, or the votes behind them would never be read (VC-15).
-    pub(crate) fn try_repeat_view(&mut self, to: ReplicaId, certificates: usize) -> bool {
-        let signatures = certificates * self.committee.quorum() * (self.committee.size() - 1);
-        let longest = self.settings.max_view_change_timeout.halved();
-        let pause = SIGNATURE_CHECK_TIME.times(signatures as u64).min(longest);
-        // A peer that missed the original must get a copy before it gives up on the view.
-        let first_pause = pause.min(self.watchdog.timeouts.view_change().halved());
-        self.peers.try_repeat_view(to, self.now.instant, first_pause, pause)
     }
 
     /// Sends the stable checkpoint and this replica's later checkpoint messages.
@@ -225,106 +218,61 @@ impl Replica {
         }
     }
 
-    /// Sends the votes that a peer in the same view lacks. The primary also sends proposals.
-    fn help_with_slots(&mut self, from: ReplicaId, status: &Status) {
-        if status.view != self.view() || !status.active {
-            return;
-        }
-        let now = self.now.instant;
-        let long_ago = Instant(now.0.saturating_sub(self.settings.status_interval.0));
-        // Large batches may still be on their way.
-        let max_transit = self.watchdog.timeouts.view_change().halved().halved();
-        let transit = self.watchdog.timeouts.agreement_time().times(2).min(max_transit);
-        let batch_pause = self.settings.status_interval.max(transit);
-        let may_send_batches = self.views.is_primary() && self.peers.may_send_batches(from, now);
-        let max_bytes = max_answer_bytes(&self.epoch.parameters);
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        for (seq, slot) in self.views.slots(status.executed.next()) {
-            if slot.since > long_ago {
-                continue;
-            }
-            let index = usize::try_from(seq.since(status.executed) - 1).unwrap_or(usize::MAX);
-            let has = status.slots.get(index).copied().unwrap_or(SlotStatus::Empty);
-            let is_overdue = slot.since.plus(batch_pause) <= now;
-            if has == SlotStatus::Empty && may_send_batches && is_overdue && bytes < max_bytes {
-                let batch = slot.digest().and_then(|digest| self.entries.batch(digest));
-                bytes += batch.map_or(0, Batch::size);
-                messages.extend(self.entries.proposal_message(slot));
-            }
-            if matches!(has, SlotStatus::Empty | SlotStatus::Proposed)
-                && let Some(vote) = slot.prepares.vote_of(self.id)
-            {
-                messages.push(PeerMessage::Prepare(Signed::clone(vote)));
-            }
-            if has != SlotStatus::Decided
-                && let Some(vote) = slot.commits.vote_of(self.id)
-            {
-                messages.push(PeerMessage::Commit(Signed::clone(vote)));
-            }
-        }
-        if bytes > 0 {
-            self.peers.pause_batches(from, now.plus(batch_pause));
-        }
-        self.answer(from, messages);
-    }
-
     // Decided batches.
 
-    /// Asks a peer that is ahead for decided batches, unless a fetch is in progress. Peers take
-    /// turns.
+    /// Asks the next peer that is ahead for commit certificates, unless some are on their way.
+    ///
+    /// Fetches a state instead if the peers have probably deleted the next batch.
     fn fetch_decided(&mut self) {
-        if self.transfer.is_some() || self.peers.is_fetching_decided(self.now.instant) {
+        let (executed, now) = (self.executed(), self.now.instant);
+        let next = self.entries.decided(executed.next()).map(|it| Missing::Batch(it.digest()));
+        if next.and_then(|batch| self.fetches.attempts(batch)).is_some_and(|asked| asked > 1) {
+            self.skip_to_best_checkpoint();
+        }
+        let start = self.first_undecided();
+        let has_room = start <= self.window_end() || start == executed.next();
+        let is_coming = self.sources.awaits(now, |it| matches!(it, Download::Decided(_)));
+        if self.transfer.is_some() || !has_room || is_coming {
             return;
         }
-        let executed = self.executed();
-        let ahead: Vec<ReplicaId> = self.peers.with_executed(executed.next()).collect();
-        let has_later_checkpoint = self.checkpoints.highest_certified() > executed;
-        let candidates =
-            if ahead.is_empty() && has_later_checkpoint { self.others().collect() } else { ahead };
-        if let Some(from) = self.peers.next_decided_source(&candidates) {
-            self.fetch_decided_from(from);
+        let mut ahead: Vec<(ReplicaId, Seq)> = self.peers.with_executed(start).collect();
+        if ahead.is_empty() && self.checkpoints.highest_certified() >= start {
+            ahead = self.others().map(|peer| (peer, start)).collect();
+        }
+        let in_turn = ahead.iter().find(|(peer, _)| Some(*peer) > self.fetches.decided_from);
+        let Some(&(peer, last)) = in_turn.or(ahead.first()) else { return };
+        self.fetches.decided_from = Some(peer);
+        let download = Download::Decided(last.min(start.plus(MAX_DECIDED_PER_ANSWER - 1)));
+        if self.sources.ask(&download, [(peer, 0)], now).is_some() {
+            self.out.send(To::Peer(peer), PeerMessage::Fetch(Fetch::Decided(start)));
         }
     }
 
-    fn fetch_decided_from(&mut self, from: ReplicaId) {
-        let start = self.executed().next();
-        let due = self.now.instant.plus(self.settings.fetch_timeout);
-        self.peers.start_decided_fetch(from, start, due);
-        self.out.send(To::Peer(from), PeerMessage::Fetch(Fetch::Decided(start)));
+    fn first_undecided(&self) -> Seq {
+        self.entries.decided_through().max(self.executed()).next()
     }
 
-    /// Fetches the next decided batches after all fetched ones were executed.
-    pub(crate) fn fetch_next_batches(&mut self) {
-        let max_bytes = max_answer_bytes(&self.epoch.parameters);
-        let source =
-            self.peers.continued_decided_source(self.executed(), MAX_BATCHES_PER_ANSWER, max_bytes);
-        if let Some(from) = source {
-            self.fetch_decided_from(from);
-        }
-    }
-
-    /// Handles a decided batch with its commit certificate, which is valid in every view.
+    /// Handles a commit certificate, which is valid in every view.
     pub(crate) fn on_decided(
         &mut self,
+        from: ReplicaId,
         certificate: Verified<CommitCertificate>,
         batch: Option<Batch>,
     ) -> Result<(), Reject> {
         let seq = certificate.seq();
+        let is_last = self.sources.on_response(from, &Download::Decided(seq), 0, self.now.instant);
+        self.sources.note_delivery(from, self.now.instant);
         self.require_window(seq)?;
-        if seq <= self.executed() || self.entries.executable(seq).is_some() {
-            return Err(Reject::Duplicate);
-        }
-        if let Some(batch) = batch {
-            self.peers.note_decided(batch.size());
-            self.store_batch(batch);
-        }
-        if self.entries.is_decided(seq) {
-            self.execute_decided();
-        } else {
+        let is_new = seq > self.executed() && self.entries.executable(seq).is_none();
+        if is_new {
+            batch.into_iter().for_each(|batch| self.store_batch(batch));
             self.decide(certificate);
+            self.execute_decided();
         }
-        Ok(())
+        if is_last && self.first_undecided() > seq {
+            self.fetch_decided();
+        }
+        if is_new { Ok(()) } else { Err(Reject::Duplicate) }
     }
 
     fn can_execute_next(&self) -> bool {
@@ -342,18 +290,17 @@ impl Replica {
         from: ReplicaId,
         certificate: Verified<CheckpointCertificate>,
     ) -> Result<(), Reject> {
-        let is_answer = self.peers.was_asked_for_decided(from, self.executed().next());
+        let is_answer = certificate.seq() >= self.first_undecided()
+            && self.sources.on_declined(from, |it| matches!(it, Download::Decided(_)));
         let is_new = self.learn_certificate(certificate);
-        let best = self.checkpoints.best().cloned();
-        if let Some(best) = best
-            && is_answer
-            && self.transfer.is_none()
-            && best.seq() > self.executed()
-            && !self.can_execute_next()
-        {
-            self.begin_transfer(best);
-            return Ok(());
-        }
-        if is_new { Ok(()) } else { Err(Reject::OldCertificate) }
+        let has_begun = is_answer && self.skip_to_best_checkpoint();
+        if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }
+    }
+
+    /// Begins a state transfer, unless it would not help. Returns whether it did.
+    fn skip_to_best_checkpoint(&mut self) -> bool {
+        let is_stuck = self.transfer.is_none() && !self.can_execute_next();
+        let best = self.checkpoints.best().filter(|best| is_stuck && best.seq() > self.executed());
+        best.cloned().map(|best| self.begin_transfer(best)).is_some()
     }
 }

@@ -1,41 +1,29 @@
-//! Fetches missing batches and proposals from one peer after another (NC-11).
+//! Fetches missing batches and proposals (NC-11).
 //!
 //! A batch is fetched by its digest, from the replicas that voted for it and then from all others.
 //!
 //! A proposal is missing if backups voted on it and this replica never received it: a faulty
 //! primary may leave backups out. A signed proposal is equally good from any backup that has it.
-//! This replica never asks the primary, which has sent its proposals already. The proposal is probably on
-//! its way, so the first fetch waits as long as proposals usually take after the first vote. It does not wait
-//! for the usual agreement time: a faulty primary could increase both in turn.
+//! False votes cause little traffic, because only their voters are asked.
 //!
-//! That wait would slow down each batch if the primary always left this replica out. So once a
-//! backup delivered a proposal first, the next ones are fetched at once (*eager fetching*). Large
-//! batches do not trigger eager fetching: they are slow from any peer.
-//!
-//! A decided number still needs its proposal for a while: a peer may lack this replica's vote.
-//! False votes cause little traffic: only their voters are asked, and the pauses between fetches
-//! double.
+//! Votes overtake proposals (TR-1), so on a slow link the primary's copy is usually on its way. Nothing is fetched
+//! while that copy is expected.
 
+use super::sources::{Attempts, Download};
 use crate::{Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
-use quorate_message::{Batch, Fetch, PeerMessage};
+use quorate_message::transport::SMALL_BYTES;
+use quorate_message::{Fetch, PeerMessage, PrePrepare, Proposed, Reject, Signed, Verified};
 use std::collections::BTreeMap;
 
 /// Maximum batches fetched at once, as a multiple of the window.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
 
-/// Maximum times that the pause between two fetches of a proposal doubles.
-const MAX_DOUBLINGS: usize = 16;
-
 /// Maximum fetches of a proposal whose number is decided.
 const MAX_FETCHES_ONCE_DECIDED: usize = 3;
 
-/// Maximum bytes of a batch that triggers eager fetching, or whose proposal is fetched after its
-/// decision.
-const MAX_SMALL_BYTES: usize = 64 << 10;
-
-/// Proposals that are fetched eagerly after a backup delivered one first.
-const EAGER_FETCHES: u32 = 16;
+/// A proposal may arrive this part of the fetch timeout after the first vote for it.
+const GRACE_DIVISOR: u64 = 16;
 
 /// An item that this replica lacks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,24 +34,36 @@ pub(crate) enum Missing {
     Proposal(Seq),
 }
 
-/// The peers that are asked for one item.
-struct Sources {
-    /// The peers that should have the item, in the order in which they are asked.
-    peers: Vec<ReplicaId>,
-    /// The number of fetches from each peer.
-    asked: BTreeMap<ReplicaId, usize>,
-    /// When the item was first missed.
+/// Where a missing batch can be found.
+#[derive(Clone)]
+pub(crate) struct Whereabouts {
+    pub(crate) seq: Seq,
+    /// The replicas that voted for the batch.
+    pub(crate) voters: Vec<ReplicaId>,
+    /// The primary whose proposal may still arrive.
+    pub(crate) primary: Option<ReplicaId>,
+}
+
+impl Whereabouts {
+    pub(crate) fn unknown(seq: Seq) -> Whereabouts {
+        Whereabouts { seq, voters: Vec::new(), primary: None }
+    }
+}
+
+struct Search {
+    whereabouts: Whereabouts,
+    attempts: Attempts,
     since: Instant,
-    /// When the next peer is asked.
-    due: Instant,
 }
 
 /// The items that this replica fetches.
 #[derive(Default)]
 pub(crate) struct Fetches {
-    missing: BTreeMap<Missing, Sources>,
-    /// Further proposals that are fetched without a grace period.
-    eager_fetches: u32,
+    missing: BTreeMap<Missing, Search>,
+    /// When the wait for a primary's copy ends, or another reason to examine the items arises.
+    due: Option<Instant>,
+    /// The peer whose turn it last was to send commit certificates.
+    pub(super) decided_from: Option<ReplicaId>,
 }
 
 impl Fetches {
@@ -73,7 +73,7 @@ impl Fetches {
     }
 
     /// Returns the number of missing batches.
-    fn batches(&self) -> u64 {
+    pub(super) fn batches(&self) -> u64 {
         self.missing.keys().filter(|item| matches!(item, Missing::Batch(_))).count() as u64
     }
 
@@ -94,101 +94,73 @@ impl Fetches {
     /// Stops fetching proposals, because this replica leaves their view.
     pub(crate) fn remove_proposals(&mut self) {
         self.retain(|item| matches!(item, Missing::Batch(_)));
-        self.eager_fetches = 0;
     }
 
-    /// Starts or continues eager fetching, depending on who delivered a proposal first.
-    pub(crate) fn on_proposal_received(&mut self, is_from_primary: bool, bytes: usize) {
-        if is_from_primary {
-            self.eager_fetches = self.eager_fetches.saturating_sub(1);
-        } else if bytes <= MAX_SMALL_BYTES {
-            self.eager_fetches = EAGER_FETCHES;
-        }
-    }
-
-    /// Returns how long an item has been missing; zero if it has not.
-    pub(crate) fn missing_for(&self, item: Missing, now: Instant) -> Span {
-        self.missing.get(&item).map_or(Span::ZERO, |sources| now.since(sources.since))
-    }
-
-    /// Returns when the next peer is asked.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.missing.values().map(|sources| sources.due).min()
+        self.due.filter(|_| !self.missing.is_empty())
     }
 
-    /// Returns the items whose next fetch is due.
-    fn due(&self, now: Instant) -> Vec<Missing> {
-        self.missing
-            .iter()
-            .filter(|(_, sources)| sources.due <= now)
-            .map(|(item, _)| *item)
-            .collect()
+    /// Examines all items at this time, or earlier.
+    pub(crate) fn examine_at(&mut self, due: Instant) {
+        self.due = Some(self.deadline().map_or(due, |earlier| earlier.min(due)));
     }
 
-    /// Adds peers that should have an item. If any is new, a peer is asked after `pause` at the latest.
-    fn add(
-        &mut self,
-        item: Missing,
-        peers: impl IntoIterator<Item = ReplicaId>,
-        now: Instant,
-        pause: Span,
-    ) {
-        let due = now.plus(pause);
-        for peer in peers {
-            let new = || Sources { peers: Vec::new(), asked: BTreeMap::new(), since: now, due };
-            let sources = self.missing.entry(item).or_insert_with(new);
-            if !sources.peers.contains(&peer) {
-                sources.peers.push(peer);
-                sources.due = sources.due.min(due);
-            }
-        }
+    /// Returns the number of fetches of a missing item so far.
+    pub(super) fn attempts(&self, item: Missing) -> Option<usize> {
+        self.missing.get(&item).map(|search| search.attempts.total())
     }
 
-    /// Returns the number of fetches of an item so far.
-    fn attempts(&self, item: Missing) -> usize {
-        self.missing.get(&item).map_or(0, |sources| sources.asked.values().sum())
-    }
-
-    /// Asks no peer before `due`.
-    fn postpone(&mut self, item: Missing, due: Instant) {
-        if let Some(sources) = self.missing.get_mut(&item) {
-            sources.due = due;
-        }
-    }
-
-    /// Chooses the peer that was asked least. The next one follows at `due`.
-    fn next_peer(&mut self, item: Missing, due: Instant) -> Option<ReplicaId> {
-        let sources = self.missing.get_mut(&item)?;
-        sources.due = due;
-        let count = |peer: &ReplicaId| sources.asked.get(peer).copied().unwrap_or(0);
-        let peer = sources.peers.iter().copied().min_by_key(count)?;
-        *sources.asked.entry(peer).or_default() += 1;
-        Some(peer)
+    fn add(&mut self, item: Missing, whereabouts: Whereabouts, since: Instant) {
+        self.due = self.deadline();
+        self.missing.insert(item, Search { whereabouts, attempts: Attempts::default(), since });
     }
 }
 
 impl Replica {
-    /// Asks the next peer for each missing item whose fetch is due.
+    /// Fetches the missing items that are not on their way, in the order of their numbers.
     pub(crate) fn tick_fetches(&mut self) {
-        for item in self.fetches.due(self.now.instant) {
-            match item {
-                Missing::Batch(digest) => self.ask_for_batch(digest),
-                Missing::Proposal(seq) => self.fetch_proposal(seq),
-            }
-        }
+        self.sources.note_examined(self.now.instant);
+        self.fetches.due = None;
+        let missing = self.fetches.missing.iter();
+        let mut items: Vec<_> = missing.map(|(item, it)| (it.whereabouts.seq, *item)).collect();
+        items.sort_unstable();
+        items.into_iter().for_each(|(_, item)| self.try_fetch(item));
     }
 
-    fn ask_next(&mut self, item: Missing, pause: Span, fetch: Fetch) {
-        let due = self.now.instant.plus(pause);
-        if let Some(peer) = self.fetches.next_peer(item, due) {
-            self.out.send(To::Peer(peer), PeerMessage::Fetch(fetch));
-        }
+    /// Frees the place of a download, for the next one.
+    pub(crate) fn on_response(&mut self, from: ReplicaId, download: &Download, bytes: usize) {
+        self.sources.on_response(from, download, bytes, self.now.instant);
+        self.fetches.examine_at(self.now.instant);
     }
 
-    // Batches.
+    /// Handles a proposal, from its primary or from a voter that was asked for it.
+    pub(crate) fn on_proposal_message(
+        &mut self,
+        from: ReplicaId,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: Proposed,
+    ) -> Result<(), Reject> {
+        let (PrePrepare { seq, digest, by, .. }, bytes) = (proposal.body, batch.size());
+        if from == by {
+            self.sources.on_proposal(from, seq, bytes, self.now.instant);
+            self.fetches.examine_at(self.now.instant);
+        }
+        // Such a batch has a certificate, so it is useful even if this replica has left the proposal's view.
+        let wanted = self.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
+        let mut result = self.on_pre_prepare(proposal, batch);
+        if let Some(batch) = wanted.and_then(Proposed::exempt)
+            && self.fetches.contains(Missing::Batch(digest))
+        {
+            result = self.on_batch(batch);
+        }
+        // A useless response counts as lost. Otherwise it would be fetched again immediately.
+        if from != by && self.views.voters_for_missing_proposal(seq).is_empty() {
+            self.on_response(from, &Download::Proposal(seq), bytes);
+        }
+        result
+    }
 
-    /// Fetches a batch by its digest. Asks `peers` first, because they should have it.
-    pub(crate) fn fetch_batch(&mut self, digest: Digest, mut peers: Vec<ReplicaId>) {
+    pub(crate) fn fetch_batch(&mut self, digest: Digest, whereabouts: Whereabouts) {
         let item = Missing::Batch(digest);
         let max = MAX_BATCHES_PER_NUMBER.saturating_mul(self.epoch.parameters.window);
         if self.entries.has_batch(digest)
@@ -197,120 +169,105 @@ impl Replica {
         {
             return;
         }
-        peers.retain(|peer| *peer != self.id);
-        peers.extend(self.others());
-        self.fetches.add(item, peers, self.now.instant, Span::ZERO);
-        self.ask_for_batch(digest);
+        self.fetches.add(item, whereabouts, self.now.instant);
+        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        self.try_fetch(item);
     }
-
-    /// Asks the next peer for a batch.
-    ///
-    /// The first `f` peers may be faulty. A new primary must get past them early (VC-10).
-    fn ask_for_batch(&mut self, digest: Digest) {
-        let (faults, mut pause) = (self.committee.faults(), self.settings.fetch_timeout);
-        if !self.is_active() && self.fetches.attempts(Missing::Batch(digest)) < faults {
-            let quarter = self.watchdog.timeouts.view_change().halved().halved();
-            pause = pause.min(Span(quarter.0 / faults as u64));
-        }
-        self.ask_next(Missing::Batch(digest), pause, Fetch::Batch(digest));
-    }
-
-    // Proposals.
 
     /// Schedules the fetch of a proposal after a vote, if this replica lacks it.
-    ///
-    /// A new voter is asked within one grace period, and before the voters that were asked already.
-    /// So a faulty replica that votes first delays the proposal by one grace period at most.
     pub(crate) fn note_missing_proposal(&mut self, seq: Seq) {
-        if self.views.is_primary() {
+        let item = Missing::Proposal(seq);
+        if self.views.is_primary() || self.views.voters_for_missing_proposal(seq).is_empty() {
             return;
         }
-        let item = Missing::Proposal(seq);
-        let voters = self.views.voters_for_missing_proposal(seq);
-        let is_eager = self.fetches.eager_fetches > 0 && !self.fetches.contains(item);
-        let grace = if is_eager { Span(0) } else { self.watchdog.timeouts.grace_period() };
-        self.fetches.add(item, voters, self.now.instant, grace);
-        if is_eager {
-            self.fetch_proposal(seq);
+        if !self.fetches.contains(item) {
+            let primary = Some(self.views.primary());
+            let whereabouts = Whereabouts { primary, ..Whereabouts::unknown(seq) };
+            self.fetches.add(item, whereabouts, self.now.instant);
+        }
+        self.try_fetch(item);
+    }
+
+    fn try_fetch(&mut self, item: Missing) {
+        let Some(search) = self.fetches.missing.get(&item) else { return };
+        let (seq, now) = (search.whereabouts.seq, self.now.instant);
+        if let Some(until) = self.expects_copy_until(item, search).filter(|until| *until > now) {
+            return self.fetches.examine_at(until);
+        }
+        let (download, fetch, candidates) = match item {
+            Missing::Batch(digest) => {
+                (Download::Batch(digest), Fetch::Batch(digest), self.batch_sources(search))
+            }
+            Missing::Proposal(_) if !self.needs_proposal(search) => {
+                return self.fetches.remove(item);
+            }
+            Missing::Proposal(_) => {
+                let fetch = Fetch::Proposal(self.view(), seq);
+                (Download::Proposal(seq), fetch, self.proposal_sources(search))
+            }
+        };
+        let mut timeout = self.settings.fetch_timeout;
+        if self.views.is_primary() && !self.is_active() {
+            // A new primary must reach a correct voter within half of its timeout (VC-10).
+            let voters = self.committee.weak_quorum() as u64;
+            timeout = timeout.min(Span(self.view_change_timeout().halved().0 / voters));
+            self.fetches.examine_at(now.plus(timeout));
+        }
+        if let Some(peer) = self.sources.ask_after(timeout, &download, candidates, now) {
+            self.fetches.missing.entry(item).and_modify(|search| search.attempts.add(peer));
+            self.out.send(To::Peer(peer), PeerMessage::Fetch(fetch));
         }
     }
 
-    /// Asks the next voter for a proposal, unless it is no longer needed.
-    fn fetch_proposal(&mut self, seq: Seq) {
-        let item = Missing::Proposal(seq);
-        let attempts = self.fetches.attempts(item);
-        if self.views.voters_for_missing_proposal(seq).is_empty()
-            || !self.needs_proposal(seq, attempts)
-        {
-            self.fetches.remove(item);
-            return;
-        }
-        let max_pause = self.watchdog.timeouts.view_change();
-        if seq.since(self.executed()) > self.pipeline().saturating_mul(2) {
-            // A correct primary does not propose so far ahead yet.
-            self.fetches.postpone(item, self.now.instant.plus(max_pause));
-            return;
-        }
-        let doublings = (attempts + 1).min(MAX_DOUBLINGS);
-        let pause = self.watchdog.timeouts.grace_period().times(1 << doublings).min(max_pause);
-        self.ask_next(item, pause, Fetch::Proposal(self.view(), seq));
+    /// Returns until when this replica waits for the primary's copy of an item.
+    fn expects_copy_until(&self, item: Missing, search: &Search) -> Option<Instant> {
+        let Whereabouts { seq, primary, .. } = search.whereabouts;
+        let limit = search.since.plus(self.settings.max_view_change_timeout);
+        let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
+        let grace = Span(self.settings.fetch_timeout.0 / GRACE_DIVISOR);
+        expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))
     }
 
-    /// Whether to fetch a proposal once more.
+    /// Returns the peers to ask for a batch now, each with its rank.
+    fn batch_sources(&self, search: &Search) -> Vec<(ReplicaId, usize)> {
+        let Whereabouts { seq, voters, .. } = &search.whereabouts;
+        let is_skipped = self.transfer.as_ref().is_some_and(|transfer| transfer.target() >= *seq);
+        let is_coming = self.sources.awaits(self.now.instant, |it| *it == Download::Proposal(*seq));
+        let is_silent =
+            |peer| !self.peers.is_heard(peer, self.now.instant, self.settings.fetch_timeout);
+        let rank = |peer| {
+            4 * search.attempts.of(peer)
+                + 2 * usize::from(!voters.contains(&peer))
+                + usize::from(is_silent(peer))
+        };
+        self.others().filter(|_| !is_skipped && !is_coming).map(|it| (it, rank(it))).collect()
+    }
+
+    /// Returns the peers to ask for a proposal now, each with its rank.
+    fn proposal_sources(&self, search: &Search) -> Vec<(ReplicaId, usize)> {
+        let seq = search.whereabouts.seq;
+        // A correct primary does not propose so far ahead yet.
+        let is_early = seq.since(self.executed()) > self.pipeline().saturating_mul(2);
+        let lacks_batch = self.entries.is_decided(seq) && self.entries.executable(seq).is_none();
+        let voters = self.views.voters_for_missing_proposal(seq).into_iter();
+        let is_useful = !is_early && !lacks_batch && self.has_room_for_proposal(seq);
+        let voters = voters.filter(|_| is_useful);
+        voters.map(|voter| (voter, search.attempts.of(voter))).collect()
+    }
+
+    /// Whether to go on fetching a proposal.
     ///
     /// For a decided number, the proposal only lets this replica vote. That is worth a few fetches
     /// of a small batch, and only while peers may still be deciding that number.
-    fn needs_proposal(&self, seq: Seq, fetches: usize) -> bool {
-        let Some(certificate) = self.entries.decided(seq) else { return true };
-        let bytes = self.entries.batch(certificate.digest()).map_or(0, Batch::size);
-        let is_recent = seq.plus(self.pipeline()) > self.executed();
-        self.may_vote()
-            && is_recent
-            && fetches < MAX_FETCHES_ONCE_DECIDED
-            && bytes <= MAX_SMALL_BYTES
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ITEM: Missing = Missing::Proposal(Seq(8));
-
-    #[test]
-    fn new_source_is_asked_before_earlier_ones_again() {
-        let mut fetches = Fetches::default();
-        let mut asked = Vec::new();
-        for peers in [&[3][..], &[1, 3], &[1, 2, 3], &[1, 2, 3]] {
-            fetches.add(ITEM, peers.iter().copied().map(ReplicaId), Instant(0), Span(1));
-            asked.push(fetches.next_peer(ITEM, Instant(2)).expect("there is a source").0);
-        }
-        assert_eq!(asked, [3, 1, 2, 3]);
-        assert_eq!(fetches.attempts(ITEM), 4);
-    }
-
-    #[test]
-    fn large_batch_does_not_trigger_eager_fetching() {
-        let mut fetches = Fetches::default();
-        fetches.on_proposal_received(false, MAX_SMALL_BYTES + 1);
-        assert_eq!(fetches.eager_fetches, 0);
-        fetches.on_proposal_received(false, MAX_SMALL_BYTES);
-        assert_eq!(fetches.eager_fetches, EAGER_FETCHES);
-        fetches.on_proposal_received(true, 1);
-        assert_eq!(fetches.eager_fetches, EAGER_FETCHES - 1);
-    }
-
-    #[test]
-    fn only_new_source_brings_fetch_forward() {
-        let mut fetches = Fetches::default();
-        fetches.add(ITEM, [], Instant(0), Span(1));
-        assert_eq!(fetches.deadline(), None, "there is no source");
-        fetches.add(ITEM, [ReplicaId(1)], Instant(0), Span(1));
-        assert_eq!(fetches.due(Instant(1)), [ITEM]);
-        fetches.next_peer(ITEM, Instant(9));
-        fetches.add(ITEM, [ReplicaId(1)], Instant(1), Span(1));
-        assert_eq!(fetches.deadline(), Some(Instant(9)));
-        fetches.add(ITEM, [ReplicaId(2)], Instant(1), Span(1));
-        assert_eq!(fetches.deadline(), Some(Instant(2)));
+    fn needs_proposal(&self, search: &Search) -> bool {
+        let seq = search.whereabouts.seq;
+        let is_worth_a_vote = |digest| {
+            self.may_vote()
+                && seq.plus(self.pipeline()) > self.executed()
+                && search.attempts.total() < MAX_FETCHES_ONCE_DECIDED
+                && self.entries.batch(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
+        };
+        !self.views.voters_for_missing_proposal(seq).is_empty()
+            && self.entries.decided(seq).is_none_or(|it| is_worth_a_vote(it.digest()))
     }
 }

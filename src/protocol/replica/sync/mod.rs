@@ -10,12 +10,18 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `catch_up` | status, retransmission, responses to fetches, decided batches (VC-15, SY-1) |
+//! | `catch_up` | statuses, responses to fetches, decided batches (SY-1) |
+//! | `deliveries` | what each peer has taken of this replica's messages (TR-2) |
+//! | `repeats` | repeating what a peer has lost (VC-15) |
+//! | `sources` | what this replica expects from each peer, and whom it asks next (TR-3) |
 //! | `fetches` | fetching missing batches and proposals (NC-11) |
 //! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
 //! | `peers` | the statuses and latest votes of other replicas |
 
 pub(crate) mod catch_up;
+pub(crate) mod deliveries;
 pub(crate) mod fetches;
 pub(crate) mod peers;
+mod repeats;
+pub(crate) mod sources;
 pub(crate) mod transfer;

@@ -1,8 +1,8 @@
-//! The other replicas: their statuses, their latest messages, and the fetches that follow from them.
+//! The other replicas: their statuses and their latest messages.
 
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{Signed, SignedVote, Status, Verified, Vote, VoteId, VoteKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The latest vote of each kind from one replica. The replica asks for them when it starts, to
@@ -33,10 +33,6 @@ struct Peer {
     helped: Option<Instant>,
     /// When this replica last sent it the proofs of this epoch.
     epoch_proofs_sent: Option<Instant>,
-    /// When this replica last repeated a view-change or new-view to it.
-    view_repeated: Instant,
-    /// When this replica may send it batches again.
-    batches_due: Instant,
     /// Sent to the peer when it restarts (ST-4).
     latest: LatestVotes,
 }
@@ -48,23 +44,11 @@ impl Peer {
     }
 }
 
-/// A fetch of decided batches in progress.
-struct DecidedFetch {
-    from: ReplicaId,
-    start: Seq,
-    due: Instant,
-    /// All peers asked for the batches from `start` on. The first one may answer last.
-    asked: BTreeSet<ReplicaId>,
-    /// Bytes of the batches that have arrived since.
-    bytes: usize,
-}
-
 /// All other replicas.
 pub(crate) struct Peers {
     peers: BTreeMap<ReplicaId, Peer>,
     /// When this replica started, or began the epoch.
     created: Instant,
-    decided_fetch: Option<DecidedFetch>,
     /// When this replica sends its next status.
     status_due: Instant,
     /// The earliest time of the next fetch of a new-view.
@@ -79,7 +63,6 @@ impl Peers {
         Peers {
             peers: BTreeMap::new(),
             created: now,
-            decided_fetch: None,
             status_due: now,
             view_fetch_due: now,
             view_changed: Instant(0),
@@ -117,10 +100,27 @@ impl Peers {
         self.peers.get(&peer).map_or(self.created, |peer| peer.caught_up_at.max(self.created))
     }
 
-    /// Returns the number of other members from which a message arrived within this time.
-    pub(crate) fn count_heard(&self, members: Committee, now: Instant, within: Span) -> usize {
-        let is_recent = |peer: &Peer| peer.heard.is_some_and(|heard| now.since(heard) <= within);
-        self.peers.iter().filter(|(id, peer)| members.has(**id) && is_recent(peer)).count()
+    /// Whether a message of a peer arrived within this time.
+    pub(crate) fn is_heard(&self, peer: ReplicaId, now: Instant, within: Span) -> bool {
+        self.peers.get(&peer).and_then(|peer| peer.heard).is_some_and(|at| now.since(at) <= within)
+    }
+
+    /// Whether enough other members for a quorum were heard within this time.
+    pub(crate) fn hears_quorum(&self, members: Committee, now: Instant, within: Span) -> bool {
+        let heard = members.replicas().filter(|member| self.is_heard(*member, now, within));
+        heard.count() + 1 >= members.quorum()
+    }
+
+    /// Returns when the primary of a view was last heard, if it says that it waits for a transfer (TR-3).
+    pub(crate) fn awaited_transfer_at(&self, primary: ReplicaId, view: View) -> Option<Instant> {
+        let peer = self.peers.get(&primary)?;
+        let status = peer.status.as_ref()?;
+        peer.heard.filter(|_| status.view == view && status.awaits_transfer)
+    }
+
+    /// Whether a member declines its turn as the primary (VC-22).
+    pub(crate) fn declines(&self, member: ReplicaId) -> bool {
+        self.peers.get(&member).and_then(|peer| peer.status.as_ref()).is_some_and(|it| it.declines)
     }
 
     // Statuses.
@@ -157,10 +157,10 @@ impl Peers {
         self.status_due = self.status_due.min(now.plus(interval));
     }
 
-    /// Returns the peers that have executed a number.
-    pub(crate) fn with_executed(&self, seq: Seq) -> impl Iterator<Item = ReplicaId> {
-        let peers = self.peers.iter().filter(move |(_, peer)| peer.executed() >= seq);
-        peers.map(|(replica, _)| *replica)
+    /// Returns the peers that have executed a number, each with the last one that it has executed.
+    pub(crate) fn with_executed(&self, seq: Seq) -> impl Iterator<Item = (ReplicaId, Seq)> {
+        let peers = self.peers.iter().map(|(replica, peer)| (*replica, peer.executed()));
+        peers.filter(move |(_, executed)| *executed >= seq)
     }
 
     /// Returns the number of peers that are in a view and have executed a number.
@@ -171,40 +171,13 @@ impl Peers {
         statuses.filter(is_ahead).count()
     }
 
-    /// Whether this replica may send batches to a peer again.
-    pub(crate) fn may_send_batches(&self, to: ReplicaId, now: Instant) -> bool {
-        self.peers.get(&to).is_none_or(|peer| peer.batches_due <= now)
-    }
-
-    /// Pauses the sending of batches to a peer.
-    pub(crate) fn pause_batches(&mut self, to: ReplicaId, until: Instant) {
-        self.peers.entry(to).or_default().batches_due = until;
-    }
-
     /// Notes that a view-change or new-view is on its way to all peers.
     pub(crate) fn note_view_change(&mut self, now: Instant) {
         self.view_changed = now;
     }
 
-    /// Whether to repeat a view-change or new-view to a peer now: `pause` after the previous copy, and
-    /// `first_pause` after the original.
-    pub(crate) fn try_repeat_view(
-        &mut self,
-        to: ReplicaId,
-        now: Instant,
-        first_pause: Span,
-        pause: Span,
-    ) -> bool {
-        let peer = self.peers.entry(to).or_default();
-        let is_due = if peer.view_repeated > self.view_changed {
-            now.since(peer.view_repeated) >= pause
-        } else {
-            now.since(self.view_changed) >= first_pause
-        };
-        if is_due {
-            peer.view_repeated = now;
-        }
-        is_due
+    pub(crate) fn view_changed(&self) -> Instant {
+        self.view_changed
     }
 
     // Latest messages.
@@ -252,53 +225,5 @@ impl Peers {
             self.view_fetch_due = now.plus(pause);
         }
         is_due
-    }
-
-    /// Whether a fetch of decided batches is in progress.
-    pub(crate) fn is_fetching_decided(&self, now: Instant) -> bool {
-        self.decided_fetch.as_ref().is_some_and(|fetch| fetch.due > now)
-    }
-
-    /// Chooses the peer to ask for decided batches. The candidates take turns.
-    pub(crate) fn next_decided_source(&self, candidates: &[ReplicaId]) -> Option<ReplicaId> {
-        let last = self.decided_fetch.as_ref().map(|fetch| fetch.from);
-        let next = candidates.iter().find(|peer| last.is_some_and(|last| **peer > last));
-        next.or(candidates.first()).copied()
-    }
-
-    /// Notes that this replica asks a peer for the decided batches from `start` on.
-    pub(crate) fn start_decided_fetch(&mut self, from: ReplicaId, start: Seq, due: Instant) {
-        let previous = self.decided_fetch.take().filter(|fetch| fetch.start == start);
-        let mut asked = previous.map(|fetch| fetch.asked).unwrap_or_default();
-        asked.insert(from);
-        self.decided_fetch = Some(DecidedFetch { from, start, due, asked, bytes: 0 });
-    }
-
-    /// Returns the peer that was asked last if it has more batches than those that it sent.
-    ///
-    /// One answer has at most `max` batches and ends after `max_bytes`. All up to `executed` were executed.
-    pub(crate) fn continued_decided_source(
-        &self,
-        executed: Seq,
-        max: u64,
-        max_bytes: usize,
-    ) -> Option<ReplicaId> {
-        let fetch = self.decided_fetch.as_ref()?;
-        let is_full = executed.next().since(fetch.start) >= max || fetch.bytes >= max_bytes;
-        let is_ahead = self.peers.get(&fetch.from).is_some_and(|peer| peer.executed() > executed);
-        (is_full && is_ahead).then_some(fetch.from)
-    }
-
-    /// Notes that a decided batch of this size has arrived.
-    pub(crate) fn note_decided(&mut self, bytes: usize) {
-        if let Some(fetch) = &mut self.decided_fetch {
-            fetch.bytes += bytes;
-        }
-    }
-
-    /// Whether a peer was asked for the decided batches from `start` on.
-    pub(crate) fn was_asked_for_decided(&self, peer: ReplicaId, start: Seq) -> bool {
-        let fetch = self.decided_fetch.as_ref().filter(|fetch| fetch.start == start);
-        fetch.is_some_and(|fetch| fetch.asked.contains(&peer))
     }
 }

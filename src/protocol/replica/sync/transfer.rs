@@ -5,21 +5,20 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 
+use super::sources::{Attempts, Download, MAX_OPEN, Sources};
 use crate::observation::observe;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Notice, Replica, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_core::wire;
 use quorate_message::parameters;
 use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum parts fetched from each peer at a time.
-const MAX_PARTS_EACH: usize = 8;
-
-/// The time for which a slow peer is not asked, in fetch timeouts.
-const SLOW_TIMEOUTS: u64 = 10;
+/// The time for which a peer that sent a brief part is asked last.
+const BRIEF_FOR: Span = Span::seconds(3);
 
 /// A part is brief if it has less than the requested size divided by this, and more of the subtree is needed.
 const BRIEF_DIVISOR: usize = 4;
@@ -31,94 +30,78 @@ const PART_BYTES: usize = parameters::PART_BYTES as usize;
 pub(crate) struct Transfer {
     target: Verified<CheckpointCertificate>,
     assembly: TreeDownload,
+    /// Only those that were asked may send a part: a faulty peer could hurry to answer all requests with as little
+    /// as possible.
     requested: BTreeMap<Path, Request>,
-    /// The peers whose answers for a part are late. Only those that were asked may send a part: a faulty one
-    /// could hurry to answer all requests with as little as possible.
-    late: BTreeMap<Path, BTreeSet<ReplicaId>>,
     /// Peers that sent a wrong part, or do not have the state.
     excluded: BTreeSet<ReplicaId>,
-    /// When peers were too slow, also for earlier targets: under load, each target has to be fetched
-    /// before the peers delete it.
-    slow: BTreeMap<ReplicaId, Instant>,
     /// When peers last sent a brief part. Correct ones do that if values are large. So these peers only come
     /// after those that did not.
     brief: BTreeMap<ReplicaId, Instant>,
 }
 
 /// An open request for a part.
+#[derive(Default)]
 struct Request {
-    source: ReplicaId,
-    due: Instant,
+    attempts: Attempts,
     /// The requested size.
     bytes: usize,
 }
 
 impl Transfer {
     fn new(target: Verified<CheckpointCertificate>, assembly: TreeDownload) -> Transfer {
-        let (requested, late, excluded, slow, brief) = Default::default();
-        Transfer { target, assembly, requested, late, excluded, slow, brief }
+        let (requested, excluded, brief) = Default::default();
+        Transfer { target, assembly, requested, excluded, brief }
+    }
+
+    pub(super) fn target(&self) -> Seq {
+        self.target.seq()
     }
 
     /// Turns to a later checkpoint. Keeps the fetched parts, and the measurements of peers.
     fn retarget(self, target: Verified<CheckpointCertificate>) -> Transfer {
         let assembly = self.assembly.retarget(target.digest());
-        Transfer { slow: self.slow, brief: self.brief, ..Transfer::new(target, assembly) }
+        Transfer { brief: self.brief, ..Transfer::new(target, assembly) }
     }
 
-    /// Returns the peers to ask. Peers that were slow within `pause` are asked only if all were.
-    fn choose_sources(
+    /// Returns the peers to ask, and for each whether it is asked last.
+    fn candidates(
         &mut self,
-        mut sources: Vec<ReplicaId>,
+        mut peers: Vec<ReplicaId>,
         faults: usize,
         now: Instant,
-        pause: Span,
-    ) -> Vec<ReplicaId> {
-        if sources.iter().all(|peer| self.excluded.contains(peer)) {
+    ) -> Vec<(ReplicaId, bool)> {
+        if peers.iter().all(|peer| self.excluded.contains(peer)) {
             // Try all again: some may have reached the checkpoint since.
             self.excluded.clear();
         }
-        sources.retain(|peer| !self.excluded.contains(peer));
-        let is_recent = |times: &BTreeMap<ReplicaId, Instant>, peer: &ReplicaId| {
-            times.get(peer).is_some_and(|time| now.since(*time) < pause)
-        };
-        let is_slow = |peer: &ReplicaId| is_recent(&self.slow, peer);
-        let is_brief = |peer: &ReplicaId| is_recent(&self.brief, peer);
-        if sources.iter().all(is_slow) {
-            sources.sort_by_key(|peer| (self.slow.get(peer).copied(), *peer));
-        } else {
-            sources.retain(|peer| !is_slow(peer));
-            // More than `f` sources remain, so that no faulty one is the only one.
-            if sources.iter().filter(|peer| !is_brief(peer)).count() > faults {
-                sources.retain(|peer| !is_brief(peer));
-            }
-        }
-        sources
+        peers.retain(|peer| !self.excluded.contains(peer));
+        let is_brief = |peer| self.brief.get(peer).is_some_and(|at| now.since(*at) < BRIEF_FOR);
+        // More than `f` peers come first, so that no faulty one is the only one.
+        let has_enough = peers.iter().filter(|peer| !is_brief(*peer)).count() > faults;
+        peers.iter().map(|peer| (*peer, has_enough && is_brief(peer))).collect()
     }
 
-    /// Requests the next missing parts from the sources with the fewest open requests.
-    fn request_parts(&mut self, sources: &[ReplicaId], due: Instant) -> Vec<(ReplicaId, Fetch)> {
-        let mut load: BTreeMap<ReplicaId, usize> = BTreeMap::new();
-        for request in self.requested.values() {
-            *load.entry(request.source).or_default() += 1;
-        }
-        let wanted = self.assembly.wanted(MAX_PARTS_EACH * sources.len() * 2);
-        let seq = self.target.seq();
-        let mut fetches = Vec::new();
-        for (path, _) in wanted {
-            if self.requested.contains_key(&path) {
+    /// Requests the next missing parts that are not on their way.
+    fn request_parts(
+        &mut self,
+        candidates: &[(ReplicaId, bool)],
+        sources: &mut Sources,
+        now: Instant,
+    ) -> Vec<(ReplicaId, Fetch)> {
+        let (seq, mut fetches) = (self.target.seq(), Vec::new());
+        for (path, _) in self.assembly.wanted(MAX_OPEN * candidates.len() * 2) {
+            let asked = |peer| self.requested.get(&path).map_or(0, |it| it.attempts.of(peer));
+            let ranked = candidates
+                .iter()
+                .map(|(peer, is_last)| (*peer, 2 * asked(*peer) + usize::from(*is_last)));
+            let Some(source) = sources.ask(&Download::Part(seq, path.clone()), ranked, now) else {
                 continue;
-            }
-            let least = sources.iter().min_by_key(|peer| {
-                (load.get(peer).copied().unwrap_or(0), self.brief.get(peer).copied())
-            });
-            let Some(source) = least.copied() else { break };
-            let open = load.entry(source).or_default();
-            if *open >= MAX_PARTS_EACH {
-                break;
-            }
-            *open += 1;
+            };
             let (since, bytes) = self.assembly.query(&path, PART_BYTES);
-            self.requested.insert(path.clone(), Request { source, due, bytes });
+            let request = self.requested.entry(path.clone()).or_default();
+            request.attempts.add(source);
+            request.bytes = bytes;
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             fetches.push((source, Fetch::Part(seq, path, since, bytes)));
         }
@@ -133,52 +116,22 @@ impl Transfer {
         part: Part,
         now: Instant,
     ) -> Result<(), Reject> {
-        let request = self.requested.get(&path).filter(|request| request.source == from);
-        let bytes = request.map(|request| request.bytes);
-        let is_late = self.late.get(&path).is_some_and(|late| late.contains(&from));
-        if bytes.is_none() && !is_late {
-            return Err(Reject::Unrequested);
-        }
+        let request = self.requested.get(&path).filter(|request| request.attempts.of(from) > 0);
+        let bytes = request.ok_or(Reject::Unrequested)?.bytes;
         let accepted = match self.assembly.accept(&path, part) {
             Ok(accepted) => accepted,
             Err(PartError::Unrequested) => return Err(Reject::Unrequested),
             Err(_) => {
-                self.exclude(from);
+                self.excluded.insert(from);
                 return Err(Reject::WrongPart);
             }
         };
         self.requested.remove(&path);
-        self.late.remove(&path);
-        let is_small = bytes.is_some_and(|bytes| accepted.bytes < bytes / BRIEF_DIVISOR);
-        if is_small && self.assembly.lacks_below(&path) {
+        if accepted.bytes < bytes / BRIEF_DIVISOR && self.assembly.lacks_below(&path) {
             // Such answers would make the transfer take very long.
             self.brief.insert(from, now);
         }
         Ok(())
-    }
-
-    /// Stops asking a peer.
-    fn exclude(&mut self, peer: ReplicaId) {
-        self.excluded.insert(peer);
-        self.requested.retain(|_, request| request.source != peer);
-    }
-
-    /// Returns when the first request times out.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.requested.values().map(|request| request.due).min()
-    }
-
-    /// Gives up the requests that timed out. Returns whether any did.
-    fn expire(&mut self, now: Instant) -> bool {
-        let open = self.requested.len();
-        self.requested.retain(|path, request| {
-            if request.due <= now {
-                self.late.entry(path.clone()).or_default().insert(request.source);
-                self.slow.insert(request.source, now);
-            }
-            request.due > now
-        });
-        self.requested.len() < open
     }
 }
 
@@ -212,11 +165,12 @@ impl Replica {
 
     /// Fetches the next missing parts.
     fn fetch_parts(&mut self) {
-        let (now, timeout) = (self.now.instant, self.settings.fetch_timeout);
         let (others, faults) = (self.others().collect(), self.committee.faults());
         let Some(transfer) = &mut self.transfer else { return };
-        let sources = transfer.choose_sources(others, faults, now, timeout.times(SLOW_TIMEOUTS));
-        for (source, fetch) in transfer.request_parts(&sources, now.plus(timeout)) {
+        let candidates = transfer.candidates(others, faults, self.now.instant);
+        for (source, fetch) in
+            transfer.request_parts(&candidates, &mut self.sources, self.now.instant)
+        {
             self.out.send(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
@@ -229,6 +183,7 @@ impl Replica {
         path: Path,
         part: Part,
     ) -> Result<(), Reject> {
+        self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part));
         let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
         let result =
             transfer.ok_or(Reject::Unrequested)?.add_part(from, path, part, self.now.instant);
@@ -242,9 +197,10 @@ impl Replica {
 
     /// Handles the answer of a peer that does not have the state.
     pub(crate) fn on_no_state(&mut self, from: ReplicaId, seq: Seq) -> Result<(), Reject> {
+        self.sources.on_declined(from, |it| matches!(it, Download::Part(of, _) if *of == seq));
         let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
         let transfer = transfer.ok_or(Reject::Unrequested)?;
-        transfer.exclude(from);
+        transfer.excluded.insert(from);
         let is_gone = transfer.excluded.len() + 1 >= self.committee.size();
         if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
             // The peers have later states. The transfer continues at the next tick, with the
@@ -269,16 +225,9 @@ impl Replica {
         }
     }
 
-    /// Handles the fetches of parts that timed out.
+    /// Asks other peers for the parts that are late or lost.
     pub(crate) fn tick_transfer(&mut self) {
-        let Some(transfer) = &mut self.transfer else { return };
-        let (seq, has_expired) = (transfer.target.seq(), transfer.expire(self.now.instant));
-        if has_expired || transfer.requested.is_empty() {
-            self.fetch_parts_or_retarget();
-        }
-        if has_expired {
-            self.out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
-        }
+        self.fetch_parts_or_retarget();
     }
 
     /// Replaces this replica's state with the complete, certified one, and resumes execution.
@@ -309,6 +258,7 @@ impl Replica {
         self.mempool.on_state_fetched(observe!(self));
         self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
         self.update_empty_batch_timer();
+        self.fetches.examine_at(self.now.instant);
         self.execute_decided();
         self.propose();
     }

@@ -40,7 +40,7 @@ use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Settings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
-use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_core::types::{Instant, ReplicaId, Span, View};
 use quorate_message::ActiveEpoch;
 use std::sync::Arc;
 use timeout::Timeouts;
@@ -67,6 +67,8 @@ pub(crate) struct Watchdog {
     term_left: Span,
     /// How much longer a term that is over may wait for a stable checkpoint.
     grace_left: Span,
+    /// The longest extension of a timeout that has expired since the last progress, or 0 (TR-3).
+    extension: Span,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
 }
@@ -87,6 +89,7 @@ impl Watchdog {
             empty_batches_owed: None,
             term_left: Span::ZERO,
             grace_left: Span::ZERO,
+            extension: Span::ZERO,
             is_stopping: false,
         };
         watchdog.on_new_view(settings, now);
@@ -96,7 +99,28 @@ impl Watchdog {
     // Verdicts.
 
     /// Returns when and why this replica complains about its view, unless something happens before.
+    ///
+    /// A primary that waits for a transfer gets more time while it is heard (TR-3).
     pub(crate) fn complaint_due(
+        &self,
+        pool: &Pool,
+        replica: &Observation<'_>,
+    ) -> Option<(Instant, ViewChangeReason)> {
+        use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
+        let ((due, why), views) = (self.unextended_due(pool, replica)?, replica.views);
+        let heard = replica.peers.awaited_transfer_at(views.primary(), views.current());
+        let heard = heard.filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
+        let limit = due.plus(replica.settings.max_extension(replica.epoch));
+        let extended = heard.map(|at| at.plus(self.timeouts.view_change()).clamp(due, limit));
+        Some((extended.unwrap_or(due), why))
+    }
+
+    /// Whether this replica has complained, or would have without an extension (TM-4).
+    pub(crate) fn suspects_primary(&self, id: ReplicaId, view: View) -> bool {
+        self.extension > Span::ZERO || self.complaints.has_complained(id, view)
+    }
+
+    fn unextended_due(
         &self,
         pool: &Pool,
         replica: &Observation<'_>,
@@ -158,9 +182,17 @@ impl Watchdog {
         self.restart_timers(now);
     }
 
+    /// Notes whether a timeout is being extended.
+    pub(crate) fn on_tick(&mut self, pool: &Pool, replica: &Observation<'_>) {
+        let is_overdue =
+            self.unextended_due(pool, replica).is_some_and(|(due, _)| due <= replica.now);
+        self.extension =
+            if is_overdue { replica.settings.max_extension(replica.epoch) } else { Span::ZERO };
+    }
+
     /// Restarts the timers, because nothing that waited so far was the primary's fault.
     pub(crate) fn restart_timers(&mut self, now: Instant) {
-        (self.restarted, self.last_progress) = (now, now);
+        (self.restarted, self.last_progress, self.extension) = (now, now, Span::ZERO);
     }
 
     /// Notes that a batch was executed, a state fetched, or a full window opened.
@@ -169,7 +201,7 @@ impl Watchdog {
     /// tell an idle cluster from one whose clients have not given up on the primary yet.
     pub(crate) fn on_progress(&mut self, pool: &Pool, now: Instant) {
         let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
-        let busy = now.since(self.last_progress).min(longest);
+        let busy = now.since(self.last_progress).min(longest.plus(self.extension));
         self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
         self.term_left = self.term_left.minus(busy);
         self.last_progress = now;
@@ -206,6 +238,27 @@ impl Watchdog {
     }
 }
 
+/// Returns the view that a complaint asks for: the next one whose primary does not decline (VC-22).
+pub(crate) fn next_view(replica: &Observation<'_>) -> View {
+    let committee = replica.epoch.committee();
+    let declines = |member: &ReplicaId| {
+        if *member == replica.id {
+            replica.settings.decline_turn
+        } else {
+            replica.peers.declines(*member)
+        }
+    };
+    let passed_over: Vec<_> =
+        committee.replicas().filter(declines).take(committee.faults()).collect();
+    let mut view = replica.views.current().next();
+    for _ in 0..passed_over.len() {
+        if passed_over.contains(&committee.primary(view)) {
+            view = view.next();
+        }
+    }
+    view
+}
+
 /// Returns when the oldest undecided proposal arrived.
 ///
 /// After a restart, executed batches must be decided again: a peer that lacks them may find the commit
@@ -221,7 +274,7 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 ///
 /// Replicas that have left the view do not count as ahead: the primary could send certificates only to
 /// one of them, and keep all others behind.
-fn is_behind(replica: &Observation<'_>) -> bool {
+pub(crate) fn is_behind(replica: &Observation<'_>) -> bool {
     let (executed, certified) = (replica.executed, replica.checkpoints.highest_certified());
     let ahead = replica.peers.count_ahead(replica.views.current(), executed.next());
     replica.is_in_transfer

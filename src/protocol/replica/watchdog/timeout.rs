@@ -10,9 +10,6 @@ const MAX_SAMPLES: usize = 32;
 /// The view-change timeout does not shrink below this many median agreement times.
 const MIN_AGREEMENTS_PER_TIMEOUT: u64 = 4;
 
-/// The limits of the grace period: the fetch timeout divided by these numbers.
-const GRACE_DIVISORS: [u64; 2] = [64, 8];
-
 /// The latest samples of a latency.
 #[derive(Default)]
 struct Samples(VecDeque<Span>);
@@ -41,8 +38,6 @@ pub(crate) struct Timeouts {
     shrunk: Instant,
     /// From the acceptance of a proposal to its execution.
     agreement: Samples,
-    /// From the first vote for a proposal to its arrival.
-    lateness: Samples,
 }
 
 impl Timeouts {
@@ -52,7 +47,6 @@ impl Timeouts {
             view_change: settings.view_change_timeout,
             shrunk: now,
             agreement: Samples::default(),
-            lateness: Samples::default(),
         }
     }
 
@@ -93,16 +87,6 @@ impl Timeouts {
     /// The median agreement time, or 0 without samples.
     pub(crate) fn agreement_time(&self) -> Span {
         self.agreement.median()
-    }
-
-    pub(crate) fn measure_lateness(&mut self, lateness: Span) {
-        self.lateness.add(lateness);
-    }
-
-    /// How long a proposal may arrive after the first vote for it (NC-11).
-    pub(crate) fn grace_period(&self) -> Span {
-        let [least, most] = GRACE_DIVISORS.map(|part| Span(self.settings.fetch_timeout.0 / part));
-        self.lateness.median().clamp(least, most)
     }
 
     /// How long this replica waits for others to check a batch (OP-2).

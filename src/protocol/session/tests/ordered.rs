@@ -99,91 +99,6 @@ fn rejects_unrequested_and_oversized_replies() {
     assert_eq!(client.deliver(3, ToClient::Reply(reply)), Err(Reject::Acknowledged));
 }
 
-/// K2 (NC-1)
-#[test]
-fn request_goes_to_primary_then_to_all_replicas_with_backoff() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
-    let (to, first) = client.requests().remove(0);
-    assert_eq!(to, Recipient::One(ReplicaId(0)));
-    let mut spans = Vec::new();
-    for _ in 0..5 {
-        spans.push(client.wait_for_deadline().0);
-        assert_eq!(client.requests(), [(Recipient::All, first.clone())], "the same signed request");
-    }
-    assert_eq!(spans, [100, 200, 400, 400, 400]);
-}
-
-const LARGE: usize = 64 << 10;
-
-/// A client after 40 operations of this size. Each was sent `sends` times, and answered so long
-/// after the last time.
-fn client_with_latency(latency: Span, sends: usize, bytes: usize) -> TestClient {
-    let settings = Settings { max_retry_interval: Span(4_000), ..SETTINGS };
-    let mut client = TestClient::with_bundles(1 << 20, settings);
-    let operation = "a".repeat(bytes);
-    for number in 1..=40 {
-        client.submit(&[&operation]);
-        for _ in 1..sends {
-            client.wait_for_deadline();
-        }
-        client.wait(latency);
-        client.deliver_replies(0..3, &executed(number, number, &operation, "fine"));
-        assert_eq!(client.outcomes().len(), 1);
-    }
-    client.requests();
-    client
-}
-
-/// Submits an operation, and returns when all replicas are asked.
-fn time_until_all_are_asked(mut client: TestClient, operation: &str) -> u64 {
-    client.submit(&[operation]);
-    client.wait_for_deadline().0
-}
-
-/// Retries would slow a busy cluster down further.
-#[test]
-fn slow_answers_delay_the_retry_for_bundles_of_similar_size() {
-    for (bytes, other) in [(LARGE, 1), (1, LARGE)] {
-        let next = "b".repeat(bytes);
-        let pause =
-            |latency| time_until_all_are_asked(client_with_latency(Span(latency), 1, bytes), &next);
-        assert_eq!(pause(40), 100, "the configured interval is the minimum");
-        assert!((170..=180).contains(&pause(90)), "twice the latency");
-        let other = "b".repeat(other);
-        assert_eq!(time_until_all_are_asked(client_with_latency(Span(90), 1, bytes), &other), 100);
-    }
-}
-
-#[test]
-fn fast_answers_restore_the_usual_retry_interval() {
-    let mut client = client_with_latency(Span(90), 1, 1);
-    for number in 41..=80 {
-        client.submit(&["b"]);
-        client.wait(Span(1));
-        client.deliver_replies(0..3, &executed(number, number, "b", "fine"));
-    }
-    assert_eq!(time_until_all_are_asked(client, "b"), 100);
-}
-
-/// Neither a primary that answers only after the retry, nor one that answers just before it.
-#[test]
-fn slow_primary_gains_little_time() {
-    let large = "b".repeat(LARGE);
-    assert_eq!(time_until_all_are_asked(client_with_latency(Span(1), 2, LARGE), &large), 100);
-    let mut client = client_with_latency(Span(90), 1, LARGE);
-    let mut pause = 0;
-    for number in 41..=80 {
-        client.submit(&[&large]);
-        let due =
-            client.session.next_deadline().expect("the request has a timer").since(client.now);
-        pause = due.0;
-        client.wait(Span(pause - 1));
-        client.deliver_replies(0..3, &executed(number, number, &large, "fine"));
-    }
-    assert_eq!(pause, 400);
-}
-
 #[test]
 fn answered_request_has_no_timer() {
     let mut client = TestClient::new();
@@ -241,7 +156,8 @@ fn outcome_is_unknown_after_timeout_until_replies_arrive() {
     assert_eq!(client.session.acknowledged(), RequestNumber(0), "the number is still open");
     client.requests();
     client.wait(SETTINGS.max_retry_interval);
-    assert_eq!(client.requests().len(), 1, "the request is still repeated");
+    client.answer_markers(&[]);
+    assert_eq!(client.requests().len(), 3, "the request is still repeated where it is lost");
     assert_eq!(client.outcomes(), [], "the unknown outcome is reported once");
     client.deliver_replies([3], &executed(1, 9, "a", "fine"));
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Done(vec![done(9, "fine")])));

@@ -4,11 +4,9 @@ use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_message::Reject;
 use quorate_message::stream::{Page, StreamedEvent};
+use quorate_message::transport::transfer_time;
 use quorate_state::stream::Position;
 use std::collections::VecDeque;
-
-/// What is left for payloads on the slowest supported link, 5 Mbit/s.
-const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 
 /// An event that a replica has sent, and that is not believed yet.
 pub(super) struct Claim {
@@ -55,8 +53,7 @@ impl Stream {
 
     /// The time that a source gets for all these claims.
     pub(super) fn patience(&self, retry_interval: Span) -> Span {
-        retry_interval
-            .plus(Span(Span::seconds(1).0.saturating_mul(self.held) / MIN_BYTES_PER_SECOND))
+        retry_interval.plus(transfer_time(self.held))
     }
 
     /// The part of a watch's credit that the claims leave free.

@@ -10,8 +10,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Time after which the next replica is asked, too.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// Time without data after which the next replica is asked, too.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// A turn costs its replica no more than this. A caller may have paused for any time.
+const MAX_CHARGE: Duration = Duration::from_secs(15);
 
 /// Pause after a small response. So one query fetches many new batches, and costs the replicas little.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -111,8 +114,13 @@ impl Batches {
                 Turn { to, query: asked.clone(), began: Instant::now() }
             });
         }
-        let waited = self.turn.as_ref().map_or(Duration::ZERO, |turn| turn.began.elapsed());
-        let answer = sources.next_answer(PATIENCE.saturating_sub(waited)).await?;
+        let time_left = |sources: &Sources| {
+            self.turn.as_ref().map(|turn| sources.time_left(turn.to, turn.began, PATIENCE))
+        };
+        let answer = sources.next_answer(time_left(sources).unwrap_or(PATIENCE)).await?;
+        if answer.is_none() && time_left(sources) > Some(Duration::ZERO) {
+            return Ok(());
+        }
         self.end_turn(sources, answer.as_ref());
         let Some(Answer { from, query, response }) = answer else { return Ok(()) };
         match (response, query, &mut self.wait) {
@@ -135,7 +143,7 @@ impl Batches {
         let is_small = answer.is_some_and(|it| wire::size(&it.response) < LARGE_BYTES);
         let pause = if is_small { POLL_INTERVAL } else { Duration::ZERO };
         self.ask_at = is_small.then(|| Instant::now() + pause);
-        sources.charge(turn.to, turn.began.elapsed().min(PATIENCE) + pause);
+        sources.charge(turn.to, turn.began.elapsed().min(MAX_CHARGE) + pause);
     }
 
     fn apply_received(

@@ -1,7 +1,7 @@
 //! The driver's part: sends ledger queries, and matches the responses with them.
 
 use quorate_core::types::{Nonce, ReplicaId};
-use quorate_core::wire;
+use quorate_core::wire::{self, Priority};
 use quorate_message::{ClientMessage, LedgerQuery, LedgerResponse};
 use quorate_net::PeerConnections;
 use std::collections::BTreeMap;
@@ -28,7 +28,8 @@ impl LedgerQueries {
         self.sent += 1;
         let nonce = Nonce(self.sent);
         self.open.insert((to, nonce), reply);
-        peer.outbox().push(wire::encode(&ClientMessage::Ledger(nonce, query)).into());
+        let frame = wire::encode(&ClientMessage::Ledger(nonce, query));
+        peer.outbox().push(frame.into(), Priority::Urgent);
     }
 
     pub(crate) fn on_response(&mut self, from: ReplicaId, nonce: Nonce, response: LedgerResponse) {

@@ -42,12 +42,6 @@ struct Source {
     is_forbidden: bool,
 }
 
-impl Source {
-    fn open_queries(&self) -> usize {
-        self.open.iter().filter(|sent| sent.elapsed() < OVERDUE).count()
-    }
-}
-
 pub(super) struct Sources {
     pub(super) client: Client,
     open: JoinSet<(ReplicaId, Instant, LedgerQuery, Option<LedgerResponse>)>,
@@ -67,16 +61,31 @@ impl Sources {
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
-            |source: &Source| source.open_queries() < max_open && source.paused_until <= now;
+            |id, source: &Source| self.open_at(id) < max_open && source.paused_until <= now;
         let members = self.committee().replicas();
-        let mut ready: Vec<_> =
-            members.filter(|id| self.replicas.get(id).is_none_or(is_ready)).collect();
+        let mut ready: Vec<_> = members
+            .filter(|id| self.replicas.get(id).is_none_or(|source| is_ready(*id, source)))
+            .collect();
         ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.turn));
         ready
     }
 
     pub(super) fn open_queries(&self) -> usize {
-        self.replicas.values().map(Source::open_queries).sum()
+        self.replicas.keys().map(|replica| self.open_at(*replica)).sum()
+    }
+
+    fn open_at(&self, replica: ReplicaId) -> usize {
+        let open = self.replicas.get(&replica).into_iter().flat_map(|source| &source.open);
+        open.filter(|sent| !self.time_left(replica, **sent, OVERDUE).is_zero()).count()
+    }
+
+    /// Returns how much longer a query may take. Its timeout starts again while large responses of its replica arrive,
+    /// for a limited time (TR-3).
+    pub(super) fn time_left(&self, of: ReplicaId, asked: Instant, timeout: Duration) -> Duration {
+        let limit = asked + Duration::from(current_epoch(&self.client).max_extension());
+        let sent = self.client.peers.upgrade().and_then(|peers| peers.to(of)?.sent_at());
+        let start = sent.map_or(asked, |sent| Instant::from(sent).clamp(asked, limit));
+        timeout.saturating_sub(start.elapsed())
     }
 
     pub(super) fn ask(&mut self, to: ReplicaId, query: LedgerQuery) {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Maximum open queries to one replica. Their responses fit into its outbox for this client.
 const MAX_OPEN: usize = 4;
 
-/// Time after which another replica is asked for the same.
+/// Time without data after which another replica is asked for the same.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Time without a part after which a state that `W` replicas no longer have counts as lost.
@@ -112,12 +112,14 @@ pub(super) async fn download(
     save(&record)?;
     replay.apply(record)?;
     // The first query makes a replica keep the state.
-    for to in sources.available(usize::MAX) {
-        sources.ask(to, LedgerQuery::Part(seq, Path::root()));
-    }
-    let began = Instant::now();
-    let (asked, gone, brief) =
-        (BTreeMap::from([(Path::root(), began)]), BTreeSet::new(), BTreeMap::new());
+    let all = sources.available(usize::MAX);
+    all.iter().for_each(|to| sources.ask(*to, LedgerQuery::Part(seq, Path::root())));
+    let (first, began) = (all.first().copied(), Instant::now());
+    let (asked, gone, brief) = (
+        BTreeMap::from_iter(first.map(|to| (Path::root(), (to, began)))),
+        BTreeSet::new(),
+        BTreeMap::new(),
+    );
     let mut download =
         Download { sources, replay, save, seq, asked, gone, brief, progress_at: began };
     while let Some(tree) = download.replay.download() {
@@ -130,8 +132,14 @@ pub(super) async fn download(
         if let Some(answer) = download.sources.next_answer(TICK).await? {
             download.on_answer(answer)?;
         }
-        let is_gone = download.gone.len() >= download.sources.committee().weak_quorum();
-        if is_gone && download.progress_at.elapsed() >= LOST_AFTER {
+        let (sources, since) = (&download.sources, download.progress_at);
+        let is_gone = download.gone.len() >= sources.committee().weak_quorum();
+        if is_gone
+            && sources
+                .committee()
+                .replicas()
+                .all(|id| sources.time_left(id, since, LOST_AFTER).is_zero())
+        {
             return Ok(false);
         }
     }
@@ -143,8 +151,8 @@ struct Download<'a> {
     replay: &'a mut Replay,
     save: Save<'a>,
     seq: Seq,
-    /// When each missing part was last asked for.
-    asked: BTreeMap<Path, Instant>,
+    /// Who was last asked for each missing part, and when.
+    asked: BTreeMap<Path, (ReplicaId, Instant)>,
     /// The replicas whose last response was that they lack the state.
     gone: BTreeSet<ReplicaId>,
     /// When replicas were paused for a brief part.
@@ -159,14 +167,18 @@ impl Download<'_> {
         let size = self.sources.committee().size();
         for (path, _) in tree.wanted(2 * MAX_OPEN * size) {
             let asked = self.asked.get(&path);
-            if asked.is_some_and(|at| at.elapsed() < PATIENCE) {
+            if asked.is_some_and(|(to, at)| !self.sources.time_left(*to, *at, PATIENCE).is_zero()) {
                 continue;
             }
             // Silent replicas must not use up the rate.
             let has_room = asked.is_some() || self.sources.open_queries() < max_open;
-            let to = self.sources.available(MAX_OPEN).first().copied();
+            let to = self
+                .sources
+                .available(MAX_OPEN)
+                .into_iter()
+                .find(|to| asked.is_none_or(|(last, _)| last != to));
             if let Some(to) = to.filter(|_| has_room) {
-                self.asked.insert(path.clone(), Instant::now());
+                self.asked.insert(path.clone(), (to, Instant::now()));
                 self.sources.ask(to, LedgerQuery::Part(self.seq, path));
             }
         }

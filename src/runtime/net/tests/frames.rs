@@ -50,7 +50,7 @@ async fn truncated_frame_is_error_at_every_length() {
 /// Fault D1.
 #[tokio::test]
 async fn frame_length_above_limit_is_refused_and_never_allocated_in_advance() {
-    for claimed in [1001, 1 << 20, u32::MAX] {
+    for claimed in [1001, 1 << 20, u32::MAX >> 1] {
         let (mut near, mut reader) = reader(1000);
         near.write_all(&claimed.to_le_bytes()).await.expect("room");
         let next = reader.next().await;

@@ -142,6 +142,12 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             primary::Slow::default()
         ),
         role!(
+            "staller",
+            Primary,
+            "as primary, proposes nothing, and claims to wait for a large transfer",
+            Stateless(primary::stall)
+        ),
+        role!(
             "time-liar",
             Primary,
             "as primary, proposes wrong times",

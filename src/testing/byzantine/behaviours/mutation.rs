@@ -4,13 +4,13 @@
 
 use super::forgery;
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
-use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp, View};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, Body, CheckpointCertificate, CommitCertificate, Endorsement, Evidence, Fetch, NewView,
-    NextKey, PeerMessage, PrePrepare, PreparedCertificate, Signed, StartAnswer, Status,
-    TimerReport, ToClient, ViewChange,
+    Batch, Body, CheckpointCertificate, CommitCertificate, Endorsement, Evidence, Fetch, Marker,
+    NewView, NextKey, Offer, PeerMessage, PrePrepare, PreparedCertificate, Signed, StartAnswer,
+    Status, TimerReport, ToClient, ViewChange,
 };
 use std::collections::BTreeMap;
 
@@ -165,6 +165,15 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             .collect(),
         PeerMessage::Complaint(view) => {
             around(view.0).into_iter().map(|view| PeerMessage::Complaint(View(view))).collect()
+        }
+        PeerMessage::Marker(_) => {
+            let extreme = |it| Marker { sent: Instant(it), status: Instant(it), proposed: Seq(it) };
+            [0, u64::MAX].map(extreme).map(PeerMessage::Marker).to_vec()
+        }
+        PeerMessage::Offer(offer) => {
+            let large = offer.items.iter().map(|(key, _)| (*key, u32::MAX)).collect();
+            let other = |items| PeerMessage::Offer(Offer { items: List(items), ..offer.clone() });
+            lists(&offer.items).into_iter().chain([large]).map(other).collect()
         }
         PeerMessage::NoState(seq) => {
             around(seq.0).into_iter().map(|seq| PeerMessage::NoState(Seq(seq))).collect()
@@ -394,6 +403,12 @@ fn status_variants(status: &Status) -> Vec<Status> {
     }
     all.push(Status { active: !status.active, ..status.clone() });
     all.push(Status { votes: !status.votes, ..status.clone() });
+    all.push(Status { declines: !status.declines, ..status.clone() });
+    all.push(Status { awaits_transfer: !status.awaits_transfer, ..status.clone() });
+    for sent in [0, u64::MAX].map(Instant) {
+        let markers = status.markers.iter().map(|(of, _)| (*of, sent)).collect();
+        all.push(Status { sent, markers, ..status.clone() });
+    }
     for slots in lists(&status.slots) {
         all.push(Status { slots: List(slots), ..status.clone() });
     }
@@ -407,6 +422,10 @@ fn fetch_variants(fetch: &Fetch) -> Vec<Fetch> {
     let seqs = |seq: Seq| around(seq.0).map(Seq);
     match fetch {
         Fetch::Batch(digest) => vec![Fetch::Batch(Digest::of(&digest.0)), Fetch::Batch(NULL)],
+        Fetch::Offered(_, keys) => lists(keys)
+            .into_iter()
+            .map(|keys| Fetch::Offered(Instant(u64::MAX), List(keys)))
+            .collect(),
         Fetch::Decided(seq) => seqs(*seq).map(Fetch::Decided).to_vec(),
         Fetch::Stable(seq) => seqs(*seq).map(Fetch::Stable).to_vec(),
         Fetch::NewView(view) => around(view.0).map(|view| Fetch::NewView(View(view))).to_vec(),

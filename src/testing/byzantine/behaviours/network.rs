@@ -1,7 +1,7 @@
 //! Missing, repeated, excessive and random messages.
 
 use super::{ByzantineReplica, Outbound};
-use quorate_core::types::{Digest, Nonce, ReplicaId, Seq, View};
+use quorate_core::types::{Digest, Instant, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
 use quorate_message::{Fetch, PeerMessage, Prepare, SlotStatus, Status};
 use quorate_state::tree::Path;
@@ -119,6 +119,12 @@ fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
                 executed,
                 slots,
                 view_changes,
+                declines: sender.random.in_thousand(500),
+                awaits_transfer: sender.random.in_thousand(500),
+                sent: Instant(any_number(sender)),
+                markers: (0..count / 8)
+                    .map(|id| (ReplicaId(id as u16), Instant(any_number(sender))))
+                    .collect(),
             })
         }
         5 => PeerMessage::Complaint(view),

@@ -5,7 +5,9 @@ use quorate_core::types::{
     ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
 };
 use quorate_core::wire::Blob;
-use quorate_message::{Batch, Commit, Item, PeerMessage, PrePrepare, Prepare, Request, Signed};
+use quorate_message::{
+    Batch, Commit, Item, PeerMessage, PrePrepare, Prepare, Request, Signed, Status,
+};
 use std::collections::BTreeMap;
 
 /// The body and batch of a proposal of its own.
@@ -386,5 +388,16 @@ impl Behaviour for Slow {
 
     fn next(&self) -> Option<Instant> {
         self.delayed.next()
+    }
+}
+
+/// TR-3 bounds what this gains.
+pub(super) fn stall(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
+    match message {
+        PeerMessage::Propose(..) | PeerMessage::NewView(_) => vec![],
+        PeerMessage::Status(status) => {
+            vec![PeerMessage::Status(Status { awaits_transfer: true, ..status })]
+        }
+        message => vec![message],
     }
 }

@@ -171,6 +171,7 @@ impl Checker {
             | ToClient::Refused(..)
             | ToClient::EpochProofs(_)
             | ToClient::Ledger(..)
+            | ToClient::Marker(..)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
                 let Receipt { client: whose, number, seq, time, operation, result, by } =

@@ -91,6 +91,8 @@ pub fn votes_in(epoch: Epoch, message: &PeerMessage) -> Vec<Vote> {
         | PeerMessage::Part(..)
         | PeerMessage::NoState(_)
         | PeerMessage::Complaint(_)
+        | PeerMessage::Marker(_)
+        | PeerMessage::Offer(_)
         | PeerMessage::StartQuery(_)
         | PeerMessage::StartAnswer(_)
         | PeerMessage::Evidence(_)

@@ -61,15 +61,17 @@ impl Checker {
     pub fn check_client_outboxes(
         &mut self,
         id: ReplicaId,
-        outboxes: &[(ClientProcess, Vec<usize>)],
+        outboxes: &[(ClientProcess, [Vec<usize>; 2])],
         limits: &Limits,
     ) {
         let mut totals = BTreeMap::<ClientId, usize>::new();
         for (to, sizes) in outboxes {
-            self.check_queue(id, "outbox of a process", sizes, limits.process_outbox);
+            for queue in sizes {
+                self.check_queue(id, "outbox of a process", queue, limits.process_outbox);
+            }
             let unchecked = limits.client_outbox_bytes / 256;
             *totals.entry(to.client).or_default() +=
-                sizes.iter().sum::<usize>().saturating_sub(unchecked);
+                sizes.iter().flatten().sum::<usize>().saturating_sub(unchecked);
         }
         let most = totals.into_values().max().unwrap_or(0);
         self.check_bound(id, "bytes for one client", most, limits.client_outbox_bytes);

@@ -161,6 +161,7 @@ struct Observation {
     /// Whether it also holds requests to order.
     waits: bool,
     view_change_timeout: Span,
+    max_extension: Span,
 }
 
 /// Records what happened in a run, and keeps the first violation.
@@ -886,6 +887,7 @@ impl Checker {
             is_content,
             waits: is_content && takes_part && held.waiting > 0,
             view_change_timeout: replica.view_change_timeout(),
+            max_extension: replica.epoch().max_extension(),
         };
         if !self.observations.contains_key(&id) {
             self.check_restored_evidence(id, replica.evidence());

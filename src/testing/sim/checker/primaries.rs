@@ -1,6 +1,7 @@
 //! Checks complaints: a failed primary is replaced, a working one is kept for its term, and faulty
 //! replicas can neither end a view nor choose the next one.
 
+use super::members::max_faulty;
 use super::{Checker, Invariant, Observation};
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_replica::{Settings, ViewChangeReason};
@@ -35,6 +36,7 @@ pub(super) struct PrimaryChecks {
     waits: BTreeMap<ReplicaId, Wait>,
     terms: BTreeMap<ReplicaId, Term>,
     settings: Settings,
+    decliners: Vec<ReplicaId>,
     /// The highest view that each replica has complained for, in each epoch.
     complaints: BTreeMap<Epoch, BTreeMap<ReplicaId, u64>>,
     /// Replicas whose primaries must be kept, once the network has healed.
@@ -53,7 +55,8 @@ impl PrimaryChecks {
 }
 
 impl Checker {
-    /// Checks that a backup complains about a view in which nothing is executed for its timeout (VC-1).
+    /// Checks that a backup complains about a view in which nothing is executed for its timeout (VC-1),
+    /// with the longest extension (TR-3).
     ///
     /// This applies only if the backup holds a request and no replica has executed more.
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
@@ -69,7 +72,7 @@ impl Checker {
             *wait = new;
         }
         let since = wait.since;
-        if now <= since.plus(seen.view_change_timeout) {
+        if now <= since.plus(seen.view_change_timeout).plus(seen.max_extension) {
             return;
         }
         let (first, steps) = wait.late.get_or_insert((now, 0));
@@ -93,8 +96,8 @@ impl Checker {
     }
 
     /// Sets the settings of the correct replicas.
-    pub fn expect_terms(&mut self, settings: &Settings) {
-        self.primaries.settings = *settings;
+    pub fn expect_terms(&mut self, settings: &Settings, decliners: &[ReplicaId]) {
+        (self.primaries.settings, self.primaries.decliners) = (*settings, decliners.to_vec());
     }
 
     /// Checks that a replica complains when the term and its grace period are over (VC-20).
@@ -128,6 +131,15 @@ impl Checker {
         complaints.filter(|(_, wanted)| **wanted >= view).map(|(id, _)| *id).collect()
     }
 
+    /// Whether a view is the next one, except for at most `f` whose primaries may have declined (VC-22).
+    fn may_follow(&self, epoch: Epoch, left: u64, wanted: u64) -> bool {
+        let may_decline =
+            |id| self.primaries.decliners.contains(&id) || !self.is_accountable(id, epoch);
+        (left + 1..=left + 1 + max_faulty(self.configuration(epoch).members.len()) as u64)
+            .contains(&wanted)
+            && (left + 1..wanted).all(|view| may_decline(self.primary(epoch, view)))
+    }
+
     /// Checks that a complaint has the reason that it claims, and records it.
     pub(super) fn check_complaint(
         &mut self,
@@ -140,13 +152,14 @@ impl Checker {
         let (primary, others) = (self.primary(epoch, left), self.complainers(epoch, wanted));
         let is_justified = match why {
             ViewChangeReason::Joined => !others.is_empty(),
-            // Only a correct replica's own reason moves the view, and only by one.
-            _ if wanted != left + 1 => false,
+            // Only a correct replica's own reason moves the view.
+            _ if !self.may_follow(epoch, left, wanted) => false,
             ViewChangeReason::ProvenFaulty => {
                 !self.allows_faulty_primaries && !self.is_accountable(primary, epoch)
             }
             ViewChangeReason::PrimaryResigned => {
-                others.contains(&primary) || !self.is_accountable(primary, epoch)
+                self.complainers(epoch, left + 1).contains(&primary)
+                    || !self.is_accountable(primary, epoch)
             }
             _ => true,
         };

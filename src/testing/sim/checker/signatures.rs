@@ -103,6 +103,7 @@ impl Checker {
             | ToClient::ReadAnswer { .. }
             | ToClient::NotReady(_)
             | ToClient::Ledger(..)
+            | ToClient::Marker(..)
             | ToClient::Page(_)
             | ToClient::Refused(..)
             | ToClient::Session { .. } => Ok(()),

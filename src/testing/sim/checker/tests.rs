@@ -343,6 +343,7 @@ fn waiting(seconds: u64) -> Observation {
         instant,
         waits: true,
         view_change_timeout: Span::seconds(1),
+        max_extension: Span::ZERO,
         ..Observation::default()
     }
 }

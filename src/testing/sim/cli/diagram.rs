@@ -159,6 +159,7 @@ fn peer_label(message: &PeerMessage) -> Option<Label> {
             Fetch::Part(seq, ..) => Label::of_fetch(Some(*seq), "asks for a part of the state"),
             Fetch::Stable(_) => Label::of_fetch(None, "asks for a checkpoint certificate"),
             Fetch::Proposal(_, seq) => Label::of_fetch(Some(*seq), "asks for a pre-prepare"),
+            Fetch::Offered(..) => Label::of_fetch(None, "asks for offered requests"),
         },
         PeerMessage::Batch(_) => Label::of_fetch(None, "sends a batch"),
         PeerMessage::Decided(proof, _) => {

@@ -16,6 +16,9 @@ const WITH_TCP: u64 = 250;
 /// Random runs with small queues, per thousand.
 const WITH_SMALL_QUEUES: u64 = 300;
 
+/// Random runs in which replicas decline their turn, per thousand.
+const WITH_DECLINERS: u64 = 200;
+
 /// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are slow.
 const FULL_SIZE: u64 = 10;
 
@@ -29,6 +32,9 @@ pub struct Link {
 }
 
 impl Link {
+    /// The slowest supported link.
+    const MIN_MBITS: u64 = 5;
+
     const FAST: Link = Link { mbits: 1_000, latency: Span::microseconds(500) };
 
     pub fn time_for(self, bytes: usize) -> Span {
@@ -50,13 +56,13 @@ pub struct Tcp {
 }
 
 impl Tcp {
-    /// Healing makes all links fast: the protocol does not promise progress on slow ones.
+    /// Healing makes the links fast that are slower than the protocol supports.
     pub fn link_of(&self, host: Remote, is_healed: bool) -> Link {
-        match host {
-            _ if is_healed => Link::FAST,
+        let link = match host {
             Remote::Replica(id) => self.replicas[usize::from(id.0) % self.replicas.len()],
             Remote::Client(_) => self.clients,
-        }
+        };
+        if is_healed && link.mbits < Link::MIN_MBITS { Link::FAST } else { link }
     }
 }
 
@@ -106,6 +112,10 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     }
     if plan.has_party && random.in_thousand(200) {
         add_fault(random, plan, Fault::CorruptArchive);
+    }
+    if random.in_thousand(WITH_DECLINERS) {
+        plan.decliners =
+            (0..plan.replicas).map(ReplicaId).filter(|_| random.in_thousand(400)).collect();
     }
     plan.faults.sort();
 }
@@ -164,5 +174,5 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     (plan.byzantine_behaviours, plan.twins, plan.hostile, plan.changes) = Default::default();
     (plan.has_party, plan.has_lock, plan.starves_threads, plan.max_step_delay) = Default::default();
     plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
-    plan.heals_at = Instant(40_000_000);
+    (plan.heals_at, plan.timeout) = (Instant(2_000_000), Span::seconds(120));
 }

@@ -145,6 +145,8 @@ pub struct Plan {
     pub peer_outbox: Room,
     /// Connections with costs, instead of the lossy network.
     pub tcp: Option<Tcp>,
+    /// The replicas that decline their turn as the primary (VC-22). There may be more than `f`.
+    pub decliners: Vec<ReplicaId>,
     /// Whether a client follows the ledger, and shares what it learns with the byzantine replicas.
     pub has_party: bool,
     /// Whether byzantine replicas also send the messages that will cost them their connections.

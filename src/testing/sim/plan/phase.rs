@@ -231,6 +231,8 @@ impl MessageInfo {
             | PeerMessage::Part(..)
             | PeerMessage::NoState(_)
             | PeerMessage::Complaint(_)
+            | PeerMessage::Marker(_)
+            | PeerMessage::Offer(_)
             | PeerMessage::StartQuery(_)
             | PeerMessage::StartAnswer(_)
             | PeerMessage::Evidence(_)

@@ -3,7 +3,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 
 use quorate_byzantine::behaviours;
+use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_sim as sim;
+use quorate_sim::plan::{Fault, Link};
 use quorate_sim::{Control, Invariant, Options, Plan, Report};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -120,12 +122,73 @@ fn plan_without_faults_can_be_run() {
     }
 }
 
+/// Runs correct replicas with the default settings and these faults, on the slowest supported links and on fast ones.
+///
+/// The run must end within `limit` seconds after these megabytes could have crossed one link. Replicas may send a
+/// `tolerance` more than was needed. Returns the most views that were entered in a run.
+fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolerance: f64) -> u64 {
+    let run = |(mbits, round_trip): (u64, u64)| {
+        let options =
+            Options { seed: 1, replicas: Some(4), link_mbits: Some(mbits), ..Options::default() };
+        let mut plan = Plan::of(&options);
+        let link = Link { mbits, latency: Span::microseconds(250 * round_trip) };
+        let tcp = plan.tcp.as_mut().expect("the run has connections");
+        (tcp.replicas, tcp.clients) = (vec![link], link);
+        plan.faults =
+            faults.iter().map(|(at, fault)| (Instant(at * 1_000), fault.clone())).collect();
+        plan.heals_at = plan.faults.last().expect("a fault").0.plus(Span(1));
+        (plan.operations, plan.parameters.checkpoint_interval) = (4, 8);
+        let allowed = plan.heals_at.0 / 1_000_000 + 8 * megabytes / mbits + limit;
+        let report = sim::run_plan(plan, &options);
+        let count = |what: &str| report.coverage.0.get(what).copied().unwrap_or(0);
+        let (sent, needed) = (count("bytes sent") as f64, count("bytes needed") as f64);
+        let run = format!(
+            "{mbits} Mbit/s, {round_trip} ms: {:?}, {sent} of {needed} bytes, {:?}",
+            report.simulated, report.coverage
+        );
+        assert_eq!(report.violation, None, "{run}");
+        eprintln!("XX {}", &run[..70]);
+        assert!(
+            report.simulated <= Span::seconds(allowed) && sent <= needed * (1.0 + tolerance),
+            "{run}"
+        );
+        count("event Entered") / 3
+    };
+    [(5, 2), (5, 300), (10, 40), (1_000, 2), (1_000, 300)].into_iter().map(run).max().unwrap_or(0)
+}
+
+/// TR-2, TR-3, NC-1
 #[test]
-fn large_value_crosses_each_fast_link_once() {
-    let options =
-        Options { seed: 1, replicas: Some(4), link_mbits: Some(1_000), ..Options::default() };
-    let counts = run(options).coverage.0;
-    for bytes in ["bytes needed", "bytes sent"] {
-        assert!((3_000_000..3_500_000).contains(&counts[bytes]), "{bytes}: {}", counts[bytes]);
+fn largest_value_crosses_each_link_once_and_causes_no_view_change() {
+    assert_eq!(run_on_slow_links(&[(5_000, Fault::LargePut(1_000_000))], 4, 8, 0.02), 0);
+}
+
+/// NC-3, NC-11
+#[test]
+fn overload_only_makes_requests_wait() {
+    assert_eq!(run_on_slow_links(&vec![(5_000, Fault::LargePut(100_000)); 40], 12, 10, 0.02), 0);
+}
+
+/// SY-1, SY-2
+#[test]
+fn replica_catches_up_at_the_rate_of_its_link() {
+    for puts in [3, 12] {
+        let mut faults = vec![(4_000, Fault::Stop(ReplicaId(3)))];
+        faults.extend((1..=puts).map(|put| (4_000 + 6_000 * put, Fault::LargePut(1_000_000))));
+        faults.push((12_000 + 6_000 * puts, Fault::Restart(ReplicaId(3))));
+        assert_eq!(run_on_slow_links(&faults, puts, 14, 0.2), 0);
+    }
+}
+
+/// VC-10, TR-3: the primary fails while it sends full batches.
+#[test]
+fn one_view_change_replaces_a_failed_primary() {
+    for fails_at in [7_000, 9_000, 12_000] {
+        let mut faults = vec![(5_000, Fault::LargePut(1_000_000)); 3];
+        faults.extend([
+            (fails_at, Fault::Crash(ReplicaId(0))),
+            (50_000, Fault::Restart(ReplicaId(0))),
+        ]);
+        assert!(run_on_slow_links(&faults, 3, 12, 0.5) <= 1);
     }
 }

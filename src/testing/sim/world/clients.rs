@@ -203,6 +203,11 @@ impl World {
         }
     }
 
+    pub(super) fn note_sending_to_client(&mut self, from: ReplicaId, to: ClientProcess) {
+        let clients = self.clients.iter_mut().filter(|client| client.id == to);
+        clients.for_each(|client| client.session.on_sending(self.now, from));
+    }
+
     /// Submits a further request, unless too many are open.
     pub(super) fn submit_request(&mut self, index: usize) {
         let is_done = self.clients[index].left == 0;

@@ -242,7 +242,7 @@ impl World {
             genesis,
             plan,
         };
-        world.checker.expect_terms(&world.plan.settings);
+        world.checker.expect_terms(&world.plan.settings, &world.plan.decliners);
         if world.plan.keeps_faulty_primaries {
             world.checker.allow_faulty_primaries();
         }

@@ -413,12 +413,10 @@ impl World {
         if self.plan.tcp.is_some() {
             let (path, bytes) =
                 ((Remote::Client(client), Remote::Replica(to)), wire::size(&**message));
-            let (to, message) = (usize::from(to.0), Rc::clone(message));
-            return self.write_frame(
-                path,
-                bytes,
-                Task::DeliverFromClient { client, to, message, tag },
-            );
+            let (to, priority, message) =
+                (usize::from(to.0), message.priority(bytes), Rc::clone(message));
+            let delivery = Task::DeliverFromClient { client, to, message, tag };
+            return self.write_client_frame(path, bytes, priority, delivery);
         }
         if self.links.cut_clients.contains(&(client.client, to)) || self.links.drops_message() {
             return;

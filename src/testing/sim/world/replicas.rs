@@ -18,7 +18,9 @@ use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
 use quorate_driver::{Host as _, Server};
 use quorate_kv::KeyValue;
 use quorate_message::{ActiveEpoch, Verifier};
-use quorate_replica::{DiskContents, Notice, Now, Remote, Replica, StartError, StartOptions};
+use quorate_replica::{
+    DiskContents, Notice, Now, Remote, Replica, Settings, StartError, StartOptions,
+};
 use quorate_storage::{Found, Identity, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
@@ -203,7 +205,10 @@ impl World {
         };
         let origin = StartOptions {
             id: node.id,
-            settings: self.plan.settings,
+            settings: Settings {
+                decline_turn: self.plan.decliners.contains(&node.id),
+                ..self.plan.settings
+            },
             identity: self.plan.signatures.identity(key),
             create_signer: self.plan.signatures.factory(),
             first_secret,

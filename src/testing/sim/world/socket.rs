@@ -163,7 +163,7 @@ impl World {
         let mut frames = Vec::new();
         let mut take = |to, outbox: &Outbox| {
             while outbox.depth().0 > 0 && self.can_write(host, to) {
-                frames.extend(outbox.try_take().into_iter().map(|frame| (to, frame)));
+                frames.extend(outbox.try_take().into_iter().map(|piece| (to, piece)));
                 if self.plan.tcp.is_some() {
                     break;
                 }
@@ -174,18 +174,38 @@ impl World {
             socket.borrow().outbox.iter().for_each(|outbox| take(*to, outbox));
         }
         // All recipients of a message share its frame, which is decoded only once.
-        let mut packets: BTreeMap<*const u8, Rc<Packet>> = BTreeMap::new();
-        for (to, frame) in frames.into_iter().take(max) {
-            match to {
-                Remote::Replica(to) => {
-                    let packet = packets.entry(frame.as_ptr());
-                    let packet = packet.or_insert_with(|| self.open_frame(host, frame));
-                    self.send_to_peer(host, to, packet);
+        let mut packets = BTreeMap::new();
+        for (to, piece) in frames.into_iter().take(max) {
+            let path = (Remote::Replica(self.nodes[host].id), to);
+            match (&self.plan.tcp, piece.is_last()) {
+                (None, false) => {}
+                (None, true) => self.send_frame(host, to, piece.frame, &mut packets),
+                (Some(_), false) => self.write_piece(path, piece.range.len()),
+                (Some(_), true) => {
+                    self.set_written_ahead(path, piece.range.start);
+                    self.send_frame(host, to, piece.frame, &mut packets);
+                    self.set_written_ahead(path, 0);
                 }
-                Remote::Client(to) => {
-                    let message = wire::decode(&frame, wire::MAX_BYTES).expect("a valid message");
-                    self.send_to_client(host, to, message);
-                }
+            }
+        }
+    }
+
+    fn send_frame(
+        &mut self,
+        from: Host,
+        to: Remote,
+        frame: Bytes,
+        packets: &mut BTreeMap<*const u8, Rc<Packet>>,
+    ) {
+        match to {
+            Remote::Replica(to) => {
+                let packet = packets.entry(frame.as_ptr());
+                let packet = packet.or_insert_with(|| self.open_frame(from, frame));
+                self.send_to_peer(from, to, packet);
+            }
+            Remote::Client(to) => {
+                let message = wire::decode(&frame, wire::MAX_BYTES).expect("a valid message");
+                self.send_to_client(from, to, message);
             }
         }
     }
@@ -196,13 +216,8 @@ impl World {
         let Some(process) = &self.nodes[host].running else { return };
         self.checker.check_inbox(id, &process.server.inbox_sizes(), limits);
         self.checker.check_waiting_answers(id, &process.server.waiting_answers(), limits);
-        for outbox in process.peers.values() {
-            self.checker.check_queue(
-                id,
-                "outbox of a peer",
-                &outbox.sizes(),
-                self.plan.peer_outbox,
-            );
+        for sizes in process.peers.values().flat_map(|outbox| outbox.sizes()) {
+            self.checker.check_queue(id, "outbox of a peer", &sizes, self.plan.peer_outbox);
         }
         let of_clients = process.sockets.iter().filter_map(|(to, socket)| match to {
             Remote::Client(to) if process.server.outboxes().is_connected(*to) => {

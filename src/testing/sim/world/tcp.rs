@@ -5,7 +5,10 @@
 use super::{Host, Task, World};
 use crate::plan::Tcp;
 use quorate_core::types::{Instant, ReplicaId, Span};
-use quorate_link::{Backoff, Room};
+use quorate_core::wire::Priority;
+use quorate_link::limits::SENDING_INTERVAL;
+use quorate_link::{Backoff, PIECE_BYTES, Room};
+use quorate_message::transport::SMALL_BYTES;
 use quorate_replica::Remote;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,10 +52,22 @@ struct Connection {
     retransmission: Span,
 }
 
+/// A frame, or a piece of one (TR-1).
+struct Frame {
+    /// None for all pieces but the last one.
+    delivery: Option<Task>,
+    bytes: usize,
+    priority: Priority,
+}
+
 #[derive(Default)]
 struct Stream {
-    /// The delivery and the size of each frame that has not arrived completely.
-    frames: VecDeque<(Task, usize)>,
+    /// The frames that have not arrived completely.
+    frames: VecDeque<Frame>,
+    /// Bytes of the next written frame that have gone ahead as pieces.
+    written_ahead: usize,
+    /// When the receiver may be told again that a large frame is arriving.
+    report_due: Instant,
     unsent: usize,
     in_flight: usize,
     /// Bytes of the first frame.
@@ -60,6 +75,26 @@ struct Stream {
     /// When the current write began, and its bytes.
     write: (Instant, usize),
     last_arrival: Instant,
+}
+
+impl Stream {
+    /// Adds a frame. An urgent one overtakes the bulk frames that have not begun to leave.
+    fn add(&mut self, frame: Frame, now: Instant) {
+        if self.unsent == 0 {
+            self.write = (now, 0);
+        }
+        let (mut place, mut behind) = (self.frames.len(), 0);
+        while frame.priority == Priority::Urgent
+            && let Some(last) = place.checked_sub(1).map(|last| &self.frames[last])
+            && last.priority == Priority::Bulk
+            && behind + last.bytes <= self.unsent
+        {
+            (place, behind) = (place - 1, behind + last.bytes);
+        }
+        self.unsent += frame.bytes;
+        self.write.1 += frame.bytes;
+        self.frames.insert(place, frame);
+    }
 }
 
 fn ends_of(path: Path) -> Ends {
@@ -119,21 +154,54 @@ impl World {
                 && self.connections.streams.get(&path).is_none_or(|stream| stream.unsent == 0)
     }
 
-    /// Writes a frame of this size. `delivery` runs when its last byte arrives.
-    pub(super) fn write_frame(&mut self, path: Path, bytes: usize, delivery: Task) {
+    fn stream_mut(&mut self, path: Path) -> &mut Stream {
         self.connections.all.entry(ends_of(path)).or_default();
-        let stream = self.connections.streams.entry(path).or_default();
-        // This stands in for the outbox of a client.
-        if stream.frames.len() >= Room::DISCONNECTED.frames && matches!(path.0, Remote::Client(_)) {
-            return;
-        }
-        if stream.unsent == 0 {
-            stream.write = (self.now, 0);
-        }
-        stream.frames.push_back((delivery, bytes));
-        stream.unsent += bytes;
-        stream.write.1 += bytes;
+        self.connections.streams.entry(path).or_default()
+    }
+
+    /// Writes a piece of a replica's frame that is not its last one.
+    pub(super) fn write_piece(&mut self, path: Path, bytes: usize) {
+        let now = self.now;
+        self.stream_mut(path).add(Frame { delivery: None, bytes, priority: Priority::Urgent }, now);
         self.send_segments(path);
+    }
+
+    /// Notes how much of the next frame was written as pieces.
+    pub(super) fn set_written_ahead(&mut self, path: Path, bytes: usize) {
+        self.stream_mut(path).written_ahead = bytes;
+    }
+
+    /// Writes a replica's frame of this size. `delivery` runs when its last byte arrives.
+    pub(super) fn write_frame(&mut self, path: Path, bytes: usize, delivery: Task) {
+        let now = self.now;
+        let stream = self.stream_mut(path);
+        let bytes = bytes.saturating_sub(std::mem::take(&mut stream.written_ahead)).max(1);
+        // The outbox has decided the order.
+        stream.add(Frame { delivery: Some(delivery), bytes, priority: Priority::Urgent }, now);
+        self.send_segments(path);
+    }
+
+    /// Writes a client's frame. The stream stands in for its outbox.
+    pub(super) fn write_client_frame(
+        &mut self,
+        path: Path,
+        bytes: usize,
+        priority: Priority,
+        delivery: Task,
+    ) {
+        let now = self.now;
+        let stream = self.stream_mut(path);
+        if stream.frames.len() < Room::DISCONNECTED.frames {
+            let pieces = (bytes - 1) / PIECE_BYTES;
+            (0..pieces).for_each(|_| {
+                stream.add(Frame { delivery: None, bytes: PIECE_BYTES, priority }, now)
+            });
+            stream.add(
+                Frame { delivery: Some(delivery), bytes: bytes - pieces * PIECE_BYTES, priority },
+                now,
+            );
+            self.send_segments(path);
+        }
     }
 
     /// Sends as much as the receiver's window allows.
@@ -183,16 +251,32 @@ impl World {
         let stream = self.connections.streams.get_mut(&path).expect("the connection is open");
         stream.in_flight -= bytes;
         stream.arrived += bytes;
+        let is_large = |first: &Frame| first.delivery.is_none() || first.bytes > SMALL_BYTES;
+        if stream.frames.front().is_some_and(is_large) && stream.report_due <= self.now {
+            stream.report_due = self.now.plus(SENDING_INTERVAL.into());
+            self.report_sending(path);
+        }
         while let Some(stream) = self.connections.streams.get_mut(&path)
-            && stream.frames.front().is_some_and(|(_, size)| *size <= stream.arrived)
-            && let Some((delivery, size)) = stream.frames.pop_front()
+            && let Some(frame) = stream.frames.pop_front_if(|frame| frame.bytes <= stream.arrived)
         {
-            stream.arrived -= size;
-            self.run_task(delivery);
+            stream.arrived -= frame.bytes;
+            frame.delivery.into_iter().for_each(|delivery| self.run_task(delivery));
         }
         self.send_segments(path);
         if let Remote::Replica(id) = path.0 {
             self.flush_outboxes(host_of(id), usize::MAX);
+        }
+    }
+
+    /// Tells a receiver that a large frame is arriving (TR-3).
+    fn report_sending(&mut self, path: Path) {
+        match path {
+            (Remote::Replica(from), Remote::Replica(to)) => {
+                self.nodes[host_of(to)].running.iter().for_each(|it| it.server.note_sending(from));
+                self.wake_at(host_of(to), self.now);
+            }
+            (Remote::Replica(from), Remote::Client(to)) => self.note_sending_to_client(from, to),
+            (Remote::Client(_), _) => {}
         }
     }
 
@@ -232,7 +316,7 @@ impl World {
         if let Some(outbox) =
             self.nodes[host_of(from)].running.as_ref().and_then(|it| it.peers.get(&to))
         {
-            outbox.resize(if room.bytes < planned.bytes { room } else { planned });
+            outbox.reconnect(if room.bytes < planned.bytes { room } else { planned });
         }
     }
 

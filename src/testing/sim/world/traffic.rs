@@ -1,7 +1,7 @@
 //! Counts the bytes that correct replicas send each other on connections, and those that were needed.
 //!
 //! A process needs each batch, part of a state and relayed request once, from anyone. It needs any other
-//! message once from each sender, and every status.
+//! message once from each sender, and every status and marker.
 
 use super::network::Packet;
 use super::{Host, World};
@@ -16,7 +16,7 @@ impl World {
         let mut need =
             |sender, digest, bytes| usize::from(node.was_sent.insert((sender, digest))) * bytes;
         let needed = match &packet.message {
-            PeerMessage::Status(_) => bytes,
+            PeerMessage::Status(_) | PeerMessage::Marker(_) => bytes,
             PeerMessage::Propose(_, Some(batch))
             | PeerMessage::Decided(_, Some(batch))
             | PeerMessage::Batch(batch) => {

@@ -317,7 +317,8 @@ fn rejects_batch_that_does_not_match_its_digest() {
         let certificate = cluster.any_committed(0, 1, digest);
         let decided = cluster.verifier.peer(PeerMessage::Decided(certificate, body.cloned()));
         let verdict = proposed.map(drop);
-        assert_eq!(verdict, decided.map(drop));
+        // A large batch does not come with its commit certificate (SY-1).
+        assert_eq!(decided.map(drop), body.map_or(Ok(()), |_| verdict));
         verdict
     };
     assert_eq!(judge(batch.digest(), Some(&batch)), Ok(()));

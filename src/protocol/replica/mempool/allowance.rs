@@ -1,0 +1,63 @@
+//! How many bytes the primary has in progress (NC-3).
+//!
+//! More than the network carries in a second would only queue up there, ahead of all later requests.
+
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::Parameters;
+use std::collections::VecDeque;
+
+/// The time that a batch should take at most, from its proposal to its execution.
+const TARGET: Span = Span::seconds(1);
+
+/// The allowance at the beginning of a view, and its minimum.
+const MIN_BYTES: u64 = 256 << 10;
+
+/// The maximum allowance, in full batches.
+const MAX_BATCHES: u64 = 2;
+
+#[derive(Default)]
+pub(super) struct Allowance {
+    measured: u64,
+    /// For each unexecuted batch of this primary: when it was proposed, and the bytes in progress with it.
+    proposed: VecDeque<(Seq, Instant, u64)>,
+}
+
+impl Allowance {
+    pub(super) fn bytes(&self, parameters: &Parameters) -> u64 {
+        self.measured.max(MIN_BYTES).min(parameters.batch_bytes.saturating_mul(MAX_BATCHES))
+    }
+
+    pub(super) fn on_proposed(&mut self, seq: Seq, in_progress: u64, now: Instant) {
+        self.proposed.push_back((seq, now, in_progress));
+    }
+
+    pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
+        while let Some((_, at, bytes)) = self.proposed.front().filter(|it| it.0 <= executed) {
+            // A link may pass a short burst much faster than more data, so the allowance at most doubles.
+            let taken = now.since(*at).max(TARGET.halved());
+            let fitting = bytes.saturating_mul(TARGET.0) / taken.0;
+            self.measured = if taken > TARGET { fitting } else { fitting.max(self.measured) };
+            self.proposed.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowance_doubles_on_a_fast_link_and_follows_a_slow_one() {
+        let mut allowance = Allowance::default();
+        let mut after = |kib: u64, milliseconds: u64| {
+            allowance.on_proposed(Seq(1), kib << 10, Instant(0));
+            allowance.on_executed(Seq(1), Instant(milliseconds * 1_000));
+            allowance.bytes(&Parameters::default()) >> 10
+        };
+        assert_eq!([after(1, 1), after(256, 1), after(1, 1)], [256, 512, 512]);
+        assert_eq!(
+            [after(8_000, 10), after(2_000, 5_000), after(2_000, 10_000)],
+            [8_192, 400, 256]
+        );
+    }
+}

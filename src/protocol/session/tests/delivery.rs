@@ -1,0 +1,120 @@
+//! Who gets a request, and how long answers may take (NC-1, TR-2, TR-3).
+
+use super::*;
+
+const MEGABYTE: usize = 1 << 20;
+
+impl TestClient {
+    fn with_defaults() -> TestClient {
+        let parameters = Parameters::default();
+        TestClient::with_genesis(Genesis { parameters, ..genesis(4) }, Settings::default())
+    }
+
+    /// The recipient and the first number of each outgoing request.
+    fn copies(&mut self) -> Vec<(u16, u64)> {
+        let copies = |(to, request): (Recipient, Request)| match to {
+            Recipient::One(to) => vec![(to.0, request.first.0)],
+            Recipient::All => (0..4).map(|to| (to, request.first.0)).collect(),
+        };
+        self.requests().into_iter().flat_map(copies).collect()
+    }
+
+    /// Returns how many milliseconds pass until `has_happened` is true. It is called every ten.
+    fn milliseconds_until(&mut self, mut has_happened: impl FnMut(&mut TestClient) -> bool) -> u64 {
+        let mut is_over = |_: &u64| {
+            self.wait(Span::milliseconds(10));
+            has_happened(self)
+        };
+        10 * (1..3_000).find(&mut is_over).expect("it happens within the caller's timeout")
+    }
+}
+
+/// K2
+#[test]
+fn each_replica_gets_one_copy_unless_it_is_lost() {
+    let mut client = TestClient::new();
+    client.submit(&["a"]);
+    assert_eq!(client.copies(), [(0, 1)]);
+    assert_eq!(client.wait_for_deadline(), Span(100));
+    assert_eq!(client.copies(), [(1, 1), (2, 1), (3, 1)]);
+    for pause in [200, 400, 400] {
+        assert_eq!(client.wait_for_deadline(), Span(pause));
+        client.answer_markers(&[1]);
+        assert_eq!(client.copies(), []);
+    }
+    client.deliver_replies([2], &executed(1, 9, "a", "fine"));
+    client.wait_for_deadline();
+    client.answer_markers(&[]);
+    assert_eq!(client.copies(), [(0, 1), (1, 1), (3, 1)]);
+    client.wait(Span(1));
+    assert_eq!(client.deliver(3, ToClient::Marker(Instant(u64::MAX), List::default())), Ok(()));
+    assert_eq!(client.copies(), [], "a faulty replica gets one copy for each marker");
+}
+
+#[test]
+fn large_request_waits_for_a_limited_time_while_the_primary_answers() {
+    for (is_answering, expected) in [(false, 670), (true, 8_510)] {
+        let mut client = TestClient::with_defaults();
+        let large = "x".repeat(MEGABYTE);
+        (0..2).for_each(|_| _ = client.submit(&[&large]));
+        assert_eq!(client.copies(), [(0, 1), (0, 2)]);
+        let mut copies = Vec::new();
+        let waited = client.milliseconds_until(|client| {
+            if is_answering {
+                _ = client.deliver(0, ToClient::NotReady(READ));
+            }
+            copies = client.copies();
+            !copies.is_empty()
+        });
+        assert_eq!(
+            (waited, copies),
+            (expected, vec![(1, 1), (2, 1), (3, 1)]),
+            "only the oldest one"
+        );
+        client.deliver_replies(1..3, &Reply { view: View(1), ..executed(1, 9, &large, "fine") });
+        assert_eq!(client.copies(), [(1, 2)], "the other one goes to the new primary");
+    }
+}
+
+/// Retries would slow a busy cluster down further. But a primary that answers only after the retry, or just before
+/// it, gains little.
+#[test]
+fn retry_follows_the_latency_up_to_a_limit() {
+    let retry_after = |latency: fn(Span) -> Span| {
+        let mut client =
+            TestClient::with_settings(4, Settings { max_retry_interval: Span(4_000), ..SETTINGS });
+        let mut pause = Span::ZERO;
+        for number in 1..=40 {
+            client.submit(&["a"]);
+            pause =
+                client.session.next_deadline().expect("the request has a timer").since(client.now);
+            client.wait(latency(pause));
+            client.deliver_replies(0..3, &executed(number, number, "a", "fine"));
+        }
+        pause.0
+    };
+    assert_eq!([retry_after(|_| Span(40)), retry_after(|_| Span(90))], [100, 180]);
+    assert_eq!([retry_after(|pause| pause), retry_after(|pause| pause.minus(Span(1)))], [100, 400]);
+}
+
+#[test]
+fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
+    // Replica 0 answers after a second. `E` is twelve seconds.
+    for (senders, expected) in [(0..0, 1_300), (3..4, 3_000), (1..4, 12_000)] {
+        let mut client = TestClient::with_defaults();
+        client.read("get");
+        client.wait(Span::seconds(1));
+        let (epoch, operation, result) = (Epoch::FIRST, Digest::of(b"get"), Blob::from("found"));
+        let answer =
+            ToClient::ReadAnswer { number: READ, epoch, operation, result, changed: Seq(1) };
+        assert_eq!(client.deliver(0, answer), Ok(()));
+        let until_ordered = client.milliseconds_until(|client| {
+            senders.clone().for_each(|from| client.session.on_sending(client.now, ReplicaId(from)));
+            let outgoing = client.session.take_outgoing();
+            outgoing
+                .iter()
+                .any(|(_, it)| matches!(it, ClientMessage::Session(_) | ClientMessage::Request(_)))
+        });
+        assert_eq!(1_000 + until_ordered, expected);
+    }
+}
