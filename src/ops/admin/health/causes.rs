@@ -25,6 +25,8 @@ pub enum Cause {
     Partition(Vec<BTreeSet<ReplicaId>>),
     /// Pairs of running replicas of which at least one does not confirm their link.
     CutLinks(Vec<(ReplicaId, ReplicaId)>),
+    /// A replica reports that it mostly waits for its links to these peers, each with its rate in kbit/s.
+    SaturatedLinks { replica: ReplicaId, to: Vec<(ReplicaId, u64)> },
     /// A replica reports that the syncs of its log take this long.
     SlowSyncs { replica: ReplicaId, ms: u64 },
     /// At least half of the clocks differ from the median, so the median may be wrong.
@@ -50,6 +52,7 @@ impl Cause {
             Cause::KeysLost(_) => "keys_lost",
             Cause::Partition(_) => "partition",
             Cause::CutLinks(_) => "cut_links",
+            Cause::SaturatedLinks { .. } => "saturated_links",
             Cause::SlowSyncs { .. } => "slow_syncs",
             Cause::ClocksSplit => "clocks_split",
             Cause::ClockSkew { .. } => "clock_skew",
@@ -94,6 +97,17 @@ impl Cause {
                     "there is no working link between replicas {}: check their addresses and \
                      firewalls before you stop any replica",
                     links.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Cause::SaturatedLinks { replica, to } => {
+                let links = to.iter().map(|(peer, kbit_s)| {
+                    format!("{} at {:.1} Mbit/s", replicas.name(*peer), *kbit_s as f64 / 1e3)
+                });
+                format!(
+                    "the link from replica {} is saturated, to {}: add bandwidth or write less; see \
+                     \"Saturated link\" in docs/operations.md",
+                    replicas.name(*replica),
+                    links.collect::<Vec<_>>().join(", to ")
                 )
             }
             Cause::SlowSyncs { replica, ms } => format!(
@@ -164,6 +178,11 @@ pub fn find_causes(
     if !links.is_empty() {
         causes.push(Cause::CutLinks(links));
     }
+    causes.extend(rows.iter().filter_map(|row| {
+        let saturated = |peer| Some((peer, row.peer(peer)?.saturated_kbit_s?));
+        let to: Vec<_> = committee.replicas().filter_map(saturated).collect();
+        (!to.is_empty()).then_some(Cause::SaturatedLinks { replica: row.id, to })
+    }));
     causes.extend(rows.iter().filter_map(|row| {
         let ms = row.sync_ms().filter(|ms| *ms >= SLOW_SYNC_MS)?;
         Some(Cause::SlowSyncs { replica: row.id, ms })

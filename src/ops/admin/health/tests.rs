@@ -105,6 +105,13 @@ fn cut_link_leaves_no_tolerance_even_if_one_end_denies_it() {
 }
 
 #[test]
+fn saturated_link_is_named_with_its_rate() {
+    let report = seeing(0, &[2], "saturated_kbit_s", json!(9_540));
+    let health = health([report, json!({}), json!({}), json!({})]);
+    assert_degraded(&health, 1, "from replica 0 is saturated, to 2 at 9.5 Mbit/s");
+}
+
+#[test]
 fn disjoint_cut_links_are_named() {
     let reports = [without(0, &[3]), without(1, &[2]), without(2, &[1]), without(3, &[0])];
     assert_degraded(&health(reports), 0, "between replicas 0 and 3, 1 and 2:");
