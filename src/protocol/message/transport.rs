@@ -46,6 +46,8 @@ pub struct Marker {
     pub status: Instant,
     /// The sender's own proposals up to this number were sent before the marker, or never will be.
     pub proposed: Seq,
+    /// Whether the sender has offered items, and must learn soon whether they are lost (NC-2).
+    pub has_offered: bool,
 }
 
 /// Items that wait at a backup. The primary fetches those that it lacks (NC-2).

@@ -116,13 +116,6 @@ impl TestClient {
         TestClient { session, now }
     }
 
-    /// A client of four replicas that accept bundles of this size.
-    fn with_bundles(bytes: u64, settings: Settings) -> TestClient {
-        let mut genesis = genesis(4);
-        genesis.parameters.bundle_bytes = bytes;
-        TestClient::with_genesis(genesis, settings)
-    }
-
     /// A client of four replicas, one of which may be faulty.
     fn new() -> TestClient {
         TestClient::with_replicas(4)

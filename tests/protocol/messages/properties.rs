@@ -291,6 +291,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
                 sent: Instant(sent),
                 status: Instant(status),
                 proposed: Seq(proposed),
+                has_offered: sent > status,
             })
         }),
         (number(), vec(request(), 0..3)).prop_map(|(number, requests)| {

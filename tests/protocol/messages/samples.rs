@@ -339,6 +339,7 @@ impl Samples {
                 sent: Instant(700),
                 status: Instant(600),
                 proposed: Seq(9),
+                has_offered: true,
             }),
             PeerMessage::Offer(Offer {
                 sent: Instant(800),

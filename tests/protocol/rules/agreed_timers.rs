@@ -2,10 +2,10 @@
 
 use quorate_core::types::{ClientId, ReplicaId, Seq, Span};
 use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation, Put};
-use quorate_message::{Batch, Item, PeerMessage};
-use quorate_replica::{Notice, ViewChangeReason};
-use world::World;
+use quorate_message::{Batch, Item, Parameters, PeerMessage};
+use quorate_replica::{Notice, Settings, ViewChangeReason};
 use world::solo::{Solo, get};
+use world::{Flight, R0, World, put};
 
 const LEASE: LeaseId = LeaseId(7);
 
@@ -67,6 +67,25 @@ fn outage_of_cluster_ends_no_lease() {
     assert_eq!(holders(&world), 4);
     world.pass(Span::seconds(20));
     assert_eq!(holders(&world), 0);
+}
+
+/// TM-4: the renewal takes eight seconds to reach the backups, behind a large proposal.
+#[test]
+fn slow_transfer_ends_no_lease() {
+    let mut world = World::with(4, Parameters::default(), Settings::default());
+    submit(&mut world, 1, &[&grant(5), &attach()]);
+    world
+        .hold(|flight| matches!(flight.message, PeerMessage::Propose(..) | PeerMessage::Marker(_)));
+    submit(&mut world, 3, &[&put("large", &"x".repeat(100_000))]);
+    submit(&mut world, 4, &[&lease(LeaseOperation::KeepAlive(LEASE))]);
+    world.pass(Span::seconds(8));
+    let is_report = |flight: &Flight| {
+        flight.from != R0 && matches!(flight.message, PeerMessage::TimerReport(_))
+    };
+    assert!(!world.history.iter().any(is_report));
+    world.release();
+    world.pass(Span::seconds(1));
+    assert_eq!((holders(&world), world.replica(1).view().0), (4, 0));
 }
 
 /// All replicas restart, and measure the whole time again.

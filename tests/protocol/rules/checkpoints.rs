@@ -327,7 +327,7 @@ fn backup_that_expects_empty_batches_sends_status_often() {
 
 /// CP-4: only statuses are sent.
 #[test]
-fn idle_replica_sends_only_statuses() {
+fn idle_replica_sends_only_statuses_and_markers() {
     for id in [0, 1] {
         let mut solo = Solo::new(id);
         let next = solo.next_key(id, 0);
@@ -336,7 +336,10 @@ fn idle_replica_sends_only_statuses() {
         solo.pass(Span::seconds(1));
         let out = solo.pass(Span::seconds(20));
         assert!(!out.peers().is_empty());
-        assert!(out.peers().iter().all(|(_, message)| matches!(message, PeerMessage::Status(_))));
+        assert!(out.peers().iter().all(|(_, message)| matches!(
+            message,
+            PeerMessage::Status(_) | PeerMessage::Marker(_)
+        )));
         assert!(out.records.is_empty());
     }
 }

@@ -203,17 +203,20 @@ fn undecided_batch_in_log_is_decided_after_restart() {
     assert_eq!(world.executed(), [0, 1, 1, 1]);
 }
 
+/// NC-2: the primary is idle, and would send its next status too late.
 #[test]
-fn request_is_forwarded_again_with_next_status() {
-    let mut world = World::new(4);
-    world.pass(Span::milliseconds(3_010));
-    world.lose(|flight| matches!(flight.message, PeerMessage::Relay(_)));
-    let request = world.write(0, 1);
-    world.submit(&request, R1);
-    world.deliver_all();
-    world.heal();
-    world.pass(Settings::default().status_interval.times(2));
-    assert_eq!(world.executed(), [1; 4]);
+fn lost_offer_or_request_is_repeated_with_the_next_status() {
+    for kind in ["offer", "relay"] {
+        let mut world = World::new(4);
+        world.pass(Span::milliseconds(3_010));
+        world.lose(move |flight| world::show::kind(&flight.message) == kind);
+        let request = world.write(0, 1);
+        world.submit(&request, R1);
+        world.deliver_all();
+        world.heal();
+        world.pass(Settings::default().status_interval.times(2));
+        assert_eq!(world.executed(), [1; 4]);
+    }
 }
 
 /// NC-2: the client does not repeat its requests. They are beyond its window, so no operation is executed.

@@ -35,6 +35,7 @@ mod specification;
 mod start_queries;
 mod synchronisation;
 mod terms;
+mod transport;
 mod view_change;
 mod vote_reservation;
 mod watches;

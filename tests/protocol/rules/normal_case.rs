@@ -54,14 +54,19 @@ fn requests_beyond_pipeline_depth_share_next_batch() {
 /// NC-3: the undecided proposals have at most the bytes of two full batches, or slightly more.
 #[test]
 fn requests_beyond_undecided_bytes_limit_share_next_batch() {
-    let parameters = Parameters { batch_bytes: 4_500, bundle_bytes: 2_000, ..parameters() };
-    let mut solo = Solo::with(4, 0, parameters, Settings::default());
+    let parameters = Parameters { batch_bytes: 9_000, bundle_bytes: 2_000, ..parameters() };
+    let mut solo = Solo::with(
+        4,
+        0,
+        parameters,
+        Settings { pipeline: 20, eager_batches: 20, ..Settings::default() },
+    );
     let mut out = Out::default();
-    for number in 1..=7 {
+    for number in 1..=11 {
         let request = solo.request(0, number, 0, &[&put("a", &"b".repeat(1_900))]);
         out.extend(solo.submit(&request));
     }
-    assert_eq!(out.proposals().len(), 5, "four proposals were below the limit");
+    assert_eq!(out.proposals().len(), 9, "eight proposals were below the limit");
     let batch = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &batch);
     assert_eq!(out.proposals().len(), 1, "one proposal was decided");

@@ -2,7 +2,7 @@
 //! of replica 1 to check a batch at once.
 
 use quorate_core::types::{Digest, Span};
-use quorate_message::{Batch, Item, PeerMessage, Reject};
+use quorate_message::{Batch, Item, Reject};
 use quorate_replica::{Record, Settings};
 use world::parameters;
 use world::solo::{Out, Solo};

@@ -4,7 +4,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::List;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, Evidence, Fetch, Parameters, PeerMessage, Reject, Signed, SlotStatus, ViewChange,
+    Batch, Evidence, Fetch, PeerMessage, Reject, Signed, SlotStatus, ViewChange,
 };
 use quorate_replica::{Notice, Record, Settings, To, ViewChangeReason};
 use world::parameters;

@@ -118,7 +118,7 @@ fn counts_are_stable() {
         total = total.plus(store.run(TENANT, &operation).1);
         store.pass(MINUTE);
     }
-    assert_eq!((put, total), (Work(7_915), Work(4_871_602)));
+    assert_eq!((put, total), (Work(7_915), Work(4_927_333)));
 }
 
 #[test]

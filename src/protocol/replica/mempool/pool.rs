@@ -187,7 +187,7 @@ impl Pool {
         self.arrived.len()
     }
 
-    pub(super) fn has_unproposed(&self) -> bool {
+    pub(crate) fn has_unproposed(&self) -> bool {
         self.unproposed > 0
     }
 

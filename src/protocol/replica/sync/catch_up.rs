@@ -89,11 +89,15 @@ impl Replica {
             self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
         }
         for peer in self.followers() {
-            let marker = self.deliveries.next_marker(peer, self.highest_proposed(), now);
+            let has_offered = peer == self.views.primary() && self.mempool.pool().has_unproposed();
+            let marker = Marker {
+                proposed: self.highest_proposed(),
+                has_offered,
+                ..self.deliveries.next_marker(peer, now)
+            };
             // Answers to one peer leave in order, so the marker follows all earlier ones.
             self.answer(peer, vec![PeerMessage::Marker(marker)]);
         }
-        self.mempool.repeat_offers(self.deliveries.taken(self.views.primary()), observe!(self));
         self.fetch_decided();
         self.free_unused_states();
     }
@@ -164,7 +168,8 @@ impl Replica {
         let (now, interval) = (self.now.instant, self.settings.status_interval);
         let is_waiting =
             marker.proposed > self.provable_through() || !self.is_active() || !self.may_vote();
-        if is_waiting && now.since(self.watchdog.last_progress()) >= interval.halved() {
+        let is_stuck = is_waiting && now.since(self.watchdog.last_progress()) >= interval.halved();
+        if is_stuck || marker.has_offered {
             // Something may be lost. The peer need not wait for the next status to learn that.
             self.peers.hasten_status(now, interval);
             self.out.send(To::Peer(from), PeerMessage::Status(self.status()));
@@ -192,6 +197,9 @@ impl Replica {
         }
         if self.may_have_data(from) {
             self.repeat_lost(from, &status);
+        }
+        if from == self.views.primary() {
+            self.mempool.repeat_offers(self.deliveries.taken(from), observe!(self));
         }
         Ok(())
     }

@@ -78,10 +78,10 @@ impl Deliveries {
         self.recipients.iter().filter_map(|(peer, it)| Some((*peer, it.marker?))).collect()
     }
 
-    pub(super) fn next_marker(&mut self, to: ReplicaId, proposed: Seq, now: Instant) -> Marker {
+    pub(super) fn next_marker(&mut self, to: ReplicaId, now: Instant) -> Marker {
         let recipient = self.recipients.entry(to).or_default();
         recipient.marked = now;
-        Marker { sent: now, status: recipient.status, proposed }
+        Marker { sent: now, status: recipient.status, ..Marker::default() }
     }
 
     // Repeating.

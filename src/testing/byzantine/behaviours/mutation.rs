@@ -167,7 +167,12 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             around(view.0).into_iter().map(|view| PeerMessage::Complaint(View(view))).collect()
         }
         PeerMessage::Marker(_) => {
-            let extreme = |it| Marker { sent: Instant(it), status: Instant(it), proposed: Seq(it) };
+            let extreme = |it| Marker {
+                sent: Instant(it),
+                status: Instant(it),
+                proposed: Seq(it),
+                has_offered: true,
+            };
             [0, u64::MAX].map(extreme).map(PeerMessage::Marker).to_vec()
         }
         PeerMessage::Offer(offer) => {

@@ -94,6 +94,10 @@ impl Checker {
             return;
         }
         let operation = list_all().to_bytes();
+        // The model has no pages.
+        if self.replay.query(&operation, seq).len() > quorate_kv::MAX_PAGE_BYTES {
+            return;
+        }
         // Without regard to the rights of any client.
         let data = Snapshot::new(replica.state().tree());
         let content = KeyValue.query(ClientId(0), &operation, &data);

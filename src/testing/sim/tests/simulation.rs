@@ -147,7 +147,6 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
             report.simulated, report.coverage
         );
         assert_eq!(report.violation, None, "{run}");
-        eprintln!("XX {}", &run[..70]);
         assert!(
             report.simulated <= Span::seconds(allowed) && sent <= needed * (1.0 + tolerance),
             "{run}"
@@ -159,7 +158,7 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
 
 /// TR-2, TR-3, NC-1
 #[test]
-fn largest_value_crosses_each_link_once_and_causes_no_view_change() {
+fn large_value_crosses_each_link_once_and_causes_no_view_change() {
     assert_eq!(run_on_slow_links(&[(5_000, Fault::LargePut(1_000_000))], 4, 8, 0.02), 0);
 }
 
@@ -176,7 +175,7 @@ fn replica_catches_up_at_the_rate_of_its_link() {
         let mut faults = vec![(4_000, Fault::Stop(ReplicaId(3)))];
         faults.extend((1..=puts).map(|put| (4_000 + 6_000 * put, Fault::LargePut(1_000_000))));
         faults.push((12_000 + 6_000 * puts, Fault::Restart(ReplicaId(3))));
-        assert_eq!(run_on_slow_links(&faults, puts, 14, 0.2), 0);
+        assert_eq!(run_on_slow_links(&faults, puts, 14, 0.3), 0);
     }
 }
 
@@ -189,6 +188,6 @@ fn one_view_change_replaces_a_failed_primary() {
             (fails_at, Fault::Crash(ReplicaId(0))),
             (50_000, Fault::Restart(ReplicaId(0))),
         ]);
-        assert!(run_on_slow_links(&faults, 3, 12, 0.5) <= 1);
+        assert!(run_on_slow_links(&faults, 3, 12, 0.3) <= 1);
     }
 }

@@ -338,7 +338,12 @@ impl World {
 
     pub(super) fn put_large_value(&mut self, bytes: usize) {
         let put = KvOperation::put(format!("large{}", self.order).as_bytes(), &vec![b'+'; bytes]);
-        self.submit_extra(0, Purpose::Check, vec![put.to_bytes().into()]);
+        if self.submit_extra(0, Purpose::Check, vec![put.to_bytes().into()]) {
+            // The run does not end before the put has its result.
+            let mut pending = self.clients[0].pending.iter_mut();
+            let put = pending.rfind(|(ticket, _)| matches!(ticket, Ticket::Submitted(..)));
+            put.into_iter().for_each(|(_, put)| put.is_extra = false);
+        }
     }
 
     /// Submits operations beside the client's own. Returns whether the client can do that now.

@@ -1,0 +1,153 @@
+//! Late is not lost (TR-2, TR-3), and what follows for offers, proposals and turns.
+
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_core::wire::List;
+use quorate_message::{Item, Marker, Offer, Parameters, PeerMessage, Request, Signed, Status};
+use quorate_replica::{Input, Settings, To, ViewChangeReason};
+use world::solo::Solo;
+use world::{R0, R3, put};
+
+fn large_request(solo: &Solo) -> Signed<Request> {
+    solo.request(0, 1, 0, &[&put("large", &"x".repeat(500_000))])
+}
+
+fn own_status(solo: &mut Solo) -> Status {
+    let statuses = solo.pass(solo.settings.status_interval).pick(|message| match message {
+        PeerMessage::Status(status) => Some(status.clone()),
+        _ => None,
+    });
+    statuses.last().cloned().expect("a busy replica sends its status")
+}
+
+/// TR-2
+#[test]
+fn proposal_is_repeated_once_for_each_marker_that_has_overtaken_it() {
+    let mut solo = Solo::new(0);
+    let before = solo.next_marker();
+    solo.submit(&solo.write(0, 1));
+    let copies = |solo: &mut Solo, marker| {
+        let status = Status { markers: List(vec![(R0, marker)]), ..solo.status(0, 0, 0) };
+        solo.hear_status(2, status).proposals().len()
+    };
+    let after = solo.next_marker();
+    assert_eq!(
+        [before, before, after, after].map(|marker| copies(&mut solo, marker)),
+        [0, 0, 1, 0]
+    );
+    let invented = solo.now;
+    assert_eq!(copies(&mut solo, invented.plus(Span(1))), 0);
+    let next = solo.next_marker();
+    assert_eq!(copies(&mut solo, next), 1);
+}
+
+/// TR-3: the primary sends its status for a while.
+#[test]
+fn primary_that_awaits_a_transfer_gets_more_time_while_it_is_heard() {
+    for (awaits_transfer, heard_for, expected) in [(false, 60, 10), (true, 5, 15), (true, 600, 130)]
+    {
+        let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+        solo.submit(&solo.write(0, 1));
+        let tenths = (1..600).find(|tenths| {
+            let complaints = solo.pass(Span::milliseconds(100)).complaints();
+            if *tenths <= heard_for {
+                solo.peer(
+                    0,
+                    PeerMessage::Status(Status { awaits_transfer, ..solo.status(0, 0, 0) }),
+                );
+            }
+            !complaints.is_empty()
+        });
+        assert_eq!(tenths, Some(expected));
+    }
+}
+
+/// TR-3
+#[test]
+fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
+    for (is_large, heard, expected) in [(true, 2, true), (true, 1, false), (false, 3, false)] {
+        let mut solo = Solo::with(4, 0, Parameters::default(), Settings::default());
+        solo.pass(Span::seconds(2));
+        solo.submit(&if is_large { large_request(&solo) } else { solo.write(0, 1) });
+        (1..=heard).for_each(|by| _ = solo.peer(by, solo.status_message()));
+        assert_eq!(own_status(&mut solo).awaits_transfer, expected);
+    }
+}
+
+/// NC-11: the commits overtake the proposal.
+#[test]
+fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
+    let marker = PeerMessage::Marker(Marker { proposed: Seq(1), ..Marker::default() });
+    for (marker_at, expected) in [(30, 30), (1_000, 200)] {
+        let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+        solo.input(Input::Sending(R0));
+        for by in [0, 2, 3] {
+            solo.commit_from(by, 0, 1, solo.batch(1).digest());
+        }
+        let tenths = (1..600).find(|tenths| {
+            solo.input(Input::Sending(R0));
+            if *tenths == marker_at {
+                solo.peer(0, marker.clone());
+            }
+            !solo.pass(Span::milliseconds(100)).fetches().is_empty()
+        });
+        assert_eq!(tenths, Some(expected));
+    }
+}
+
+/// NC-2
+#[test]
+fn primary_fetches_a_large_request_from_one_backup_unless_that_is_late() {
+    let mut solo = Solo::with(4, 0, Parameters::default(), Settings::default());
+    let request = large_request(&solo);
+    let items = List(vec![(Item::Request(request.clone()).key(), 500_000)]);
+    let fetches = |solo: &mut Solo, by, executed| {
+        let offer = Offer { sent: Instant(1), executed: Seq(executed), items: items.clone() };
+        solo.peer(by, PeerMessage::Offer(offer)).fetches().len()
+    };
+    assert_eq!([1, 2, 3].map(|by| fetches(&mut solo, by, 0)), [1, 0, 0]);
+    solo.pass(Span::seconds(2));
+    assert_eq!([1, 2].map(|by| fetches(&mut solo, by, 0)), [1, 1]);
+    let (_, batch) = solo.peer(2, PeerMessage::Relay(request)).proposals().remove(0);
+    assert_eq!(fetches(&mut solo, 3, 0), 0, "it is proposed");
+    solo.decide(0, 1, &batch);
+    assert_eq!(fetches(&mut solo, 3, 0), 0, "the backup will execute it");
+    assert_eq!(fetches(&mut solo, 3, 1), 1, "the request may have further open numbers");
+}
+
+/// NC-3
+#[test]
+fn backup_that_takes_no_proposals_is_left_out_until_it_has() {
+    let parameters =
+        Parameters { batch_bytes: 9_000, bundle_bytes: 2_000, ..Parameters::default() };
+    let mut solo = Solo::with(4, 0, parameters, Settings::default());
+    let reaches_r3 = |solo: &mut Solo| {
+        let seq = solo.executed() + 1;
+        let out = solo.submit(&solo.request(0, seq, seq - 1, &[&put("a", &"b".repeat(1_900))]));
+        let (_, batch) = out.proposals().remove(0);
+        (1..=2).for_each(|by| _ = solo.prepare_from(by, 0, seq, batch.digest()));
+        solo.decide(0, seq, &batch);
+        out.peers().iter().any(|(to, _)| [To::Everyone, To::Peer(R3)].contains(to))
+    };
+    assert_eq!((0..20).filter(|_| reaches_r3(&mut solo)).count(), 13);
+    solo.pass(Span(1));
+    solo.status_from(3, 0, 0, 20);
+    assert!(reaches_r3(&mut solo));
+}
+
+/// VC-22
+#[test]
+fn complaint_passes_over_at_most_f_members_that_decline() {
+    for (decliners, expected) in
+        [(&[][..], 1), (&[1], 2), (&[1, 2, 3], 3), (&[0, 1, 2], 2), (&[2], 1)]
+    {
+        let mut solo = Solo::of(7, 6);
+        for by in decliners {
+            solo.peer(*by, PeerMessage::Status(Status { declines: true, ..solo.status(0, 0, 0) }));
+        }
+        solo.submit(&solo.write(0, 1));
+        assert_eq!(
+            solo.pass(Span::seconds(2)).complaints(),
+            [(expected, ViewChangeReason::NothingExecuted)]
+        );
+    }
+}
