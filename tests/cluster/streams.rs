@@ -10,6 +10,7 @@ use quorate_message::ToClient;
 use quorate_testkit::Cluster;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 const VALUE_BYTES: usize = 400_000;
 
@@ -53,8 +54,17 @@ async fn revision_above_the_credit_arrives_and_large_events_are_not_sent_by_all(
 }
 
 async fn watch(gateway: &Gateway, key: &str, prev_kv: bool) -> tonic::Streaming<pb::WatchResponse> {
-    let create =
-        pb::WatchCreateRequest { key: key.to_owned().into(), prev_kv, ..Default::default() };
+    watch_until(gateway, key, "", prev_kv).await
+}
+
+async fn watch_until(
+    gateway: &Gateway,
+    key: &str,
+    end: &str,
+    prev_kv: bool,
+) -> tonic::Streaming<pb::WatchResponse> {
+    let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+    let create = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tonic::codegen::tokio_stream::once(request);
     let opened = WatchClient::new(gateway.clone()).watch(requests).await;
@@ -86,5 +96,38 @@ async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
     assert_eq!(next_previous(&mut plain).await, None);
     assert_eq!(next_previous(&mut wanted).await, Some(1_000));
     assert!(received() < VALUE_BYTES, "{} bytes", received());
+    cluster.shutdown().await.expect("a regular end");
+}
+
+/// Each of the short watches needs other previous values, and the deletion takes longer than the time between two.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
+    let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
+    let (writer, (client, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let id = cluster.client_builder(1).expect("a client").directory().cluster();
+    let gateway = Gateway::new(client, id, Options::default());
+    for key in 0..20 {
+        writer.put(&[b'a', key], &[key; VALUE_BYTES]).await.expect("written");
+    }
+    let _large = watch_until(&gateway, "a", "b", true).await;
+    let mut other = watch(&gateway, "other", false).await;
+    let churn = async {
+        for key in 0.. {
+            let _short = watch(&gateway, &format!("short {}", key % 60), true).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let writes = async {
+        let delete =
+            Action::Delete(Delete { keys: KeyRange::prefix(b"a"), returns_previous: false });
+        writer.txn().then(delete).commit().await.expect("deleted");
+        writer.put(b"other", b"1").await.expect("written");
+        next_previous(&mut other).await
+    };
+    tokio::select! {
+        () = churn => {}
+        previous = writes => assert_eq!(previous, None),
+    }
+    assert!(received() < 4 * 20 * VALUE_BYTES, "{} bytes", received());
     cluster.shutdown().await.expect("a regular end");
 }

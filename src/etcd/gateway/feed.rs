@@ -16,8 +16,8 @@ use quorate_state::KeyRange;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 
 /// Maximum memory of the changes in a feed.
 const MAX_FEED_BYTES: usize = 32 << 20;
@@ -31,8 +31,11 @@ pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;
 /// Maximum watches of all clients that read the history at the same time.
 pub(super) const MAX_HISTORIES: usize = 64;
 
-/// Time after which a feed stops fetching previous values that no watch needs.
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two checks whether the watches need other previous values.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The first check waits for the watch that has started the feed.
+const FIRST_UPDATE: Duration = Duration::from_millis(10);
 
 /// Minimum lifetime of a feed, so that short watches share it.
 const MIN_LIFETIME: Duration = Duration::from_secs(2);
@@ -123,8 +126,6 @@ struct Recent {
 pub(super) struct Feed {
     keys: KeyRange,
     recent: Mutex<Recent>,
-    /// Tells the task that a watch needs other previous values.
-    requested: Arc<Notify>,
     /// Dropping this stops the task that adds the changes.
     _stop: oneshot::Sender<()>,
 }
@@ -134,23 +135,27 @@ impl Feed {
         &self.keys
     }
 
-    /// Makes the feed fetch the previous values of these keys from now on.
+    /// Makes the feed fetch the previous values of these keys soon.
     pub(super) fn request_previous(&self, keys: &KeyRange) -> Arc<Interest> {
-        let Recent { previous, through, .. } = &mut *self.recent.lock();
-        self.requested.notify_one();
-        previous.request(keys, *through)
+        self.recent.lock().previous.request(keys)
     }
 
-    /// A watch that continues the changes, and the version of its previous values.
-    fn watch(&self, client: &KeyValueClient) -> (Watch, u64) {
+    /// Whether the change of these keys at a revision has its previous value.
+    pub(super) fn has_previous(&self, keys: &KeyRange, revision: u64) -> bool {
+        self.recent.lock().previous.known_after(keys).is_some_and(|after| after < revision)
+    }
+
+    /// A watch that continues the changes.
+    fn watch(&self, client: &KeyValueClient) -> Watch {
         let Recent { previous, through, .. } = &*self.recent.lock();
         let watch = client.watch_after(self.keys.clone(), *through).following_revisions();
-        (watch.with_previous_of(previous.ranges()), previous.version())
+        watch.with_previous_of(previous.ranges())
     }
 
-    fn clean_up(&self) {
+    /// Returns whether the watch must start again, for other previous values.
+    fn update_previous(&self) -> bool {
         let Recent { previous, through, .. } = &mut *self.recent.lock();
-        previous.clean_up(*through);
+        previous.update(*through)
     }
 
     /// All changes up to this revision are known.
@@ -182,12 +187,8 @@ impl Feed {
         Ok(Found { changes, through: recent.through, is_cut: false })
     }
 
-    /// Adds the changes from a watch, unless they may lack previous values that were requested since its start.
-    fn add(&self, changes: Vec<Change>, through: u64, version: u64) {
+    fn add(&self, changes: Vec<Change>, through: u64) {
         let mut recent = self.recent.lock();
-        if version != recent.previous.version() {
-            return;
-        }
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
@@ -269,8 +270,7 @@ impl Feeds {
         }
         let recent = Recent { after: latest, through: latest, ..Recent::default() };
         let (stop, stopped) = oneshot::channel();
-        let (recent, requested) = (Mutex::new(recent), Arc::default());
-        let feed = Arc::new(Feed { keys: range, recent, requested, _stop: stop });
+        let feed = Arc::new(Feed { keys: range, recent: Mutex::new(recent), _stop: stop });
         let follow = follow(Arc::downgrade(&feed), self.client.clone(), self.news.clone());
         self.feeds.lock().push(Arc::downgrade(&feed));
         let kept = Arc::clone(&feed);
@@ -324,22 +324,20 @@ impl Feeds {
 
 /// Adds the changes to a feed.
 async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()>) {
-    let start = |feed: Arc<Feed>| (feed.watch(&client), Arc::clone(&feed.requested));
-    let Some(((mut watch, mut version), requested)) = feed.upgrade().map(start) else { return };
-    let mut cleaned = Instant::now();
+    let Some(mut watch) = feed.upgrade().map(|feed| feed.watch(&client)) else { return };
+    // A restart loses what has arrived of the next revision. So each one waits until the previous one has delivered.
+    let (mut update_at, mut may_restart) = (Instant::now() + FIRST_UPDATE, true);
     loop {
-        if let Some(feed) = feed.upgrade() {
-            if cleaned.elapsed() >= CLEANUP_INTERVAL {
-                feed.clean_up();
-                cleaned = Instant::now();
-            }
-            if version != feed.recent.lock().previous.version() {
-                (watch, version) = feed.watch(&client);
-            }
-        }
         let next = tokio::select! {
+            biased;
+            () = sleep_until(update_at), if may_restart => {
+                update_at = Instant::now() + UPDATE_INTERVAL;
+                if let Some(feed) = feed.upgrade().filter(|feed| feed.update_previous()) {
+                    (watch, may_restart) = (feed.watch(&client), false);
+                }
+                continue;
+            }
             next = watch.next_revisions() => next,
-            () = requested.notified() => continue,
         };
         let Some(feed) = feed.upgrade() else { return };
         match next {
@@ -348,13 +346,14 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
                 for event in events {
                     changes.push(Change::of(&client, event).await);
                 }
-                feed.add(changes, through, version);
+                feed.add(changes, through);
+                may_restart = true;
             }
             // The history was deleted during an outage. The watches will notice it, too.
             Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
                 if let Ok(latest) = client.revision().await {
                     feed.restart(latest);
-                    (watch, version) = feed.watch(&client);
+                    watch = feed.watch(&client);
                 }
             }
             Err(error @ Error::Service(KvRefusal::Denied(_))) if errors::is_final(&error) => {
@@ -378,17 +377,7 @@ mod tests {
     use super::*;
 
     fn feed() -> Feed {
-        let (recent, requested) = Default::default();
-        Feed { keys: KeyRange::all(), recent, requested, _stop: oneshot::channel().0 }
-    }
-
-    #[test]
-    fn changes_that_may_lack_requested_previous_values_are_dropped() {
-        let feed = feed();
-        feed.add(Vec::new(), 5, 0);
-        let interest = feed.request_previous(&KeyRange::single(b"a"));
-        feed.add(Vec::new(), 6, 0);
-        assert_eq!((interest.after, feed.through()), (5, 5));
+        Feed { keys: KeyRange::all(), recent: Mutex::default(), _stop: oneshot::channel().0 }
     }
 
     #[test]
@@ -396,7 +385,7 @@ mod tests {
         let feed = feed();
         let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
         let change = |revision| Change { revision, event: mvccpb::Event::default() };
-        feed.add((1..=last).map(change).collect(), last, 0);
+        feed.add((1..=last).map(change).collect(), last);
         assert!(feed.recent.lock().changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
         assert!(matches!(feed.changes(&KeyRange::all(), 1), Err(Missing::Old)));
         feed.forget_before(last + 1);

@@ -1,7 +1,7 @@
 //! The keys for which a feed fetches previous values: those of the watches with `prev_kv`.
 //!
-//! Each change of the ranges restarts the feed's watch. So they only grow between two cleanups, and a limited
-//! number of times.
+//! The feed follows their needs with a delay, because each change restarts its watch in the cluster. Meanwhile, a watch
+//! reads the changes that lack its previous values from the history.
 
 use quorate_state::KeyRange;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
@@ -10,20 +10,14 @@ use std::sync::{Arc, Weak};
 /// Maximum bytes of the ranges. Each grant of the feed's watch repeats them.
 const MAX_BYTES: usize = 8 << 10;
 
-/// A watch's need for previous values. Dropping it ends the need.
-pub(super) struct Interest {
-    keys: KeyRange,
-    /// The feed's changes have them after this revision.
-    pub(super) after: u64,
-}
+/// A watch's need for the previous values of these keys. Dropping it ends the need.
+pub(super) struct Interest(KeyRange);
 
 #[derive(Default)]
 pub(super) struct PreviousValues {
     /// Each range, and the revision after which the feed has its previous values.
     ranges: Vec<(KeyRange, u64)>,
     interests: Vec<Weak<Interest>>,
-    /// Grows with each change of the ranges.
-    version: u64,
 }
 
 impl PreviousValues {
@@ -31,45 +25,43 @@ impl PreviousValues {
         self.ranges.iter().map(|(keys, _)| keys.clone()).collect()
     }
 
-    pub(super) fn version(&self) -> u64 {
-        self.version
+    /// The revision after which the feed has the previous values of these keys.
+    pub(super) fn known_after(&self, keys: &KeyRange) -> Option<u64> {
+        self.ranges.iter().filter(|(range, _)| range.covers(keys)).map(|(_, after)| *after).min()
     }
 
-    /// Requests the previous values of these keys, in a feed that has reached a revision.
-    pub(super) fn request(&mut self, keys: &KeyRange, through: u64) -> Arc<Interest> {
+    pub(super) fn request(&mut self, keys: &KeyRange) -> Arc<Interest> {
         if self.interests.len() == self.interests.capacity() {
             self.interests.retain(|interest| interest.strong_count() > 0);
         }
-        let interest = Arc::new(Interest { keys: keys.clone(), after: self.cover(keys, through) });
+        let interest = Arc::new(Interest(keys.clone()));
         self.interests.push(Arc::downgrade(&interest));
         interest
     }
 
-    /// Drops the ranges that no watch needs any more.
-    pub(super) fn clean_up(&mut self, through: u64) {
-        let mut needed = PreviousValues::default();
+    /// Takes the ranges that the watches need now, in a feed that has reached a revision. Returns whether they changed.
+    pub(super) fn update(&mut self, through: u64) -> bool {
+        let mut needed: Vec<KeyRange> = Vec::new();
         for interest in self.interests.iter().filter_map(Weak::upgrade) {
-            needed.cover(&interest.keys, through);
+            if !needed.iter().any(|range| range.covers(&interest.0)) {
+                needed.push(interest.0.clone());
+                let bytes = |keys: &KeyRange| {
+                    keys.from.len() + keys.until.as_ref().map_or(0, |it| it.len())
+                };
+                if needed.len() > MAX_PREVIOUS_RANGES
+                    || needed.iter().map(bytes).sum::<usize>() > MAX_BYTES
+                {
+                    needed = vec![KeyRange::all()];
+                }
+            }
         }
-        if needed.ranges() != self.ranges() {
-            (self.ranges, self.version) = (needed.ranges, self.version + 1);
-        }
-    }
-
-    /// Adds a range, unless another one covers it. Returns the revision after which it has previous values.
-    fn cover(&mut self, keys: &KeyRange, through: u64) -> u64 {
-        if let Some((_, after)) = self.ranges.iter().find(|(range, _)| range.covers(keys)) {
-            return *after;
-        }
-        self.ranges.push((keys.clone(), through));
-        let bytes =
-            |keys: &KeyRange| keys.from.len() + keys.until.as_ref().map_or(0, |it| it.len());
-        let bytes: usize = self.ranges.iter().map(|(keys, _)| bytes(keys)).sum();
-        if self.ranges.len() > MAX_PREVIOUS_RANGES || bytes > MAX_BYTES {
-            self.ranges = vec![(KeyRange::all(), through)];
-        }
-        self.version += 1;
-        through
+        let has_changed = needed != self.ranges();
+        let with_start = |keys| {
+            let after = self.known_after(&keys).unwrap_or(through);
+            (keys, after)
+        };
+        self.ranges = needed.into_iter().map(with_start).collect();
+        has_changed
     }
 }
 
@@ -79,26 +71,23 @@ mod tests {
 
     #[test]
     fn ranges_follow_the_watches_that_need_them() {
-        let (mut previous, [a, b]) =
-            (PreviousValues::default(), [b"a", b"b"].map(|it| KeyRange::prefix(it)));
-        let (first, second) = (previous.request(&a, 5), previous.request(&b, 6));
-        let version = previous.version();
-        let covered = previous.request(&KeyRange::single(b"a1"), 7);
-        previous.clean_up(8);
-        assert_eq!([first.after, second.after, covered.after], [5, 6, 5]);
-        assert_eq!((previous.ranges(), previous.version()), (vec![a, b.clone()], version));
-        drop((first, covered));
-        previous.clean_up(9);
-        assert_eq!((previous.ranges(), previous.version()), (vec![b], version + 1));
+        let (mut previous, [a, b, a1]) =
+            (PreviousValues::default(), [&b"a"[..], b"b", b"a1"].map(KeyRange::prefix));
+        let first = previous.request(&a);
+        assert!(previous.known_after(&a).is_none() && previous.update(5));
+        let _others = [previous.request(&b), previous.request(&a1)];
+        assert!(previous.update(6) && !previous.update(7));
+        drop(first);
+        assert!(previous.update(8));
+        assert_eq!([a, b, a1].map(|keys| previous.known_after(&keys)), [None, Some(6), Some(5)]);
     }
 
     #[test]
-    fn many_watches_restart_the_feed_a_limited_number_of_times() {
+    fn many_ranges_become_one() {
         let mut previous = PreviousValues::default();
-        for key in 0..1_000_u16 {
-            previous.request(&KeyRange::single(&key.to_be_bytes()), 1);
-        }
+        let request = |key: u16| previous.request(&KeyRange::single(&key.to_be_bytes()));
+        let _interests: Vec<_> = (0..1_000).map(request).collect();
+        assert!(previous.update(1));
         assert_eq!(previous.ranges(), [KeyRange::all()]);
-        assert_eq!(previous.version(), MAX_PREVIOUS_RANGES as u64 + 1);
     }
 }

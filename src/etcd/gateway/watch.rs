@@ -64,10 +64,11 @@ struct Watcher {
 impl Watcher {
     /// The next changes, if the feed has them in the form that this watch needs.
     fn changes(&self) -> Result<Found, Missing> {
-        if self.previous.as_ref().is_some_and(|previous| self.next <= previous.after) {
-            return Err(Missing::Old);
-        }
-        self.feed.changes(&self.keys, self.next)
+        let found = self.feed.changes(&self.keys, self.next)?;
+        let first = found.changes.first().filter(|_| self.previous.is_some());
+        let is_complete =
+            first.is_none_or(|first| self.feed.has_previous(&self.keys, first.revision));
+        if is_complete { Ok(found) } else { Err(Missing::Old) }
     }
 
     /// A watch in the cluster for the changes that the feed does not have.
