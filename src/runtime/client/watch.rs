@@ -26,6 +26,8 @@ struct Fetched {
     subscription: Option<Arc<Subscription>>,
 }
 
+type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
+
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
 ///
 /// During an outage of the cluster, the watch waits. It ends with its first error.
@@ -52,7 +54,7 @@ pub struct Watch {
     events: VecDeque<Event>,
     subscription: Option<Arc<Subscription>>,
     /// The open request. It stays open if the caller drops the future that waits for it.
-    open: Option<Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>>,
+    open: Option<OpenRequest>,
     /// Whether the stream has returned an error.
     has_failed: bool,
 }

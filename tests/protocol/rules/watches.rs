@@ -52,6 +52,26 @@ fn streamed(solo: &mut Solo, key: &str) -> Vec<(u64, Vec<u64>, u64)> {
     pages(&write(solo, key, "")).iter().map(revisions).collect()
 }
 
+/// RD-12: each write wakes all streams of a client, which has as many as it may.
+#[test]
+fn client_gets_a_limited_number_of_pages_per_second_and_all_events() {
+    let mut solo = Solo::new(1);
+    let nth = |watch| Grant {
+        stream: StreamId { watch: RequestNumber(watch), restarts: 1 },
+        ..grant("a")
+    };
+    assert!((0..1_024).all(|watch| !send(&mut solo, nth(watch)).is_refused));
+    assert!(send(&mut solo, nth(1_024)).is_refused, "the client must learn that there is no room");
+    let mut all = Vec::new();
+    for _ in 0..6 {
+        all.extend(pages(&write(&mut solo, "a", "")));
+        all.extend(pages(&solo.pass(Span::milliseconds(10))));
+    }
+    assert!(all.len() < 1_300, "{}", all.len());
+    all.extend(pages(&solo.pass(Span::milliseconds(300))));
+    assert_eq!(all.iter().map(|page| page.events.len()).sum::<usize>(), 6 * 1_024);
+}
+
 #[test]
 fn stream_sends_each_event_once_without_further_grants() {
     let mut solo = Solo::new(1);

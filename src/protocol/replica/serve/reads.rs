@@ -98,7 +98,8 @@ impl Reads {
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
         let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
         let has_pages = may_answer && self.streams.index.has_woken();
-        (first.is_some() || self.watches.has_woken() || has_pages).then_some(now)
+        let turn = self.streams.next_turn().filter(|_| may_answer);
+        (first.is_some() || self.watches.has_woken() || has_pages).then_some(now).or(turn)
     }
 
     /// Wakes the watches that wait for one of these keys of the tree.

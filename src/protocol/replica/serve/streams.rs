@@ -10,14 +10,14 @@ use super::deferred::DeferredAnswer;
 use super::reads::{PLAIN_READ, WORK_PER_STEP};
 use super::watches::{WatchId, Watches};
 use crate::{Notice, Replica};
-use quorate_core::types::{ClientId, ClientProcess, Instant, RequestNumber};
+use quorate_core::types::{ClientId, ClientProcess, Instant, RateLimit, RequestNumber, Span};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
 use quorate_message::{Reject, ToClient};
 use quorate_state::KeyRange;
 use quorate_state::stream::{Changes, Position, Topic};
 use quorate_state::work::{CAP, Work};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum streams, and bytes of their topics, of one client.
 const LIMIT_EACH: Usage = Usage { streams: 1_024, bytes: 2 << 20 };
@@ -30,6 +30,12 @@ const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
 /// The work that uses one byte of credit. It bounds what a stream costs before a grant waits for the budget (LI-2).
 const WORK_PER_CREDIT: u64 = 8;
+
+/// Average time between two pages of one client that no grant has asked for. Later pages have more events each.
+const PAGE_INTERVAL: Span = Span::microseconds(250);
+
+/// Delayed pages leave together, at multiples of this time.
+const DELAY_STEP: Span = Span::milliseconds(5);
 
 type StreamKey = (ClientProcess, RequestNumber);
 
@@ -60,6 +66,8 @@ struct Stream {
     owes_page: bool,
     /// Whether a deferred page may be on its way. Later pages must not overtake it.
     is_deferred: bool,
+    /// When it may send its next page, if that was delayed.
+    turn: Option<Instant>,
     /// Its entry in the index.
     entry: WatchId,
 }
@@ -72,11 +80,46 @@ pub(super) struct Streams {
     pub(super) index: Watches<StreamKey>,
     usage: BTreeMap<ClientId, Usage>,
     total: Usage,
+    /// Of the clients that have streams.
+    page_rates: BTreeMap<ClientId, RateLimit>,
+    /// The streams that wait for their turn.
+    delayed: BTreeSet<(Instant, StreamKey)>,
 }
 
 impl Streams {
     pub(super) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    /// Returns when the next delayed stream has its turn.
+    pub(super) fn next_turn(&self) -> Option<Instant> {
+        self.delayed.first().map(|(turn, _)| *turn)
+    }
+
+    fn wake_delayed(&mut self, now: Instant) {
+        while self.next_turn().is_some_and(|turn| turn <= now)
+            && let Some((_, key)) = self.delayed.pop_first()
+        {
+            self.index.wake_watch(self.all[&key].entry);
+        }
+    }
+
+    /// Whether a woken stream may send a page now. If not, it is woken again when it may.
+    ///
+    /// A grant pays only for the page that answers it (LI-2), and one write can wake all streams of a client.
+    fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
+        if stream.turn.is_none() && !stream.owes_page {
+            let rate = self.page_rates.entry(key.0.client).or_default();
+            rate.charge(now, PAGE_INTERVAL);
+            let wait = rate.excess(now, PAGE_INTERVAL.times(LIMIT_EACH.streams as u64));
+            if wait > Span::ZERO {
+                let turn = Instant(now.plus(wait).0.next_multiple_of(DELAY_STEP.0));
+                stream.turn = Some(turn);
+                self.delayed.insert((turn, key));
+            }
+        }
+        stream.turn.take_if(|turn| *turn <= now);
+        stream.turn.is_none() || stream.owes_page
     }
 
     fn grant(&mut self, from: ClientProcess, grant: Grant, now: Instant) -> Result<(), Reject> {
@@ -95,6 +138,7 @@ impl Streams {
             granted: None,
             owes_page: false,
             is_deferred: false,
+            turn: None,
             entry: self.index.add(key, now, Vec::new()),
         });
         if id.restarts < stream.id.restarts {
@@ -138,6 +182,7 @@ impl Streams {
         }
         if self.usage[&client] == Usage::default() {
             self.usage.remove(&client);
+            self.page_rates.remove(&client);
         }
     }
 
@@ -148,7 +193,10 @@ impl Streams {
             let stream = self.all.remove(&key).expect("the index has only known streams");
             match stream.granted.filter(|granted| now.since(*granted) < STREAM_LIFETIME) {
                 Some(granted) => return Some((key, stream, granted)),
-                None => self.release(key.0.client, &stream.topic),
+                None => {
+                    stream.turn.into_iter().for_each(|turn| _ = self.delayed.remove(&(turn, key)));
+                    self.release(key.0.client, &stream.topic);
+                }
             }
         }
     }
@@ -167,12 +215,21 @@ impl Streams {
 /// See [`Changes::awaited`].
 type Awaited = Option<Vec<KeyRange>>;
 
-/// Only a grant continues the stream.
+/// No change of a key continues the stream.
 const AWAITS_GRANT: Awaited = Some(Vec::new());
 
 impl Replica {
     pub(crate) fn on_grant(&mut self, from: ClientProcess, grant: Grant) -> Result<(), Reject> {
-        self.reads.streams.grant(from, grant, self.now.instant)
+        let (stream, spent, position) = (grant.stream, grant.spent, grant.from);
+        let result = self.reads.streams.grant(from, grant, self.now.instant);
+        if result == Err(Reject::NotReady) {
+            // There is no room for the stream, so the client must order its pages (RD-8).
+            let (epoch, events, through) = (self.epoch.number(), List::default(), position.through);
+            let page =
+                Page { stream, epoch, spent, from: position, events, through, is_refused: true };
+            self.out.reply(from, ToClient::Page(page));
+        }
+        result
     }
 
     pub(crate) fn on_cancel_watch(&mut self, from: ClientProcess, watch: RequestNumber) {
@@ -183,9 +240,14 @@ impl Replica {
     pub(super) fn send_pages(&mut self) {
         let (now, mut spent) = (self.now.instant, Work(0));
         self.reads.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
+        self.reads.streams.wake_delayed(now);
         while spent < WORK_PER_STEP
             && let Some((key @ (to, _), mut stream, granted)) = self.reads.streams.take_woken(now)
         {
+            if !self.reads.streams.take_turn(key, &mut stream, now) {
+                self.reads.streams.put_back(key, stream, granted, AWAITS_GRANT);
+                continue;
+            }
             let (awaited, work) = self.send_page(to, &mut stream);
             if work > PLAIN_READ {
                 self.out.notice(Notice::Worked(to.client, work.minus(PLAIN_READ).time()));

@@ -107,6 +107,8 @@ fn stream_holds_no_more_than_its_credit() {
     client.stream(0, page(1, &[(2, "a"), (2, "b")], 1));
     let more = Page { from: Position { through: 1, events: 2 }, ..page(1, &[(2, "c")], 1) };
     assert_eq!(client.deliver(0, ToClient::Page(more)), Err(Reject::TooLarge));
+    let long = page(1, &[(2, "a"); 5], 1);
+    assert_eq!(client.deliver(1, ToClient::Page(long)), Err(Reject::TooLarge));
 }
 
 /// RD-12

@@ -74,7 +74,13 @@ impl Stream {
             position = position.after_event(revision).ok_or(Reject::Malformed)?;
             new.extend((position > self.end).then_some((position, event)));
         }
-        if !new.is_empty() && self.room(credit) == 0 {
+        // The last event may exceed the credit (RD-12). A replica only estimates the cost of the others.
+        let within = new
+            .iter()
+            .rev()
+            .skip(1)
+            .fold(0, |sum: u64, (_, event)| sum.saturating_add(event.cost()));
+        if !new.is_empty() && (self.room(credit) == 0 || within > credit.saturating_mul(2)) {
             return Err(Reject::TooLarge);
         }
         let costs = new.iter().map(|(_, event)| event.cost());
@@ -94,7 +100,8 @@ impl Stream {
 
     /// Drops the claims up to the believed position.
     pub(super) fn skip_to(&mut self, believed: Position) {
-        while let Some(claim) = self.claims.pop_front_if(|claim| claim.position <= believed) {
+        let passed = self.claims.partition_point(|claim| claim.position <= believed);
+        for claim in self.claims.drain(..passed) {
             self.held = self.held.saturating_sub(claim.abridged.cost());
         }
         self.end = self.end.max(believed);

@@ -17,6 +17,9 @@ impl Checker {
         page: &Page,
     ) {
         let executed = replica.executed().0;
+        if page.is_refused && page.events.is_empty() && page.through == page.from.through {
+            return;
+        }
         // A page does not claim to be fresh, so a restarted replica need not have caught up.
         if *replica.participation() != Participation::Voting {
             self.fail(Invariant::Clients, format!("{id:?} sent a page, but may not vote"));
