@@ -5,7 +5,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{
     ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Span, View,
 };
-use quorate_core::wire::{self, List};
+use quorate_core::wire;
 use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate_message::bodies::MAX_REPORTED_TIMERS;
 use quorate_message::verify::MAX_EPOCH_PROOFS;

@@ -55,10 +55,8 @@ pub struct Marker {
 pub struct Offer {
     /// By the backup's monotonic clock.
     pub sent: Instant,
-    /// The backup's executed number.
-    pub executed: Seq,
-    /// Each with its size in bytes.
-    pub items: List<(ItemKey, u32)>,
+    /// Each with whether its first number is still open at the backup.
+    pub items: List<(ItemKey, bool)>,
 }
 
 impl PeerMessage {

@@ -89,7 +89,7 @@ impl Replica {
     /// Restarts all timers for the view or the epoch that this replica has entered.
     pub(crate) fn restart_view_timers(&mut self) {
         self.mempool.on_enter_view(self.now.instant);
-        self.watchdog.on_new_view(&self.settings, self.now.instant);
+        self.watchdog.on_enter_view(&self.settings, self.now.instant);
         self.update_empty_batch_timer();
     }
 
@@ -115,7 +115,8 @@ impl Replica {
         if !self.views.is_primary() {
             return Err(Reject::Unrequested);
         }
-        let wanted = self.mempool.choose_offered(from, offer, observe!(self));
+        let is_receiving = self.sources.is_receiving(self.now.instant);
+        let wanted = self.mempool.choose_offered(from, offer, is_receiving, observe!(self));
         if !wanted.is_empty() {
             self.peers.hasten_status(self.now.instant, self.settings.status_interval);
             let fetch = Fetch::Offered(offer.sent, wanted.into());

@@ -295,8 +295,9 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
             })
         }),
         (number(), vec(request(), 0..3)).prop_map(|(number, requests)| {
-            let items = requests.into_iter().map(|it| (Item::Request(it).key(), 100)).collect();
-            PeerMessage::Offer(Offer { sent: Instant(number), executed: Seq(number), items })
+            let items =
+                requests.into_iter().map(|it| (Item::Request(it).key(), number > 5)).collect();
+            PeerMessage::Offer(Offer { sent: Instant(number), items })
         }),
         batch().prop_map(PeerMessage::Batch),
         (committed(), body()).prop_map(|(proof, body)| PeerMessage::Decided(proof, body)),

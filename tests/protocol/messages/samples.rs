@@ -343,8 +343,7 @@ impl Samples {
             }),
             PeerMessage::Offer(Offer {
                 sent: Instant(800),
-                executed: Seq(8),
-                items: self.batch().items().iter().map(|item| (item.key(), 200)).collect(),
+                items: self.batch().items().iter().map(|item| (item.key(), true)).collect(),
             }),
         ]
     }

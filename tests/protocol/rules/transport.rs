@@ -94,24 +94,76 @@ fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
     }
 }
 
-/// NC-2
+/// NC-2: a faulty backup that offers a request first, and never sends it, delays nothing.
 #[test]
-fn primary_fetches_a_large_request_from_one_backup_unless_that_is_late() {
-    let mut solo = Solo::with(4, 0, Parameters::default(), Settings::default());
-    let request = large_request(&solo);
-    let items = List(vec![(Item::Request(request.clone()).key(), 500_000)]);
-    let fetches = |solo: &mut Solo, by, executed| {
-        let offer = Offer { sent: Instant(1), executed: Seq(executed), items: items.clone() };
+fn primary_fetches_a_request_from_a_weak_quorum_of_backups() {
+    let mut solo = Solo::new(0);
+    let request = solo.write(0, 1);
+    let key = Item::Request(request.clone()).key();
+    let fetches = |solo: &mut Solo, by, is_open| {
+        let offer = Offer { sent: Instant(1), items: List(vec![(key, is_open)]) };
         solo.peer(by, PeerMessage::Offer(offer)).fetches().len()
     };
-    assert_eq!([1, 2, 3].map(|by| fetches(&mut solo, by, 0)), [1, 0, 0]);
-    solo.pass(Span::seconds(2));
-    assert_eq!([1, 2].map(|by| fetches(&mut solo, by, 0)), [1, 1]);
+    assert_eq!([1, 1, 2, 3].map(|by| fetches(&mut solo, by, true)), [1, 1, 1, 0]);
+    solo.pass(solo.settings.fetch_timeout);
+    assert_eq!(fetches(&mut solo, 3, true), 1);
     let (_, batch) = solo.peer(2, PeerMessage::Relay(request)).proposals().remove(0);
-    assert_eq!(fetches(&mut solo, 3, 0), 0, "it is proposed");
+    assert_eq!(fetches(&mut solo, 3, true), 0, "it is proposed");
     solo.decide(0, 1, &batch);
-    assert_eq!(fetches(&mut solo, 3, 0), 0, "the backup will execute it");
-    assert_eq!(fetches(&mut solo, 3, 1), 1, "the request may have further open numbers");
+    assert_eq!(fetches(&mut solo, 3, true), 0, "the backup will execute it");
+    assert_eq!(fetches(&mut solo, 3, false), 1, "the request may have further open numbers");
+}
+
+/// TR-3: the backup still needs the votes for what has just arrived.
+#[test]
+fn end_of_a_transfer_leaves_a_whole_timeout() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    solo.submit(&solo.write(0, 1));
+    for awaits_transfer in [true, true, true, false] {
+        solo.peer(0, PeerMessage::Status(Status { awaits_transfer, ..solo.status(0, 0, 0) }));
+        assert_eq!(solo.pass(Span::milliseconds(900)).complaints(), []);
+    }
+    assert_eq!(solo.pass(Span::milliseconds(100)).complaints().len(), 1);
+}
+
+/// VC-20: the primary holds back its new-view and each batch for as long as it can.
+#[test]
+fn extensions_count_towards_the_term() {
+    let mut solo = Solo::with(4, 3, Parameters::default(), Settings::default());
+    solo.others_complain(1);
+    let seconds = (1..200).find(|second: &u64| {
+        let status = Status { awaits_transfer: true, ..solo.status(1, 0, 0) };
+        solo.peer(1, PeerMessage::Status(status.clone()));
+        let mut out = solo.pass(Span::milliseconds(500));
+        solo.peer(1, PeerMessage::Status(status));
+        out.extend(solo.pass(Span::milliseconds(500)));
+        match (second / 12, second % 12) {
+            (1, 0) => out.extend(solo.enter(1, Vec::new())),
+            (round, 0) => out.extend(solo.decide(1, round - 1, &solo.batch(round - 1))),
+            _ => {}
+        }
+        solo.submit(&solo.write(0, solo.executed() + 1));
+        !out.complaints().is_empty()
+    });
+    assert!(seconds.is_some_and(|seconds| (74..=76).contains(&seconds)), "{seconds:?}");
+}
+
+/// NC-11, SY-1: replica 0 claims to be ahead, and trickles.
+#[test]
+fn slow_source_of_certificates_is_avoided() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    for _ in 0..100 {
+        solo.input(Input::Sending(R0));
+        for (by, executed) in [(0, 1_000), (2, solo.executed() + 1)] {
+            solo.peer(by, PeerMessage::Status(solo.status(0, 0, executed)));
+        }
+        let out = solo.pass(Span::milliseconds(200));
+        if out.fetches().iter().any(|(to, _)| *to != To::Peer(R0)) {
+            let seq = solo.executed() + 1;
+            solo.peer(2, solo.decided(0, seq, &solo.batch(seq)));
+        }
+    }
+    assert!(solo.executed() > 50, "{}", solo.executed());
 }
 
 /// NC-3

@@ -8,14 +8,15 @@ use crate::observation::Observation;
 use crate::watchdog::is_behind;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
-use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES, transfer_time};
+use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{Item, Offer};
+use quorate_state::NumberStatus;
 use std::collections::BTreeMap;
 
 /// Minimum time between two offers.
 const INTERVAL: Span = Span::milliseconds(10);
 
-/// Maximum large items whose source the primary remembers.
+/// Maximum items whose sources the primary remembers.
 const MAX_FETCHED: usize = 1_024;
 
 #[derive(Default)]
@@ -25,8 +26,8 @@ pub(super) struct Offers {
     last: Option<Instant>,
     /// Items that were offered before this time are offered again.
     repeats_before: Instant,
-    /// The large items that this primary has fetched, each with its first source and the time when it is late.
-    fetched: BTreeMap<ItemKey, (ReplicaId, Instant)>,
+    /// The items that this primary fetches, each with the time of its first fetch and the backups that were asked.
+    fetched: BTreeMap<ItemKey, (Instant, Vec<ReplicaId>)>,
 }
 
 impl Offers {
@@ -68,7 +69,8 @@ impl Mempool {
         if items.len() == MAX_OFFERED {
             self.schedule_offer(replica);
         }
-        Some(Offer { sent: now, executed: replica.executed, items: items.into() })
+        let items = items.into_iter().map(|key| (key, is_first_open(key, replica))).collect();
+        Some(Offer { sent: now, items })
     }
 
     /// Returns the items that the primary fetches from the offer with this time, unless they were sent since.
@@ -83,42 +85,34 @@ impl Mempool {
 
     // As the primary.
 
-    /// Returns the offered items to fetch. A large one comes from one backup, unless that is late.
+    /// Returns the offered items to fetch. Each is fetched from at most `W` backups, since one of them is correct. They
+    /// are forgotten after a timeout, unless this replica `is_receiving` a large message.
     pub(crate) fn choose_offered(
         &mut self,
         by: ReplicaId,
         offer: &Offer,
+        is_receiving: bool,
         replica: &Observation<'_>,
     ) -> Vec<ItemKey> {
-        let (now, parameters) = (replica.now, &replica.epoch.parameters);
-        let fetched = &mut self.offers.fetched;
-        // An entry outlasts its deadline, or a faulty backup could be the first source again.
-        fetched.retain(|_, (_, late_at)| {
-            now.since(*late_at) < replica.settings.max_view_change_timeout
-        });
-        let mut wanted = Vec::new();
-        for &(key, bytes) in offer.items.iter() {
-            if !self.pool.has_room(key, max_requests(parameters))
-                || is_news_to_backup(key, offer, replica)
-            {
-                continue;
+        let (now, fetched) = (replica.now, &mut self.offers.fetched);
+        fetched
+            .retain(|_, (at, _)| is_receiving || now.since(*at) < replica.settings.fetch_timeout);
+        let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
+            // If the backup has not executed the request yet, it soon will. It then offers what may remain of it.
+            self.pool.has_room(*key, max_requests(&replica.epoch.parameters))
+                && (!is_open || is_first_open(*key, replica))
+        };
+        let may_ask = |key: &ItemKey| {
+            if fetched.len() >= MAX_FETCHED {
+                return true;
             }
-            if bytes as usize > SMALL_BYTES && fetched.len() < MAX_FETCHED {
-                let time = transfer_time(u64::from(bytes).min(parameters.bundle_bytes));
-                let late_at = now.plus(replica.settings.fetch_timeout).plus(time);
-                let (source, late_at) = *fetched.entry(key).or_insert((by, late_at));
-                if source != by && now < late_at {
-                    continue;
-                }
+            let (_, asked) = fetched.entry(*key).or_insert((now, Vec::new()));
+            if !asked.contains(&by) && asked.len() < replica.epoch.committee().weak_quorum() {
+                asked.push(by);
             }
-            wanted.push(key);
-        }
-        wanted
-    }
-
-    /// Whether a large item that this primary has fetched may still be on its way (TR-3).
-    pub(crate) fn awaits_large_item(&self, now: Instant) -> bool {
-        self.offers.fetched.values().any(|(_, late_at)| now < *late_at)
+            asked.contains(&by)
+        };
+        offer.items.iter().filter(is_wanted).map(|(key, _)| *key).filter(may_ask).collect()
     }
 
     pub(super) fn on_arrived(&mut self, key: ItemKey) {
@@ -126,9 +120,7 @@ impl Mempool {
     }
 }
 
-/// Whether a request was executed in a batch that the backup had not executed when it made its offer.
-fn is_news_to_backup(key: ItemKey, offer: &Offer, replica: &Observation<'_>) -> bool {
-    let ItemKey::Request(key) = key else { return false };
-    let results = replica.executor.state().replies(key.client, key.session);
-    results.get(key.first).is_some_and(|result| result.seq > offer.executed)
+fn is_first_open(key: ItemKey, replica: &Observation<'_>) -> bool {
+    let ItemKey::Request(key) = key else { return true };
+    replica.executor.state().status(key.client, key.session, key.first) == NumberStatus::Open
 }

@@ -472,9 +472,9 @@ impl Pool {
         self.queues.values().filter_map(start).min()
     }
 
-    /// Returns the keys and sizes for an offer: the oldest unproposed items of each queue in turn, as far as they were
+    /// Returns the keys for an offer: the oldest unproposed items of each queue in turn, as far as they were
     /// not offered since `repeats_before`.
-    pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<(ItemKey, u32)> {
+    pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<ItemKey> {
         let mut due = Vec::new();
         for queue in self.ready.iter().map(|it| &self.queues[it]).filter(|it| it.timers_from <= now)
         {
@@ -486,16 +486,16 @@ impl Pool {
                     break;
                 }
                 if pending.offered.is_none_or(|offered| offered < repeats_before) {
-                    due.push((place, *key, u32::try_from(pending.bytes).unwrap_or(u32::MAX)));
+                    due.push((place, *key));
                 }
             }
         }
-        due.sort_by_key(|(place, ..)| *place);
+        due.sort_by_key(|(place, _)| *place);
         due.truncate(MAX_OFFERED);
-        for (_, key, _) in &due {
+        for (_, key) in &due {
             self.find_mut(*key).expect("due items are in the pool").offered = Some(now);
         }
-        due.into_iter().map(|(_, key, bytes)| (key, bytes)).collect()
+        due.into_iter().map(|(_, key)| key).collect()
     }
 
     /// Returns an unproposed item of the offer with this time, unless it was forwarded since.
@@ -735,9 +735,6 @@ mod tests {
     }
 
     fn offer(pool: &mut Pool, repeats_before: u64, now: u64) -> Vec<(ClientId, u64)> {
-        pool.offer(Instant(repeats_before), Instant(now))
-            .into_iter()
-            .map(|(key, _)| name_of(key))
-            .collect()
+        pool.offer(Instant(repeats_before), Instant(now)).into_iter().map(name_of).collect()
     }
 }

@@ -156,9 +156,7 @@ impl Replica {
         };
         self.views.is_primary()
             && self.peers.hears_quorum(self.committee, now, timeout)
-            && (own_bytes() > TRANSFER_BYTES
-                || self.sources.is_receiving(now)
-                || self.mempool.awaits_large_item(now))
+            && (own_bytes() > TRANSFER_BYTES || self.sources.is_receiving(now))
     }
 
     pub(crate) fn on_marker(&mut self, from: ReplicaId, marker: Marker) {
@@ -239,13 +237,25 @@ impl Replica {
         }
         let start = self.first_undecided();
         let has_room = start <= self.window_end() || start == executed.next();
-        let is_coming = self.sources.awaits(now, |it| matches!(it, Download::Decided(_)));
-        if self.transfer.is_some() || !has_room || is_coming {
+        if self.transfer.is_some() || !has_room {
             return;
         }
         let mut ahead: Vec<(ReplicaId, Seq)> = self.peers.with_executed(start).collect();
         if ahead.is_empty() && self.checkpoints.highest_certified() >= start {
             ahead = self.others().map(|peer| (peer, start)).collect();
+        }
+        let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
+        let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
+        ahead.retain(|(peer, _)| is_prompt(*peer) || !has_prompt);
+        // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a prompt one.
+        let is_decided = |it: &Download| matches!(it, Download::Decided(_));
+        let is_coming = if has_prompt {
+            self.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
+        } else {
+            self.sources.awaits(now, is_decided)
+        };
+        if is_coming {
+            return;
         }
         let in_turn = ahead.iter().find(|(peer, _)| Some(*peer) > self.fetches.decided_from);
         let Some(&(peer, last)) = in_turn.or(ahead.first()) else { return };

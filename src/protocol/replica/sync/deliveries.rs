@@ -135,7 +135,8 @@ impl Deliveries {
         let recipient = self.recipients.entry(to).or_default();
         // A replica that does not vote confirms proposals only with its statuses. Their list must stay short.
         let is_full = recipient.untaken.len() as u64 >= parameters.window;
-        let merged = recipient.untaken.pop_back_if(|_| is_full).map_or(0, |last| last.bytes);
+        let merged =
+            is_full.then(|| recipient.untaken.pop_back()).flatten().map_or(0, |last| last.bytes);
         recipient.untaken.push_back(Untaken { sent: now, seq, bytes: bytes + merged });
         recipient.untaken_bytes += bytes;
     }

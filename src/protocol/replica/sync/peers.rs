@@ -23,6 +23,8 @@ struct Peer {
     status: Option<Status>,
     /// When its last message arrived.
     heard: Option<Instant>,
+    /// When it was last heard while its status said that it awaits a transfer, and the view of that status.
+    awaited_transfer: Option<(View, Instant)>,
     /// Whether its connection has closed since.
     is_disconnected: bool,
     /// The peer has executed everything that this replica had executed at this time.
@@ -38,6 +40,12 @@ struct Peer {
 }
 
 impl Peer {
+    fn note_transfer(&mut self, now: Instant) {
+        if let Some(status) = self.status.as_ref().filter(|status| status.awaits_transfer) {
+            self.awaited_transfer = Some((status.view, now));
+        }
+    }
+
     /// Returns the last number that the peer has executed.
     fn executed(&self) -> Seq {
         self.status.as_ref().map_or(Seq::GENESIS, |status| status.executed)
@@ -73,6 +81,7 @@ impl Peers {
     pub(crate) fn note_heard(&mut self, from: ReplicaId, now: Instant) {
         let peer = self.peers.entry(from).or_default();
         (peer.heard, peer.is_disconnected) = (Some(now), false);
+        peer.note_transfer(now);
     }
 
     pub(crate) fn note_disconnected(&mut self, peer: ReplicaId) {
@@ -111,11 +120,10 @@ impl Peers {
         heard.count() + 1 >= members.quorum()
     }
 
-    /// Returns when the primary of a view was last heard, if it says that it waits for a transfer (TR-3).
+    /// Returns when the primary of a view was last known to wait for a transfer (TR-3).
     pub(crate) fn awaited_transfer_at(&self, primary: ReplicaId, view: View) -> Option<Instant> {
-        let peer = self.peers.get(&primary)?;
-        let status = peer.status.as_ref()?;
-        peer.heard.filter(|_| status.view == view && status.awaits_transfer)
+        let (in_view, at) = self.peers.get(&primary)?.awaited_transfer?;
+        (in_view == view).then_some(at)
     }
 
     /// Whether a member declines its turn as the primary (VC-22).
@@ -135,6 +143,7 @@ impl Peers {
     ) -> bool {
         let peer = self.peers.entry(from).or_default();
         peer.status = status;
+        peer.note_transfer(now);
         let must_help = peer.helped.is_none_or(|helped| now.since(helped) >= pause);
         if must_help {
             peer.helped = Some(now);

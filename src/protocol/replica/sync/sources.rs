@@ -70,6 +70,12 @@ struct Source {
 }
 
 impl Source {
+    /// For how long this source is avoided, if its oldest download ended now.
+    fn avoidance(&self, patience: Patience, now: Instant) -> Span {
+        let waited = self.open.first().map_or(Span::ZERO, |(_, asked)| now.since(*asked));
+        self.avoided_until.since(now).max(patience.avoidance(waited))
+    }
+
     fn has_room(&self) -> bool {
         let bytes = self.open.len() * self.last_bytes.unwrap_or(FIRST_BYTES);
         self.open.len() < MAX_OPEN && bytes < MAX_OPEN_BYTES
@@ -220,6 +226,14 @@ impl Sources {
 
     // Choosing.
 
+    pub(super) fn has_open(&self, peer: ReplicaId, is_meant: impl Fn(&Download) -> bool) -> bool {
+        self.sources.get(&peer).is_some_and(|it| it.open.iter().any(|(open, _)| is_meant(open)))
+    }
+
+    pub(super) fn is_avoided(&self, peer: ReplicaId, now: Instant) -> bool {
+        self.sources.get(&peer).is_some_and(|it| it.avoidance(self.patience, now) > Span::ZERO)
+    }
+
     /// Returns the peer to ask for a download now, if any, and notes the request.
     ///
     /// Each candidate comes with a rank. Only the lowest rank is asked, so a caller that counts its attempts there
@@ -254,13 +268,7 @@ impl Sources {
             let oldest = source.open.first().map_or(now, |(_, asked)| *asked);
             let is_stuck = !source.has_room() && patience.late_at(source, oldest) <= now;
             if !is_stuck && source.open.iter().all(|(open, _)| open != download) {
-                let avoided = source.avoided_until.since(now);
-                usable.push((
-                    rank,
-                    avoided.max(patience.avoidance(now.since(oldest))),
-                    peer,
-                    source,
-                ));
+                usable.push((rank, source.avoidance(patience, now), peer, source));
             }
         }
         let (lowest, least) = usable.iter().map(|(rank, avoided, ..)| (*rank, *avoided)).min()?;

@@ -67,8 +67,12 @@ pub(crate) struct Watchdog {
     term_left: Span,
     /// How much longer a term that is over may wait for a stable checkpoint.
     grace_left: Span,
-    /// The longest extension of a timeout that has expired since the last progress, or 0 (TR-3).
-    extension: Span,
+    /// Whether a timeout has expired, and is being extended (TR-3).
+    is_overdue: bool,
+    /// The busy time up to this instant has counted towards the term.
+    charged_until: Instant,
+    /// How long the new-view has taken so far, if it is overdue.
+    waited_for_view: Span,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
 }
@@ -89,7 +93,9 @@ impl Watchdog {
             empty_batches_owed: None,
             term_left: Span::ZERO,
             grace_left: Span::ZERO,
-            extension: Span::ZERO,
+            is_overdue: false,
+            charged_until: now,
+            waited_for_view: Span::ZERO,
             is_stopping: false,
         };
         watchdog.on_new_view(settings, now);
@@ -117,7 +123,7 @@ impl Watchdog {
 
     /// Whether this replica has complained, or would have without an extension (TM-4).
     pub(crate) fn suspects_primary(&self, id: ReplicaId, view: View) -> bool {
-        self.extension > Span::ZERO || self.complaints.has_complained(id, view)
+        self.is_overdue || self.complaints.has_complained(id, view)
     }
 
     fn unextended_due(
@@ -175,35 +181,51 @@ impl Watchdog {
 
     // Events.
 
-    /// Starts the timers and the term of a view that this replica has asked for or entered.
+    /// Starts the timers and the term of a view that this replica has asked for.
     pub(crate) fn on_new_view(&mut self, settings: &Settings, now: Instant) {
         (self.term_left, self.grace_left) = (settings.term, settings.term.halved().halved());
+        self.waited_for_view = Span::ZERO;
         self.timeouts.delay_shrinking(now);
         self.restart_timers(now);
     }
 
-    /// Notes whether a timeout is being extended.
+    /// Starts the timers and the term of a view. An extended wait for its new-view counts towards the term.
+    pub(crate) fn on_enter_view(&mut self, settings: &Settings, now: Instant) {
+        let waited = self.waited_for_view;
+        self.on_new_view(settings, now);
+        self.term_left = self.term_left.minus(waited);
+    }
+
+    /// Notes whether a timeout is being extended. That time counts towards the term immediately.
     pub(crate) fn on_tick(&mut self, pool: &Pool, replica: &Observation<'_>) {
-        let is_overdue =
+        self.is_overdue =
             self.unextended_due(pool, replica).is_some_and(|(due, _)| due <= replica.now);
-        self.extension =
-            if is_overdue { replica.settings.max_extension(replica.epoch) } else { Span::ZERO };
+        if self.is_overdue {
+            self.charge_term(replica.now);
+            if !replica.views.is_active() {
+                self.waited_for_view = replica.now.since(self.restarted);
+            }
+        }
+    }
+
+    /// Counts the time since the last charge towards the term, up to the limit of VC-2. A backup cannot tell an idle
+    /// cluster from one whose clients have not given up on the primary yet.
+    fn charge_term(&mut self, now: Instant) {
+        let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
+        let busy = now.since(self.charged_until).min(longest);
+        self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
+        (self.term_left, self.charged_until) = (self.term_left.minus(busy), now);
     }
 
     /// Restarts the timers, because nothing that waited so far was the primary's fault.
     pub(crate) fn restart_timers(&mut self, now: Instant) {
-        (self.restarted, self.last_progress, self.extension) = (now, now, Span::ZERO);
+        (self.restarted, self.last_progress, self.charged_until) = (now, now, now);
+        self.is_overdue = false;
     }
 
     /// Notes that a batch was executed, a state fetched, or a full window opened.
-    ///
-    /// The time since the previous one counts towards the term, up to the limit of VC-2. A backup cannot
-    /// tell an idle cluster from one whose clients have not given up on the primary yet.
     pub(crate) fn on_progress(&mut self, pool: &Pool, now: Instant) {
-        let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
-        let busy = now.since(self.last_progress).min(longest.plus(self.extension));
-        self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
-        self.term_left = self.term_left.minus(busy);
+        self.charge_term(now);
         self.last_progress = now;
         self.timeouts.shrink(pool.oldest(), now);
     }

@@ -176,9 +176,9 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             [0, u64::MAX].map(extreme).map(PeerMessage::Marker).to_vec()
         }
         PeerMessage::Offer(offer) => {
-            let large = offer.items.iter().map(|(key, _)| (*key, u32::MAX)).collect();
+            let flipped = offer.items.iter().map(|(key, is_open)| (*key, !is_open)).collect();
             let other = |items| PeerMessage::Offer(Offer { items: List(items), ..offer.clone() });
-            lists(&offer.items).into_iter().chain([large]).map(other).collect()
+            lists(&offer.items).into_iter().chain([flipped]).map(other).collect()
         }
         PeerMessage::NoState(seq) => {
             around(seq.0).into_iter().map(|seq| PeerMessage::NoState(Seq(seq))).collect()

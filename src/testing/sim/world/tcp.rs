@@ -257,7 +257,8 @@ impl World {
             self.report_sending(path);
         }
         while let Some(stream) = self.connections.streams.get_mut(&path)
-            && let Some(frame) = stream.frames.pop_front_if(|frame| frame.bytes <= stream.arrived)
+            && stream.frames.front().is_some_and(|frame| frame.bytes <= stream.arrived)
+            && let Some(frame) = stream.frames.pop_front()
         {
             stream.arrived -= frame.bytes;
             frame.delivery.into_iter().for_each(|delivery| self.run_task(delivery));
