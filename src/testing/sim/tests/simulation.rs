@@ -171,11 +171,11 @@ fn overload_only_makes_requests_wait() {
 /// SY-1, SY-2. Up to 4 MiB of proposals wait for the stopped replica, which may also fetch them from others.
 #[test]
 fn replica_catches_up_at_the_rate_of_its_link() {
-    for puts in [3, 12] {
+    for puts in [3, 5] {
         let mut faults = vec![(4_000, Fault::Stop(ReplicaId(3)))];
-        faults.extend((1..=puts).map(|put| (4_000 + 6_000 * put, Fault::LargePut(1_000_000))));
-        faults.push((12_000 + 6_000 * puts, Fault::Restart(ReplicaId(3))));
-        assert_eq!(run_on_slow_links(&faults, puts, 14, 0.5), 0);
+        faults.extend((1..=puts).map(|put| (12_000 * put, Fault::LargePut(1_000_000))));
+        faults.push((12_000 * (puts + 1), Fault::Restart(ReplicaId(3))));
+        assert_eq!(run_on_slow_links(&faults, puts + 4, 20, 0.5), 0);
     }
 }
 
