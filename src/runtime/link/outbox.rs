@@ -32,8 +32,11 @@ pub struct Room {
 impl Room {
     /// For a connected replica.
     pub const PEER: Room = Room { frames: 16_384, bytes: 64 << 20 };
-    /// For a disconnected replica.
-    pub const DISCONNECTED: Room = Room { frames: 1_024, bytes: 4 << 20 };
+    /// For a disconnected replica. When it is back, it fetches the batches that it has missed, so old proposals
+    /// would arrive twice.
+    pub const DISCONNECTED: Room = Room { frames: 1_024, bytes: 256 << 10 };
+    /// For a client's requests to a disconnected replica.
+    pub const UNSENT_REQUESTS: Room = Room { frames: 1_024, bytes: 4 << 20 };
     /// For a client.
     pub const CLIENT: Room = Room { frames: 4_096, bytes: 8 << 20 };
 }

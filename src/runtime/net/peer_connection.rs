@@ -47,6 +47,8 @@ pub enum ConnectionState {
 pub struct PeerConnection {
     to: ReplicaId,
     outbox: Arc<Outbox>,
+    /// The capacity of the outbox while there is no connection.
+    idle_room: Room,
     state: Mutex<ConnectionState>,
     /// Whether this connection or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
@@ -58,10 +60,11 @@ pub struct PeerConnection {
 
 impl PeerConnection {
     /// Creates a connection. [`PeerConnection::run`] connects it.
-    pub fn new(to: ReplicaId, was_connected: Arc<AtomicBool>) -> PeerConnection {
+    pub fn new(to: ReplicaId, idle_room: Room, was_connected: Arc<AtomicBool>) -> PeerConnection {
         PeerConnection {
             to,
-            outbox: Arc::new(Outbox::new(Room::DISCONNECTED)),
+            outbox: Arc::new(Outbox::new(idle_room)),
+            idle_room,
             state: Mutex::new(ConnectionState::Dialing),
             was_connected,
             capacity: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
@@ -203,7 +206,7 @@ impl PeerConnection {
     }
 
     pub fn set_disconnected(&self, state: ConnectionState) {
-        self.outbox.reconnect(Room::DISCONNECTED);
+        self.outbox.reconnect(self.idle_room);
         self.set_state(state);
     }
 
@@ -245,7 +248,7 @@ mod tests {
     /// Fault K1: a replica that sends faster than this node processes cannot fill its memory.
     #[test]
     fn bytes_of_unprocessed_frames_are_limited() {
-        let connection = PeerConnection::new(ReplicaId(1), Arc::default());
+        let connection = PeerConnection::new(ReplicaId(1), Room::DISCONNECTED, Arc::default());
         let frame = Bytes::from(vec![0; MAX_RECEIVED_BYTES / 2]);
         let mut context = Context::from_waker(Waker::noop());
         let mut receive =

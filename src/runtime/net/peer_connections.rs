@@ -1,6 +1,6 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, Listed, PeerConnection, Principal, Received};
+use super::{Endpoint, Listed, PeerConnection, Principal, Received, Room};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
@@ -38,12 +38,17 @@ impl PeerConnections {
         if let Principal::Replica(own) = endpoint.principal() {
             listed.remove(&own);
         }
+        let room = match endpoint.principal() {
+            Principal::Replica(_) => Room::DISCONNECTED,
+            Principal::Client(_) => Room::UNSENT_REQUESTS,
+        };
         let mut peers = self.running.write();
         let key_of = |id: &ReplicaId| listed.get(id).map(|listed| listed.tls_key);
         peers.retain(|id, running| key_of(id) == Some(running.tls_key));
         for (id, Listed { tls_key, .. }) in listed {
             peers.entry(id).or_insert_with(|| {
-                let connection = Arc::new(PeerConnection::new(id, Arc::clone(&self.was_connected)));
+                let connection =
+                    Arc::new(PeerConnection::new(id, room, Arc::clone(&self.was_connected)));
                 let (task, endpoint) = (Arc::clone(&connection), endpoint.clone());
                 let received = received.cloned();
                 let mut running = JoinSet::new();
@@ -78,7 +83,11 @@ impl PeerConnections {
     pub fn idle(replicas: impl IntoIterator<Item = ReplicaId>) -> PeerConnections {
         let peers = PeerConnections::default();
         let running = |id| {
-            let connection = Arc::new(PeerConnection::new(id, Arc::clone(&peers.was_connected)));
+            let connection = Arc::new(PeerConnection::new(
+                id,
+                Room::UNSENT_REQUESTS,
+                Arc::clone(&peers.was_connected),
+            ));
             (id, Running { tls_key: PublicKey([0; 32]), connection, _task: JoinSet::new() })
         };
         let running = replicas.into_iter().map(running).collect();

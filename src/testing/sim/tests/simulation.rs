@@ -168,14 +168,14 @@ fn overload_only_makes_requests_wait() {
     assert_eq!(run_on_slow_links(&vec![(5_000, Fault::LargePut(100_000)); 40], 12, 10, 0.02), 0);
 }
 
-/// SY-1, SY-2. Up to 4 MiB of proposals wait for the stopped replica, which may also fetch them from others.
+/// SY-1, SY-2: after three puts, the replica fetches batches; after five, on the slowest link, a state.
 #[test]
 fn replica_catches_up_at_the_rate_of_its_link() {
     for puts in [3, 5] {
         let mut faults = vec![(4_000, Fault::Stop(ReplicaId(3)))];
         faults.extend((1..=puts).map(|put| (12_000 * put, Fault::LargePut(1_000_000))));
         faults.push((12_000 * (puts + 1), Fault::Restart(ReplicaId(3))));
-        assert_eq!(run_on_slow_links(&faults, puts + 4, 20, 0.5), 0);
+        assert_eq!(run_on_slow_links(&faults, puts, 14, 0.3), 0);
     }
 }
 

@@ -191,7 +191,7 @@ impl World {
     ) {
         let now = self.now;
         let stream = self.stream_mut(path);
-        if stream.frames.len() < Room::DISCONNECTED.frames {
+        if stream.frames.len() < Room::UNSENT_REQUESTS.frames {
             let pieces = (bytes - 1) / PIECE_BYTES;
             (0..pieces).for_each(|_| {
                 stream.add(Frame { delivery: None, bytes: PIECE_BYTES, priority }, now)
