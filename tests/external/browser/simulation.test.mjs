@@ -25,7 +25,7 @@ describe('the diagram of a simulation', () => {
     directory = await mkdtemp(join(tmpdir(), 'quorate-browser-'));
     file = join(directory, 'run.html');
     // More than f replicas equivocate, which breaks agreement in most runs.
-    for (let seed = 0; seed < 20 && !trace?.violation; seed += 1) {
+    for (let seed = 0; seed < 20 && trace?.violation?.invariant !== 'Agreement'; seed += 1) {
       const run = spawnSync(`${QUORATE}-sim`, ['--control', 'equivocators', '--seed', seed, '--html', file], { encoding: 'utf8' });
       const html = await readFile(file, 'utf8').catch(() => assert.fail(`no diagram was written: ${run.error ?? run.stderr}`));
       trace = JSON.parse(html.match(TRACE)[0]);
