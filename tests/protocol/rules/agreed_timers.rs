@@ -74,6 +74,8 @@ fn outage_of_cluster_ends_no_lease() {
 fn slow_transfer_ends_no_lease() {
     let mut world = World::with(4, Parameters::default(), Settings::default());
     submit(&mut world, 1, &[&grant(5), &attach()]);
+    world.pass(Span::seconds(1));
+    assert_eq!(holders(&world), 4);
     world
         .hold(|flight| matches!(flight.message, PeerMessage::Propose(..) | PeerMessage::Marker(_)));
     submit(&mut world, 3, &[&put("large", &"x".repeat(100_000))]);
