@@ -246,7 +246,6 @@ impl Replica {
         }
         let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
         let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
-        ahead.retain(|(peer, _)| is_prompt(*peer) || !has_prompt);
         // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a prompt one.
         let is_decided = |it: &Download| matches!(it, Download::Decided(_));
         let is_coming = if has_prompt {
