@@ -115,8 +115,7 @@ impl Replica {
         if !self.views.is_primary() {
             return Err(Reject::Unrequested);
         }
-        let is_receiving = self.sources.is_receiving(self.now.instant);
-        let wanted = self.mempool.choose_offered(from, offer, is_receiving, observe!(self));
+        let wanted = self.mempool.choose_offered(offer, observe!(self));
         if !wanted.is_empty() {
             self.peers.hasten_status(self.now.instant, self.settings.status_interval);
             let fetch = Fetch::Offered(offer.sent, wanted.into());

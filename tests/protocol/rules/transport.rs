@@ -1,8 +1,10 @@
 //! Late is not lost (TR-2, TR-3), and what follows for offers, proposals and turns.
 
-use quorate_core::types::{Instant, Seq, Span};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_core::wire::List;
-use quorate_message::{Item, Marker, Offer, Parameters, PeerMessage, Request, Signed, Status};
+use quorate_message::{
+    Fetch, Item, Marker, Offer, Parameters, PeerMessage, Request, Signed, Status,
+};
 use quorate_replica::{Input, Settings, To, ViewChangeReason};
 use world::solo::Solo;
 use world::{R0, R3, put};
@@ -96,7 +98,7 @@ fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
 
 /// NC-2: a faulty backup that offers a request first, and never sends it, delays nothing.
 #[test]
-fn primary_fetches_a_request_from_a_weak_quorum_of_backups() {
+fn primary_fetches_a_request_from_each_backup_that_offers_it() {
     let mut solo = Solo::new(0);
     let request = solo.write(0, 1);
     let key = Item::Request(request.clone()).key();
@@ -104,9 +106,7 @@ fn primary_fetches_a_request_from_a_weak_quorum_of_backups() {
         let offer = Offer { sent: Instant(1), items: List(vec![(key, is_open)]) };
         solo.peer(by, PeerMessage::Offer(offer)).fetches().len()
     };
-    assert_eq!([1, 1, 2, 3].map(|by| fetches(&mut solo, by, true)), [1, 1, 1, 0]);
-    solo.pass(solo.settings.fetch_timeout);
-    assert_eq!(fetches(&mut solo, 3, true), 1);
+    assert_eq!([1, 2, 3].map(|by| fetches(&mut solo, by, true)), [1, 1, 1]);
     let (_, batch) = solo.peer(2, PeerMessage::Relay(request)).proposals().remove(0);
     assert_eq!(fetches(&mut solo, 3, true), 0, "it is proposed");
     solo.decide(0, 1, &batch);
@@ -202,4 +202,50 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
             [(expected, ViewChangeReason::NothingExecuted)]
         );
     }
+}
+
+/// Returns how many of 400 batches a replica executes in 20 seconds. The correct peers answer their first fetch after
+/// this delay, and replica 0 answers each one just in time.
+fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
+    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let just_in_time = solo.settings.fetch_timeout.minus(Span::milliseconds(100));
+    let (mut due, mut was_asked) = (Vec::<(Instant, u16, u64)>::new(), [false; 4]);
+    for _ in 0..400 {
+        let mut out = solo.pass(Span::milliseconds(50));
+        if is_attacked {
+            out.extend(solo.peer(0, PeerMessage::Status(solo.status(0, 0, 400))));
+        }
+        for by in [2, 3] {
+            out.extend(solo.peer(by, PeerMessage::Status(solo.status(0, 0, 400))));
+        }
+        let now = solo.now;
+        for (_, by, start) in due.extract_if(.., |it| it.0 <= now).collect::<Vec<_>>() {
+            let last = (start + 31).min(400);
+            // Replica 0 sends only the last certificate, which closes the download.
+            for seq in if by == 0 { last } else { start }..=last {
+                out.extend(solo.peer(by, solo.decided(0, seq, &solo.batch(seq))));
+            }
+        }
+        for (to, fetch) in out.fetches() {
+            if let (To::Peer(ReplicaId(by)), Fetch::Decided(start)) = (to, fetch) {
+                let is_first = !std::mem::replace(&mut was_asked[usize::from(by)], true);
+                let delay = if by == 0 {
+                    just_in_time
+                } else if is_first {
+                    first_delay
+                } else {
+                    Span(0)
+                };
+                due.push((now.plus(delay), by, start.0));
+            }
+        }
+    }
+    solo.executed()
+}
+
+/// SY-1: peers that were slow once keep their turn.
+#[test]
+fn barely_prompt_peer_does_not_get_all_fetches_of_certificates() {
+    let slow = Span::seconds(3);
+    assert_eq!([catch_up(Span(0), true), catch_up(slow, false), catch_up(slow, true)], [400; 3]);
 }

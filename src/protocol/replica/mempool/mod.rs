@@ -71,7 +71,6 @@ impl Mempool {
     /// Adds a verified item. Returns false if it waits already or its requester's queue is full.
     pub(crate) fn add(&mut self, item: Item, now: Instant, parameters: &Parameters) -> bool {
         let requester = requester_of(item.key());
-        self.on_arrived(item.key());
         let is_added = self.pool.insert(item, now, max_requests(parameters));
         self.pool.delay_timers(requester, self.shares.paused_until(requester));
         is_added

@@ -6,18 +6,14 @@
 use super::{Mempool, max_requests};
 use crate::observation::Observation;
 use crate::watchdog::is_behind;
-use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_core::types::{Instant, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{Item, Offer};
 use quorate_state::NumberStatus;
-use std::collections::BTreeMap;
 
 /// Minimum time between two offers.
 const INTERVAL: Span = Span::milliseconds(10);
-
-/// Maximum items whose sources the primary remembers.
-const MAX_FETCHED: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Offers {
@@ -26,8 +22,6 @@ pub(super) struct Offers {
     last: Option<Instant>,
     /// Items that were offered before this time are offered again.
     repeats_before: Instant,
-    /// The items that this primary fetches, each with the time of its first fetch and the backups that were asked.
-    fetched: BTreeMap<ItemKey, (Instant, Vec<ReplicaId>)>,
 }
 
 impl Offers {
@@ -85,38 +79,15 @@ impl Mempool {
 
     // As the primary.
 
-    /// Returns the offered items to fetch. Each is fetched from at most `W` backups, since one of them is correct. They
-    /// are forgotten after a timeout, unless this replica `is_receiving` a large message.
-    pub(crate) fn choose_offered(
-        &mut self,
-        by: ReplicaId,
-        offer: &Offer,
-        is_receiving: bool,
-        replica: &Observation<'_>,
-    ) -> Vec<ItemKey> {
-        let (now, fetched) = (replica.now, &mut self.offers.fetched);
-        fetched
-            .retain(|_, (at, _)| is_receiving || now.since(*at) < replica.settings.fetch_timeout);
+    /// Returns the offered items to fetch. Every backup that offers one is asked: waiting for one would let it withhold
+    /// the item.
+    pub(crate) fn choose_offered(&self, offer: &Offer, replica: &Observation<'_>) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
             // If the backup has not executed the request yet, it soon will. It then offers what may remain of it.
             self.pool.has_room(*key, max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };
-        let may_ask = |key: &ItemKey| {
-            if fetched.len() >= MAX_FETCHED {
-                return true;
-            }
-            let (_, asked) = fetched.entry(*key).or_insert((now, Vec::new()));
-            if !asked.contains(&by) && asked.len() < replica.epoch.committee().weak_quorum() {
-                asked.push(by);
-            }
-            asked.contains(&by)
-        };
-        offer.items.iter().filter(is_wanted).map(|(key, _)| *key).filter(may_ask).collect()
-    }
-
-    pub(super) fn on_arrived(&mut self, key: ItemKey) {
-        self.offers.fetched.remove(&key);
+        offer.items.iter().filter(is_wanted).map(|(key, _)| *key).collect()
     }
 }
 
