@@ -105,8 +105,8 @@ pub struct Executed {
     pub expired: BTreeSet<ClientId>,
     /// Whether the batch changed clients.
     pub changed_clients: bool,
-    /// The replicas whose timer reports had an effect.
-    pub reporters: BTreeSet<ReplicaId>,
+    /// Whether a timer report had an effect.
+    has_reports: bool,
     /// How far the batch set the agreed time back (TM-6).
     pub time_set_back: Span,
     /// Whether the batch started or stopped timers, or had a timer report that counts.
@@ -281,7 +281,7 @@ impl Executor {
         executed.expired = self.state.take_expired_clients();
         executed.changed_keys = self.state.take_changed_keys();
         executed.changed_timers =
-            self.state.last_timer_change() != last_timer_change || !executed.reporters.is_empty();
+            self.state.last_timer_change() != last_timer_change || executed.has_reports;
         executed.changed_clients = self.state.last_client_change() != last_client_change;
         let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
         executed.planned |= !executed.changes.is_empty();
@@ -329,7 +329,7 @@ impl Executor {
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
-        executed.reporters.insert(report.replica);
+        executed.has_reports = true;
         for (id, started) in &report.ended {
             if executed.work >= cap {
                 break;

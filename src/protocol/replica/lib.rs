@@ -251,9 +251,9 @@ impl Replica {
         }
         self.peers.note_heard(from, self.now.instant);
         match message {
-            VerifiedPeerMessage::Relay(request) => self.on_relay(request),
-            VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(report),
-            VerifiedPeerMessage::NextKey(next) => self.on_next_key(next),
+            VerifiedPeerMessage::Relay(request) => self.on_relay(from, request),
+            VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(from, report),
+            VerifiedPeerMessage::NextKey(next) => self.on_next_key(from, next),
             VerifiedPeerMessage::Propose(proposal, batch) => {
                 self.on_proposal_message(from, proposal, batch)
             }

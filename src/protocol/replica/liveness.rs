@@ -115,7 +115,7 @@ impl Replica {
         if !self.views.is_primary() {
             return Err(Reject::Unrequested);
         }
-        let wanted = self.mempool.choose_offered(offer, observe!(self));
+        let wanted = self.mempool.choose_offered(from, offer, observe!(self));
         if !wanted.is_empty() {
             self.peers.hasten_status(self.now.instant, self.settings.status_interval);
             let fetch = Fetch::Offered(offer.sent, wanted.into());

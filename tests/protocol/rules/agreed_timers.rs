@@ -182,20 +182,6 @@ fn revoked_lease_deletes_its_keys_in_one_revision() {
     );
 }
 
-/// VC-2: replica 2 is faulty. It keeps its places at the primary full, and gives this backup another report.
-#[test]
-fn second_report_of_one_replica_does_not_starve() {
-    let mut solo = Solo::new(1);
-    let grants = [1, 2].map(|id| lease(LeaseOperation::Grant(LeaseId(id), Span::seconds(60))));
-    let batch = solo.batch_of(&[&solo.request(0, 1, 0, &[&grants[0], &grants[1]])]);
-    solo.decide(0, 1, &batch);
-    let [waiting, ordered] = [1, 2].map(|id| solo.timer_report(2, &[(id, Seq(1))]));
-    assert_eq!(solo.peer(2, PeerMessage::TimerReport(waiting)).reject(), None);
-    let batch = Batch::new(solo.wall(), vec![Item::TimerReport(ordered)]);
-    solo.decide(0, 2, &batch);
-    assert_eq!(solo.pass(Span::seconds(5)).complaints(), []);
-}
-
 /// VC-2, EP-16: a faulty primary withholds the key of replica 2 for the next epoch.
 #[test]
 fn reports_of_timers_do_not_excuse_a_withheld_key() {

@@ -16,6 +16,7 @@ mod client_changes;
 mod clients;
 mod commands;
 mod epochs;
+mod full_queues;
 mod governance;
 mod identity;
 mod limits;

@@ -1,6 +1,7 @@
 //! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-13).
 
 use super::views::{EarlyVote, EnteredView};
+use crate::mempool::Room;
 use crate::sync::fetches::Whereabouts;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Digest, ReplicaId, Seq, Span, View};
@@ -51,7 +52,12 @@ impl Replica {
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.executor.is_open(item, self.now.wall) {
-                self.mempool.add(item.clone(), self.now.instant, &self.epoch.parameters);
+                self.mempool.add(
+                    item.clone(),
+                    Room::Common,
+                    self.now.instant,
+                    &self.epoch.parameters,
+                );
             }
         }
     }

@@ -177,11 +177,15 @@ impl Replica {
         let signed = self.voting_keys.sign(body, &self.epoch.id());
         self.out.send(To::Everyone, PeerMessage::NextKey(Signed::clone(&signed)));
         // The other replicas judge whether it may be ordered now.
-        let _ = self.on_next_key(signed);
+        let _ = self.on_next_key(self.id, signed);
     }
 
     /// Handles the announcement of a key. It is ordered like a client's request.
-    pub(crate) fn on_next_key(&mut self, next: Verified<Signed<NextKey>>) -> Result<(), Reject> {
+    pub(crate) fn on_next_key(
+        &mut self,
+        from: ReplicaId,
+        next: Verified<Signed<NextKey>>,
+    ) -> Result<(), Reject> {
         // The minimum time between two lost disks is judged by the proposed time. A backup must not
         // wait for an announcement that its primary cannot order yet.
         let tolerance =
@@ -190,7 +194,7 @@ impl Replica {
         if !self.executor.accepts_next_key(&next.body, now) {
             return Err(Reject::WrongNextKey);
         }
-        self.enqueue_item(Item::NextKey(next.into_inner()))
+        self.enqueue_item(Item::NextKey(next.into_inner()), Some(from))
     }
 
     /// Returns a voting key that someone else has announced with this replica's permanent key.

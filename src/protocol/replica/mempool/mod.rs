@@ -25,7 +25,7 @@ mod offers;
 mod pool;
 mod shares;
 
-pub(crate) use pool::Pool;
+pub(crate) use pool::{Pool, Room};
 
 use crate::observation::Observation;
 use allowance::Allowance;
@@ -68,10 +68,16 @@ impl Mempool {
 
     // Events.
 
-    /// Adds a verified item. Returns false if it waits already or its requester's queue is full.
-    pub(crate) fn add(&mut self, item: Item, now: Instant, parameters: &Parameters) -> bool {
+    /// Adds a verified item. Returns false if it waits already or its room is full.
+    pub(crate) fn add(
+        &mut self,
+        item: Item,
+        room: Room,
+        now: Instant,
+        parameters: &Parameters,
+    ) -> bool {
         let requester = requester_of(item.key());
-        let is_added = self.pool.insert(item, now, max_requests(parameters));
+        let is_added = self.pool.insert(item, room, now, max_requests(parameters));
         self.pool.delay_timers(requester, self.shares.paused_until(requester));
         is_added
     }
@@ -107,13 +113,8 @@ impl Mempool {
             self.remove_invalid_items(replica);
         }
         if executed.changed_timers {
-            // A correct replica has one report at a time. With several, a faulty one could fill its places at
-            // the primary, and let another report starve at a backup.
             self.pool.remove_void_of_replicas(|item| match item {
-                Item::TimerReport(report) => {
-                    executed.reporters.contains(&report.body.replica)
-                        || !executor.accepts_report(&report.body)
-                }
+                Item::TimerReport(report) => !executor.accepts_report(&report.body),
                 Item::Request(_) | Item::NextKey(_) => false,
             });
         }

@@ -3,10 +3,10 @@
 //! The primary has most of them from their clients. So a backup only *offers* their keys, and the primary fetches what
 //! it lacks and has room for.
 
-use super::{Mempool, max_requests};
+use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
 use crate::watchdog::is_behind;
-use quorate_core::types::{Instant, Span};
+use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{Item, Offer};
@@ -81,10 +81,15 @@ impl Mempool {
 
     /// Returns the offered items to fetch. Every backup that offers one is asked: waiting for one would let it withhold
     /// the item.
-    pub(crate) fn choose_offered(&self, offer: &Offer, replica: &Observation<'_>) -> Vec<ItemKey> {
+    pub(crate) fn choose_offered(
+        &self,
+        from: ReplicaId,
+        offer: &Offer,
+        replica: &Observation<'_>,
+    ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
             // If the backup has not executed the request yet, it soon will. It then offers what may remain of it.
-            self.pool.has_room(*key, max_requests(&replica.epoch.parameters))
+            self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };
         offer.items.iter().filter(is_wanted).map(|(key, _)| *key).collect()

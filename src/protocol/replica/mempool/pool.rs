@@ -4,7 +4,8 @@
 //! watches the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
 //!
 //! The requests of all sessions of a client share one queue for each lane, limited in count and in bytes (LI-6).
-//! Requests that find no room are dropped, and the client repeats them.
+//! Requests that find no room are dropped, and the client repeats them. At the primary, each backup has its own room in
+//! each queue, as large as the queue at that backup. So no requester can keep out an item that a backup waits for (NC-2).
 
 use super::shares::Hold;
 use quorate_core::crypto::PublicKey;
@@ -17,10 +18,10 @@ use quorate_message::transport::MAX_OFFERED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Maximum announcements and timer reports that wait for one replica.
+/// Maximum announcements or timer reports of one replica in one room.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
 
-/// Above this pool size in bytes, each client may queue only one request.
+/// Above this pool size in bytes, each room holds only one request.
 const MAX_BYTES: usize = 1 << 30;
 
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
@@ -58,6 +59,20 @@ impl Requester {
     }
 }
 
+/// The part of a queue that an item takes up.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Room {
+    Common,
+    /// At the primary: for the items that this peer has sent.
+    Of(ReplicaId),
+}
+
+#[derive(Clone, Copy, Default)]
+struct RoomUse {
+    items: usize,
+    bytes: usize,
+}
+
 /// Counts the items that arrived at this replica. Each requester is served in this order, so
 /// that none of its items waits forever.
 type Arrival = u64;
@@ -79,6 +94,7 @@ pub struct PendingItem {
     pub since: Instant,
     proposed: bool,
     arrival: Arrival,
+    room: Room,
     bytes: usize,
     /// When the item was last offered to the primary of this view, and last sent to it.
     offered: Option<Instant>,
@@ -91,6 +107,7 @@ struct Queue {
     items: BTreeMap<ItemKey, PendingItem>,
     arrived: BTreeMap<Arrival, ItemKey>,
     unproposed: BTreeMap<Arrival, ItemKey>,
+    rooms: BTreeMap<Room, RoomUse>,
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
@@ -115,7 +132,7 @@ pub struct Pool {
     unproposed: usize,
     /// Where the search for the next requester to serve begins.
     turn: Bound<Requester>,
-    /// Cap on the bytes of one client's waiting requests.
+    /// Cap on the bytes of the requests in one room.
     max_bytes_each: usize,
 }
 
@@ -136,16 +153,24 @@ impl Pool {
     }
 
     /// Adds an item, unless it waits already or its requester has no room. Returns whether it was added.
-    pub(super) fn insert(&mut self, item: Item, since: Instant, max_requests: u64) -> bool {
+    pub(super) fn insert(
+        &mut self,
+        item: Item,
+        room: Room,
+        since: Instant,
+        max_requests: u64,
+    ) -> bool {
         let key = item.key();
         let requester = requester_of(key);
-        if !self.has_room(key, max_requests) {
+        if !self.has_room(key, room, max_requests) {
             return false;
         }
         let arrival = self.next;
         self.next += 1;
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
+        let used = queue.rooms.entry(room).or_default();
+        (used.items, used.bytes) = (used.items + 1, used.bytes + bytes);
         queue.bytes += bytes;
         queue.unproposed_bytes += bytes;
         self.bytes += bytes;
@@ -158,6 +183,7 @@ impl Pool {
             since,
             proposed: false,
             arrival,
+            room,
             bytes,
             offered: None,
             forwarded: None,
@@ -169,15 +195,16 @@ impl Pool {
     }
 
     /// Whether [`Pool::insert`] would add an item.
-    pub(super) fn has_room(&self, key: ItemKey, max_requests: u64) -> bool {
+    pub(super) fn has_room(&self, key: ItemKey, room: Room, max_requests: u64) -> bool {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get(&requester) else { return true };
+        let used = queue.rooms.get(&room).copied().unwrap_or_default();
         let is_full = match requester {
-            Requester::Client(..) if self.bytes >= MAX_BYTES => !queue.items.is_empty(),
+            Requester::Client(..) if self.bytes >= MAX_BYTES => used.items > 0,
             Requester::Client(..) => {
-                queue.bytes >= self.max_bytes_each || queue.items.len() as u64 >= max_requests
+                used.bytes >= self.max_bytes_each || used.items as u64 >= max_requests
             }
-            _ => queue.items.len() >= MAX_ITEMS_OF_REPLICA,
+            _ => used.items >= MAX_ITEMS_OF_REPLICA,
         };
         !is_full && !queue.items.contains_key(&key)
     }
@@ -400,6 +427,8 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = pending.bytes;
+        let used = queue.rooms.get_mut(&pending.room).expect("an item takes up its room");
+        (used.items, used.bytes) = (used.items - 1, used.bytes - bytes);
         queue.bytes -= bytes;
         self.bytes -= bytes;
         if pending.proposed {
@@ -714,7 +743,7 @@ mod tests {
     }
 
     fn add(pool: &mut Pool, item: Item, since: u64) -> bool {
-        pool.insert(item, Instant(since), u64::MAX)
+        pool.insert(item, Room::Common, Instant(since), u64::MAX)
     }
 
     /// The client and the first number of a request.

@@ -6,7 +6,7 @@
 
 use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Replica, To};
-use quorate_core::types::{Instant, Seq, Span};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_message::{
     Item, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
 };
@@ -175,17 +175,18 @@ impl Replica {
         self.out.send(To::Everyone, PeerMessage::TimerReport(Signed::clone(&report)));
         self.agreed_timers.report = Some(report.clone());
         // The other replicas judge whether it may be ordered now.
-        let _ = self.on_timer_report(report);
+        let _ = self.on_timer_report(self.id, report);
     }
 
     /// Handles a report of ended timers. It is ordered like a client's request.
     pub(crate) fn on_timer_report(
         &mut self,
+        from: ReplicaId,
         report: Verified<Signed<TimerReport>>,
     ) -> Result<(), Reject> {
         if !self.executor.accepts_report(&report.body) {
             return Err(Reject::WrongTimer);
         }
-        self.enqueue_item(Item::TimerReport(report.into_inner()))
+        self.enqueue_item(Item::TimerReport(report.into_inner()), Some(from))
     }
 }

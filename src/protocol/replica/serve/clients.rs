@@ -3,9 +3,10 @@
 use super::deferred::DeferredAnswer;
 use super::reads::Query;
 use crate::Replica;
+use crate::mempool::Room;
 use crate::observation::observe;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Epoch, Instant, Nonce, RequestNumber, SessionId,
+    ClientId, ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, SessionId,
 };
 use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
@@ -78,22 +79,31 @@ impl Replica {
         self.report_expiry(from, body.session, body.numbers());
         self.resend_results(from, body);
         open?;
-        self.enqueue_item(Item::Request(request.into_inner()))
+        self.enqueue_item(Item::Request(request.into_inner()), None)
     }
 
     /// Handles a request that a backup forwards (NC-2).
-    pub(crate) fn on_relay(&mut self, request: Verified<Signed<Request>>) -> Result<(), Reject> {
+    pub(crate) fn on_relay(
+        &mut self,
+        from: ReplicaId,
+        request: Verified<Signed<Request>>,
+    ) -> Result<(), Reject> {
         // A faulty replica could otherwise start timers for requests that the primary never gets.
         if !self.views.is_primary() {
             return Err(Reject::Unrequested);
         }
         self.executor.require_open(&request.body)?;
-        self.enqueue_item(Item::Request(request.into_inner()))
+        self.enqueue_item(Item::Request(request.into_inner()), Some(from))
     }
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
-    pub(crate) fn enqueue_item(&mut self, item: Item) -> Result<(), Reject> {
-        if !self.mempool.add(item.clone(), self.now.instant, &self.epoch.parameters) {
+    pub(crate) fn enqueue_item(
+        &mut self,
+        item: Item,
+        peer: Option<ReplicaId>,
+    ) -> Result<(), Reject> {
+        let room = peer.filter(|_| self.views.is_primary()).map_or(Room::Common, Room::Of);
+        if !self.mempool.add(item.clone(), room, self.now.instant, &self.epoch.parameters) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {

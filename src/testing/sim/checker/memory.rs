@@ -120,7 +120,7 @@ impl Checker {
             ("batches", held.batches, 3 * window),
             ("entries of the vote guard", guarded, 4 * window + 2),
             ("view-changes", held.view_changes, n),
-            ("waiting requests", held.waiting, 2 * 4 * client_window * clients + 2 * n),
+            ("waiting requests", held.waiting, n * (2 * 4 * client_window * clients + 2 * n)),
             ("requested batches", held.wanted, 3 * window),
             ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
             ("evidence", held.evidence, 64),
