@@ -1,12 +1,12 @@
 //! Late is not lost (TR-2, TR-3), and what follows for offers, proposals and turns.
 
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_core::wire::List;
 use quorate_message::{
     Fetch, Item, Marker, Offer, Parameters, PeerMessage, Request, Signed, Status,
 };
 use quorate_replica::{Input, Settings, To, ViewChangeReason};
-use world::solo::Solo;
+use world::solo::{Solo, parts_asked};
 use world::{R0, R3, put};
 
 fn large_request(solo: &Solo) -> Signed<Request> {
@@ -248,4 +248,20 @@ fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
 fn barely_prompt_peer_does_not_get_all_fetches_of_certificates() {
     let slow = Span::seconds(3);
     assert_eq!([catch_up(Span(0), true), catch_up(slow, false), catch_up(slow, true)], [400; 3]);
+}
+
+/// NC-11, SY-2: the peers have moved on, so they never send these batches.
+#[test]
+fn fetches_of_deleted_batches_leave_room_for_a_state_transfer() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    for seq in 129..200 {
+        let digest = solo.batch(seq).digest();
+        [0, 2, 3].into_iter().for_each(|by| drop(solo.commit_from(by, 0, seq, digest)));
+    }
+    solo.pass(Span::milliseconds(200));
+    solo.status_from(2, 0, 128, 199);
+    let stable = PeerMessage::Stable(solo.certified(128, Digest::of(b"state")));
+    let mut out = solo.pass(Span::milliseconds(200));
+    out.extend(solo.peer(2, stable));
+    assert_eq!(parts_asked(&out).len(), 1, "{:?}", out.fetches());
 }

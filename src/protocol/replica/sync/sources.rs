@@ -9,8 +9,9 @@ use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{ActiveEpoch, Marker};
 use quorate_state::tree::Path;
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
-/// Maximum open downloads from one peer.
+/// Maximum open downloads of one kind from one peer.
 pub(super) const MAX_OPEN: usize = 8;
 
 /// Maximum bytes of these downloads, if each is as large as the peer's last response.
@@ -76,9 +77,12 @@ impl Source {
         self.avoided_until.since(now).max(patience.avoidance(waited))
     }
 
-    fn has_room(&self) -> bool {
-        let bytes = self.open.len() * self.last_bytes.unwrap_or(FIRST_BYTES);
-        self.open.len() < MAX_OPEN && bytes < MAX_OPEN_BYTES
+    /// Each kind has its own room. Otherwise, batches that no peer has any more could keep out the state that replaces them.
+    fn has_room(&self, download: &Download) -> bool {
+        let is_alike = |open: &Download| discriminant(open) == discriminant(download);
+        let open = self.open.iter().filter(|(open, _)| is_alike(open)).count();
+        let bytes = open * self.last_bytes.unwrap_or(FIRST_BYTES);
+        open < MAX_OPEN && bytes < MAX_OPEN_BYTES
     }
 }
 
@@ -266,14 +270,16 @@ impl Sources {
         for (peer, rank) in candidates {
             let source = self.sources.get(&peer).unwrap_or(&unknown);
             let oldest = source.open.first().map_or(now, |(_, asked)| *asked);
-            let is_stuck = !source.has_room() && patience.late_at(source, oldest) <= now;
+            let is_stuck = !source.has_room(download) && patience.late_at(source, oldest) <= now;
             if !is_stuck && source.open.iter().all(|(open, _)| open != download) {
                 usable.push((rank, source.avoidance(patience, now), peer, source));
             }
         }
         let (lowest, least) = usable.iter().map(|(rank, avoided, ..)| (*rank, *avoided)).min()?;
         usable.retain(|(rank, avoided, _, source)| {
-            *rank == lowest && *avoided <= least.times(TOLERANCE_FACTOR) && source.has_room()
+            *rank == lowest
+                && *avoided <= least.times(TOLERANCE_FACTOR)
+                && source.has_room(download)
         });
         let (.., peer, _) = usable.into_iter().min_by_key(|(.., source)| source.open.len())?;
         self.sources.entry(peer).or_default().open.push((download.clone(), now));
