@@ -138,7 +138,7 @@ impl Base {
 }
 
 fn entry(key: &[u8], value: Blob) -> (Box<[u8]>, Entry) {
-    (key.into(), Entry { value, changed: Seq::GENESIS })
+    (key.into(), Entry::new(value, Seq::GENESIS))
 }
 
 type Keyed = (Box<[u8]>, Entry);

@@ -1,10 +1,9 @@
 //! Rebuilds trees from stored entries and stamps.
 
-use super::node::{Branch, Leaf, Node, Slot};
+use super::node::{Branch, Leaf, Node, Slot, Walk};
 use super::path::{MAX_KEY_BYTES, Prefix, Step, Steps, common_nibbles, nibble};
 use super::{Entry, Tree};
 use quorate_core::types::Seq;
-use quorate_core::wire::Blob;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,7 +35,6 @@ struct Builder<'a> {
     /// The branches on the path to the last entry, the root first.
     open: Vec<OpenBranch>,
     last: Option<Arc<Leaf>>,
-    len: usize,
 }
 
 impl Tree {
@@ -46,7 +44,7 @@ impl Tree {
         stamps: &Stamps,
     ) -> Result<Tree, InvalidEntries> {
         let root = OpenBranch { depth: 0, steps: Steps::default(), slots: Vec::new() };
-        let mut builder = Builder { stamps, open: vec![root], last: None, len: 0 };
+        let mut builder = Builder { stamps, open: vec![root], last: None };
         for (key, entry) in entries {
             builder.add(Leaf { key: key[..].into(), entry })?;
         }
@@ -70,7 +68,7 @@ impl Tree {
                 return Err(InvalidEntries::TooLong);
             }
             match entry {
-                Some(Entry { value, changed }) => drop(tree.put(&key, value, changed)),
+                Some(entry) => drop(tree.put_counting(&key, entry, &mut Walk::default())),
                 None => drop(tree.remove(&key, Seq::GENESIS)),
             }
         }
@@ -94,7 +92,6 @@ impl Builder<'_> {
             }
             self.complete_up_to(&last, common_nibbles(&last.key, &leaf.key, 0));
         }
-        self.len += 1;
         Ok(())
     }
 
@@ -135,7 +132,7 @@ impl Builder<'_> {
         prefix: Prefix,
         nibbles: impl Fn() -> Box<[u8]>,
     ) -> Branch {
-        let mut branch = Branch { changed: Seq::GENESIS, prefix, steps, slots };
+        let mut branch = Branch::new(Seq::GENESIS, prefix, steps, slots);
         let own = if self.stamps.is_empty() { None } else { self.stamps.get(&nibbles()) };
         branch.changed = own.copied().unwrap_or_else(|| branch.latest_change_below());
         branch.slots.shrink_to_fit();
@@ -148,7 +145,7 @@ impl Builder<'_> {
         }
         let root = self.open.pop().expect("the root is completed last");
         let root = self.branch(root.steps, root.slots, Prefix::default(), Box::default);
-        Tree { root: Arc::new(root), digest: Default::default(), len: self.len }
+        Tree { root: Arc::new(root), digest: Default::default() }
     }
 }
 
@@ -218,25 +215,5 @@ impl Branch {
             }
         }
         found.into_iter().map(|(stamp, _)| stamp).collect()
-    }
-}
-
-/// The stored form of an entry: the stamp, followed by the value.
-impl Entry {
-    /// Appends the stored form of the entry.
-    pub fn encode_into_row(&self, bytes: &mut Vec<u8>) {
-        bytes.extend_from_slice(&self.changed.0.to_le_bytes());
-        bytes.extend_from_slice(&self.value);
-    }
-
-    /// The size of the stored form in bytes. Never 0.
-    pub fn kept_bytes(&self) -> usize {
-        size_of::<Seq>() + self.value.len()
-    }
-
-    /// Decodes the stored form of an entry.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Entry> {
-        let (changed, value) = bytes.split_first_chunk::<8>()?;
-        Some(Entry { value: Blob::from(value), changed: Seq(u64::from_le_bytes(*changed)) })
     }
 }

@@ -291,7 +291,7 @@ impl TreeDownload {
             Item::Hidden(_) => self.resolve_hidden(path, parent_depth, digest),
             Item::LeafDigest { .. } => unreachable!("require_content refuses such parts"),
             Item::Leaf { key, changed, value } => {
-                let entry = Entry { value: value.clone(), changed: *changed };
+                let entry = Entry::new(value.clone(), *changed);
                 let leaf = Leaf { key: key[..].into(), entry };
                 self.place(path, parent_depth, Node::Leaf(Arc::new(leaf)));
             }
@@ -481,7 +481,7 @@ fn require_content(path: &Path, part: &Part) -> Result<(), PartError> {
 impl BranchHead {
     fn into_branch(self, slots: Vec<Slot>) -> Arc<Branch> {
         let BranchHead { changed, prefix, steps } = self;
-        Arc::new(Branch { changed, prefix, steps, slots })
+        Arc::new(Branch::new(changed, prefix, steps, slots))
     }
 }
 

@@ -48,7 +48,7 @@
 //! - A [`Part`] is a piece of the tree for another replica. A [`TreeDownload`] verifies each part
 //!   on arrival, and reuses what the replica already has.
 //!
-//! Only freeing a tree recurses by its depth.
+//! Nothing recurses by the depth of a tree.
 
 mod build;
 mod diff;
@@ -84,7 +84,6 @@ use std::sync::{Arc, OnceLock};
 pub struct Tree {
     root: Arc<Branch>,
     digest: OnceLock<Digest>,
-    len: usize,
 }
 
 impl Tree {
@@ -95,12 +94,12 @@ impl Tree {
 
     /// The number of entries.
     pub fn len(&self) -> usize {
-        self.len
+        self.root.leaves as usize
     }
 
     /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     /// The entry of a key.
@@ -120,13 +119,13 @@ impl Tree {
     ///
     /// If the key exceeds [`MAX_KEY_BYTES`]. Callers must refuse longer keys from clients.
     pub fn put(&mut self, key: &[u8], value: Blob, changed: Seq) -> Option<Entry> {
-        self.put_counting(key, value, &mut Walk { seq: changed, ..Walk::default() })
+        self.put_counting(key, Entry::new(value, changed), &mut Walk::default())
     }
 
     pub(crate) fn put_counting(
         &mut self,
         key: &[u8],
-        value: Blob,
+        entry: Entry,
         walk: &mut Walk,
     ) -> Option<Entry> {
         assert!(
@@ -135,21 +134,19 @@ impl Tree {
             key.len()
         );
         self.digest.take();
-        let old = Arc::make_mut(&mut self.root).put(key, Entry { value, changed: walk.seq }, walk);
-        self.len += usize::from(old.is_none());
-        old
+        Arc::make_mut(&mut self.root).put(key, entry, walk)
     }
 
     /// Removes a key at sequence number `changed`, and returns its value. Has no effect on a
     /// missing key.
     pub fn remove(&mut self, key: &[u8], changed: Seq) -> Option<Blob> {
-        self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() })
+        let removed = self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() });
+        removed.map(|entry| entry.value)
     }
 
-    pub(crate) fn remove_counting(&mut self, key: &[u8], walk: &mut Walk) -> Option<Blob> {
+    pub(crate) fn remove_counting(&mut self, key: &[u8], walk: &mut Walk) -> Option<Entry> {
         self.get_counting(key, walk)?;
         self.digest.take();
-        self.len -= 1;
         Some(Arc::make_mut(&mut self.root).remove(key, walk.seq))
     }
 
@@ -161,6 +158,13 @@ impl Tree {
     /// The entries of a range in the order of their keys.
     pub fn range(&self, range: &KeyRange) -> Entries<'_> {
         Entries::new(&self.root, range)
+    }
+
+    /// The number of keys in a range. It visits only the paths to both bounds.
+    pub(crate) fn count(&self, range: &KeyRange, walk: &mut Walk) -> u32 {
+        let end =
+            range.until.as_ref().map_or(self.root.leaves, |until| self.root.rank(until, walk));
+        end.saturating_sub(self.root.rank(&range.from, walk))
     }
 
     /// A sequence number after which no key of the range was written or removed.
@@ -244,8 +248,7 @@ impl Tree {
 
     /// A tree with this root and digest.
     fn with_root(root: Arc<Branch>, digest: Digest) -> Tree {
-        let len = root.count_leaves();
-        Tree { root, digest: digest.into(), len }
+        Tree { root, digest: digest.into() }
     }
 
     /// The node at a path.
@@ -271,7 +274,7 @@ impl Tree {
 
 impl fmt::Debug for Tree {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "a tree of {} entries", self.len)
+        write!(out, "a tree of {} entries", self.len())
     }
 }
 

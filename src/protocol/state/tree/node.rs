@@ -6,17 +6,43 @@ use super::path::{Prefix, Step, Steps, common_nibbles};
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
 use smallvec::SmallVec;
+use std::cmp::Ordering;
 use std::hint::black_box;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 
+/// From this size on, a value is hashed once, and stored once on disk, however many entries have it.
+const LARGE_VALUE_BYTES: usize = 1 << 10;
+
 /// A value and its stamp.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Entry {
     pub value: Blob,
     /// The sequence number that last wrote the value.
     pub changed: Seq,
+    /// None for small values.
+    digest: Option<Arc<OnceLock<Digest>>>,
 }
+
+impl Entry {
+    pub fn new(value: Blob, changed: Seq) -> Entry {
+        let digest = (value.len() >= LARGE_VALUE_BYTES).then(Arc::default);
+        Entry { value, changed, digest }
+    }
+
+    /// The digest of the value, if that is large.
+    pub fn large_value_digest(&self) -> Option<Digest> {
+        Some(*self.digest.as_ref()?.get_or_init(|| value_digest(&self.value)))
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        self.changed == other.changed && self.value == other.value
+    }
+}
+
+impl Eq for Entry {}
 
 /// The key of a leaf. Short keys are stored in the leaf, which avoids a pointer.
 pub(super) type Key = SmallVec<[u8; 24]>;
@@ -50,6 +76,8 @@ pub(super) struct Branch {
     pub(super) steps: Steps,
     /// One slot for each step, in the same order.
     pub(super) slots: Vec<Slot>,
+    /// The number of leaves below. It follows from the slots, so no digest covers it.
+    pub(super) leaves: u32,
 }
 
 /// Counts the branches that an access passes (WK-1).
@@ -110,7 +138,9 @@ impl Leaf {
     }
 
     pub(super) fn digest(&self) -> Digest {
-        leaf_digest(&self.key, self.entry.changed, value_digest(&self.entry.value))
+        let Entry { value, changed, .. } = &self.entry;
+        let value = self.entry.large_value_digest().unwrap_or_else(|| value_digest(value));
+        leaf_digest(&self.key, *changed, value)
     }
 }
 
@@ -124,6 +154,13 @@ impl Node {
         match self {
             Node::Leaf(leaf) => leaf.entry.changed,
             Node::Branch(branch) => branch.changed,
+        }
+    }
+
+    fn leaves(&self) -> u32 {
+        match self {
+            Node::Leaf(_) => 1,
+            Node::Branch(branch) => branch.leaves,
         }
     }
 
@@ -174,6 +211,7 @@ impl Slot {
             prefix: Prefix::of(key, depth, common),
             steps: Steps::default(),
             slots: Vec::new(),
+            leaves: self.node.leaves() + 1,
         };
         let leaf = Leaf::new(key, entry);
         let mut old = mem::replace(self, Slot::new(Node::Leaf(leaf.clone())));
@@ -210,19 +248,32 @@ impl Slot {
 impl Clone for Branch {
     fn clone(&self) -> Branch {
         self.load_reference_counts();
-        let Branch { changed, prefix, steps, slots } = self;
-        let (changed, prefix, steps) = (*changed, prefix.clone(), *steps);
-        Branch { changed, prefix, steps, slots: slots.clone() }
+        Branch { prefix: self.prefix.clone(), slots: self.slots.clone(), ..*self }
     }
 }
 
+/// A tree can be deeper than the stack, so this does not recurse.
 impl Drop for Branch {
     fn drop(&mut self) {
         self.load_reference_counts();
+        let mut slots = mem::take(&mut self.slots);
+        while let Some(slot) = slots.pop() {
+            if let Node::Branch(child) = slot.node
+                && let Some(mut child) = Arc::into_inner(child)
+            {
+                child.load_reference_counts();
+                slots.append(&mut child.slots);
+            }
+        }
     }
 }
 
 impl Branch {
+    pub(super) fn new(changed: Seq, prefix: Prefix, steps: Steps, slots: Vec<Slot>) -> Branch {
+        let leaves = slots.iter().map(|slot| slot.node.leaves()).sum();
+        Branch { changed, prefix, steps, slots, leaves }
+    }
+
     /// The index of the slot for a step.
     pub(super) fn index(&self, step: Step) -> Option<usize> {
         self.steps.contains(step).then(|| self.steps.rank(step))
@@ -275,12 +326,34 @@ impl Branch {
         }
     }
 
+    /// The number of keys below the root that sort before this one.
+    pub(super) fn rank(&self, key: &[u8], walk: &mut Walk) -> u32 {
+        let (mut branch, mut depth, mut rank) = (self, 0, 0);
+        loop {
+            walk.pass(branch, depth);
+            let step = Step::after(key, depth);
+            let before = &branch.slots[..branch.steps.rank(step)];
+            rank += before.iter().map(|slot| slot.node.leaves()).sum::<u32>();
+            match branch.slot(step).map(|slot| &slot.node) {
+                None => return rank,
+                Some(Node::Leaf(leaf)) => return rank + u32::from(*leaf.key < *key),
+                Some(Node::Branch(child)) => match child.prefix.order(key, depth + 1) {
+                    Ordering::Less => return rank + child.leaves,
+                    Ordering::Greater => return rank,
+                    Ordering::Equal => (branch, depth) = (child, depth + 1 + child.prefix.len()),
+                },
+            }
+        }
+    }
+
     /// Sets an entry below the root, and returns the previous one.
     pub(super) fn put(&mut self, key: &[u8], entry: Entry, walk: &mut Walk) -> Option<Entry> {
+        let is_new = self.get(key, &mut Walk::default()).is_none();
         let (mut branch, mut depth) = (self, 0);
         loop {
             walk.pass(branch, depth);
             branch.stamp(entry.changed);
+            branch.leaves += u32::from(is_new);
             let step = Step::after(key, depth);
             let Some(index) = branch.index(step) else {
                 branch.insert(step, Slot::new(Node::Leaf(Leaf::new(key, entry))));
@@ -307,21 +380,22 @@ impl Branch {
 
     /// Removes an existing entry below the root. A branch left with one slot is replaced by its
     /// content.
-    pub(super) fn remove(&mut self, key: &[u8], changed: Seq) -> Blob {
+    pub(super) fn remove(&mut self, key: &[u8], changed: Seq) -> Entry {
         let (mut branch, mut depth) = (self, 0);
         loop {
             branch.stamp(changed);
+            branch.leaves -= 1;
             let step = Step::after(key, depth);
             let index = branch.index(step).expect("the key exists");
             let Node::Branch(child) = &branch.slots[index].node else {
-                return branch.take(step).into_value();
+                return branch.take(step).into_entry();
             };
             depth += 1 + child.prefix.len();
             let step = Step::after(key, depth);
             if child.is_pair_with_leaf(step) {
                 let (removed, left) = branch.branch_mut(index).split_pair(step);
                 branch.slots[index] = left;
-                return removed.into_value();
+                return removed.into_entry();
             }
             branch = branch.branch_mut(index);
         }
@@ -368,20 +442,6 @@ impl Branch {
         self.hash()
     }
 
-    /// The number of leaves below.
-    pub(super) fn count_leaves(&self) -> usize {
-        let (mut branches, mut count) = (vec![self], 0);
-        while let Some(branch) = branches.pop() {
-            for slot in &branch.slots {
-                match &slot.node {
-                    Node::Leaf(_) => count += 1,
-                    Node::Branch(child) => branches.push(child),
-                }
-            }
-        }
-        count
-    }
-
     /// Collects the branches without a digest, and hashes the leaves without one in groups.
     fn collect_unhashed<'a>(
         &'a self,
@@ -423,10 +483,10 @@ fn hash_leaves(leaves: &mut Vec<(&Slot, &Leaf)>) {
 }
 
 impl Slot {
-    /// The value of the removed leaf in this slot.
-    fn into_value(self) -> Blob {
+    /// The entry of the removed leaf in this slot.
+    fn into_entry(self) -> Entry {
         match self.node {
-            Node::Leaf(leaf) => leaf.entry.value.clone(),
+            Node::Leaf(leaf) => leaf.entry.clone(),
             Node::Branch(_) => unreachable!("only leaves are removed"),
         }
     }

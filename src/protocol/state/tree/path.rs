@@ -9,8 +9,8 @@ use std::cmp::Ordering;
 use std::fmt;
 
 /// Maximum bytes of a key, including the first byte that names its owner. It bounds the depth of
-/// the tree.
-pub const MAX_KEY_BYTES: usize = 1024;
+/// the tree. The store needs twice the bytes of its own longest key, and a few more.
+pub const MAX_KEY_BYTES: usize = (8 << 10) + 64;
 
 /// Maximum nibbles of a key.
 const MAX_NIBBLES: usize = 2 * MAX_KEY_BYTES;

@@ -86,7 +86,7 @@ impl Model {
     fn change(&mut self, change: &Change, changed: Seq) -> Option<Blob> {
         let (key, old) = match change {
             Change::Put(key, value) => {
-                let entry = Entry { value: value[..].into(), changed };
+                let entry = Entry::new(value[..].into(), changed);
                 (key, self.entries.insert(key.clone(), entry))
             }
             Change::Remove(key) => (key, Some(self.entries.remove(key)).filter(Option::is_some)?),
@@ -121,6 +121,7 @@ proptest! {
         }
         prop_assert_eq!(content(&tree, &KeyRange::all()), model.content(&KeyRange::all()));
         prop_assert_eq!(content(&tree, &range), model.content(&range));
+        prop_assert_eq!(tree.count(&range, &mut Walk::default()) as usize, model.content(&range).len());
     }
 
     #[test]
@@ -285,30 +286,29 @@ fn parent_keeps_stamp_of_removed_branch() {
 }
 
 #[test]
-#[should_panic(expected = "the key has 1025 bytes, which exceeds the limit")]
+#[should_panic(expected = "the key has 8257 bytes, which exceeds the limit")]
 fn put_panics_on_key_above_maximum_length() {
     Tree::new().put(&[0; MAX_KEY_BYTES + 1], Blob::default(), Seq(1));
 }
 
+/// Recursion by this depth would overflow the stack of the tests. Their time grows with its square.
+pub(super) const NESTED_BYTES: usize = 1_024;
+
 /// Keys that each begin with the previous one, which creates a branch for every nibble.
 pub(super) fn nested() -> Tree {
-    let zeros = [0; MAX_KEY_BYTES];
-    let mut tree = Tree::new();
-    for length in 0..=MAX_KEY_BYTES {
-        tree.put(&zeros[..length], Blob::default(), Seq(1));
-        if length < MAX_KEY_BYTES {
-            tree.put(&[&zeros[..length], &[1]].concat(), Blob::default(), Seq(1));
-        }
-    }
-    tree
+    let zeros = [0; NESTED_BYTES];
+    let going_down = (0..=NESTED_BYTES).map(|length| zeros[..length].to_vec());
+    let going_up = (0..NESTED_BYTES).rev().map(|length| [&zeros[..length], &[1]].concat());
+    let entry = |key: Vec<u8>| (key.into(), Entry::new(Blob::default(), Seq(1)));
+    Tree::rebuild(going_down.chain(going_up).map(entry), &Stamps::new()).expect("sorted keys")
 }
 
 #[test]
-fn deepest_tree_needs_little_stack() {
+fn deep_tree_needs_little_stack() {
     let test = || {
         let mut tree = nested();
         let snapshot = tree.clone();
-        let deepest = [0; MAX_KEY_BYTES];
+        let deepest = [0; NESTED_BYTES];
         let range = KeyRange::single(&deepest);
         let root = tree.digest();
         let found = tree.prove(&range).verify(root, &range).expect("a valid proof");
@@ -318,20 +318,20 @@ fn deepest_tree_needs_little_stack() {
         let fetched = transfers::fetch(TreeDownload::new(target, Tree::new()), &tree, 10_000);
         assert_eq!(fetched.len(), tree.len());
         drop(fetched);
-        for length in (0..=MAX_KEY_BYTES).rev() {
+        for length in [NESTED_BYTES, 0] {
             assert!(tree.remove(&deepest[..length], Seq(2)).is_some());
         }
-        assert_eq!(tree.len(), MAX_KEY_BYTES);
+        assert_eq!(tree.len(), snapshot.len() - 2);
         drop((tree, snapshot));
     };
     #[expect(clippy::disallowed_types, reason = "only a new thread has a stack of known size")]
-    let small = std::thread::Builder::new().stack_size(2 << 20);
+    let small = std::thread::Builder::new().stack_size(64 << 10);
     small.spawn(test).expect("a thread").join().expect("the test succeeds");
 }
 
 #[test]
 fn nodes_have_expected_sizes() {
     assert_eq!(size_of::<node::Slot>(), 56);
-    assert_eq!(size_of::<node::Leaf>(), 56);
+    assert_eq!(size_of::<node::Leaf>(), 64);
     assert_eq!(size_of::<node::Branch>(), 64);
 }

@@ -8,8 +8,9 @@
 //! | `records` | the entries that each delta puts and removes (`rows`) |
 //! | `stamps` | the snapshot's branches that have stamps of their own |
 //! | `stamped` | the stamps that each delta changes |
+//! | `packs` | the large values of all these entries (`values`) |
 //!
-//! Keys of `pieces` and `records` end with the index of a chunk (`chunks`).
+//! Keys of `pieces`, `records` and `packs` end with the index of a chunk (`chunks`).
 //!
 //! Deltas are kept until no piece of the snapshot is older. Each change of the tables is one
 //! transaction, so one complete state exists at any time. A state is used only if it has the digest
@@ -18,6 +19,7 @@
 mod chunks;
 mod rows;
 mod snapshot;
+mod values;
 
 use super::Identity;
 use super::error::{self, StorageError};
@@ -29,7 +31,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_replica::Save;
 use quorate_state::Tree;
-use quorate_state::tree::{Difference, Stamps};
+use quorate_state::tree::{Difference, Entry, KeyRange, Stamps};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -41,16 +43,18 @@ use std::mem;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
+use values::Values;
 
 const ABOUT: TableDefinition<&str, &[u8]> = TableDefinition::new("about");
 const STATES: TableDefinition<u64, [u8; 32]> = TableDefinition::new("states");
 const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
 const DELTAS: TableDefinition<(u64, u32, u32), &[u8]> = TableDefinition::new("records");
+const PACKS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("packs");
 const STAMPS: TableDefinition<&[u8], u64> = TableDefinition::new("stamps");
 const STAMPED: TableDefinition<(u64, &[u8]), Option<u64>> = TableDefinition::new("stamped");
 
 /// Version of this format.
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 
 /// A change of the stored states.
 pub(super) enum Job {
@@ -70,18 +74,38 @@ pub(super) struct States {
     /// None only while the database is reopened.
     database: Option<Database>,
     stored: Stored,
+    /// Whether `stored` has the changes of a transaction that was not committed.
+    is_stale: bool,
 }
 
 /// The content of the database.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Stored {
     /// They share memory with the replica's own states.
     trees: BTreeMap<Seq, Tree>,
     /// The checkpoint of the snapshot.
     snapshot: Option<Seq>,
     rewrite: Rewrite,
-    /// Bytes of the deltas above the snapshot.
-    delta_bytes: BTreeMap<Seq, u64>,
+    /// The deltas above the snapshot.
+    deltas: BTreeMap<Seq, Delta>,
+    values: Values,
+}
+
+#[derive(Default)]
+struct Delta {
+    /// The bytes of its rows.
+    bytes: u64,
+    /// The large values of its entries. They are released if the delta is dropped.
+    added: Vec<Digest>,
+    /// The large values of the entries that it replaces or removes. They are released when the snapshot passes the delta.
+    replaced: Vec<Digest>,
+}
+
+impl Delta {
+    fn note_change(&mut self, before: &Tree, key: &[u8], entry: Option<&Entry>) {
+        self.added.extend(entry.and_then(Entry::large_value_digest));
+        self.replaced.extend(before.get(key).and_then(Entry::large_value_digest));
+    }
 }
 
 /// The states found at the start.
@@ -120,7 +144,8 @@ impl States {
         stable: Seq,
     ) -> Result<(States, Loaded), StorageError> {
         let (path, database, stored) = (path.to_owned(), None, Stored::default());
-        let mut states = States { files, path, identity, cache_bytes, database, stored };
+        let mut states =
+            States { files, path, identity, cache_bytes, database, stored, is_stale: false };
         let loaded = states.with_database(|states| states.load())?;
         let intact = loaded.states.keys().next_back().copied();
         let latest = intact.unwrap_or_default();
@@ -145,17 +170,15 @@ impl States {
         pause: &mut dyn FnMut(),
     ) -> Result<(), StorageError> {
         self.with_database(|states| {
-            let mut stored = states.stored.clone();
-            let transaction = states.begin()?;
-            for job in jobs {
-                match job {
-                    Job::Save(save) => stored.save(&transaction, save, pause)?,
-                    Job::Forget(below) => stored.forget(&transaction, *below, pause)?,
+            states.change(|stored, transaction| {
+                for job in jobs {
+                    match job {
+                        Job::Save(save) => stored.save(transaction, save, pause)?,
+                        Job::Forget(below) => stored.forget(transaction, *below, pause)?,
+                    }
                 }
-            }
-            commit(transaction)?;
-            states.stored = stored;
-            Ok(())
+                stored.values.finish(transaction, pause)
+            })
         })
     }
 
@@ -195,10 +218,19 @@ impl States {
         let _ = catch_panic(|| drop(database));
     }
 
-    fn begin(&self) -> Result<WriteTransaction, StoreError> {
-        let database =
-            self.database.as_ref().ok_or(StoreError::Corrupt("the database is closed"))?;
-        Ok(database.begin_write()?)
+    /// Runs one transaction. After a failure, only [`States::reopen`] allows another one.
+    fn change(
+        &mut self,
+        change: impl FnOnce(&mut Stored, &WriteTransaction) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let database = self.database.as_ref().filter(|_| !self.is_stale);
+        let transaction =
+            database.ok_or(StoreError::Corrupt("the database is closed"))?.begin_write()?;
+        self.is_stale = true;
+        change(&mut self.stored, &transaction)?;
+        commit(transaction)?;
+        self.is_stale = false;
+        Ok(())
     }
 
     /// Opens the file and reads everything.
@@ -212,28 +244,20 @@ impl States {
         create_tables(&transaction)?;
         commit(transaction)?;
         let (stored, loaded) = read_all(&database.begin_read()?)?;
-        self.stored = stored;
+        (self.stored, self.is_stale) = (stored, false);
         Ok(loaded)
     }
 
     /// Deletes all states except the intact one, if there is one.
     fn keep_only(&mut self, intact: Option<Seq>) -> Result<(), StoreError> {
-        let mut stored = self.stored.clone();
-        let transaction = self.begin()?;
-        match intact {
-            Some(intact) => {
-                stored.drop_from(&transaction, intact.next())?;
-                stored.forget(&transaction, intact, &mut || ())?;
-            }
-            None => {
-                clear_states(&transaction)?;
+        self.change(|stored, transaction| {
+            let Some(intact) = intact else {
                 transaction.open_table(ABOUT)?.remove("whole")?;
-                stored = Stored::default();
-            }
-        }
-        commit(transaction)?;
-        self.stored = stored;
-        Ok(())
+                return stored.clear(transaction);
+            };
+            stored.drop_from(transaction, intact.next())?;
+            stored.forget(transaction, intact, &mut || ())
+        })
     }
 }
 
@@ -305,23 +329,15 @@ fn create_tables(transaction: &WriteTransaction) -> Result<(), StoreError> {
     transaction.open_table(STATES)?;
     transaction.open_table(PIECES)?;
     transaction.open_table(DELTAS)?;
+    transaction.open_table(PACKS)?;
     transaction.open_table(STAMPS)?;
     transaction.open_table(STAMPED)?;
     Ok(())
 }
 
-/// Deletes all states.
-fn clear_states(transaction: &WriteTransaction) -> Result<(), StoreError> {
-    transaction.delete_table(STATES)?;
-    transaction.delete_table(PIECES)?;
-    transaction.delete_table(DELTAS)?;
-    transaction.delete_table(STAMPS)?;
-    transaction.delete_table(STAMPED)?;
-    create_tables(transaction)
-}
-
 fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreError> {
-    let mut stored = Stored::default();
+    let (values, large_values) = Values::read(transaction)?;
+    let mut stored = Stored { values, ..Stored::default() };
     let mut loaded = Loaded { states: BTreeMap::new(), damaged: Vec::new() };
     if let Some(bytes) = transaction.open_table(ABOUT)?.get("whole")? {
         let bytes = bytes.value().try_into();
@@ -343,14 +359,18 @@ fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreErro
         stamps.insert(branch.value().into(), Seq(stamp.value()));
     }
     let mut last;
-    (last, stored.rewrite) = snapshot::read(transaction, snapshot, &stamps)?;
+    (last, stored.rewrite) = snapshot::read(transaction, snapshot, &stamps, &large_values)?;
+    for (_, entry) in last.iter().flat_map(|tree| tree.range(&KeyRange::all())) {
+        entry.large_value_digest().inspect(|digest| _ = stored.values.retain(digest));
+    }
     for (seq, digest) in digests {
         if seq > snapshot
             && let Some(before) = last.take()
         {
-            let (after, bytes) = read_delta(transaction, seq, &before, &mut stamps)?;
+            let (after, delta) = read_delta(transaction, seq, &before, &mut stamps, &large_values)?;
             last = after;
-            stored.delta_bytes.insert(seq, bytes);
+            delta.added.iter().for_each(|digest| _ = stored.values.retain(digest));
+            stored.deltas.insert(seq, delta);
         }
         match &last {
             Some(tree) if tree.digest() == digest => {
@@ -364,24 +384,27 @@ fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreErro
             None => loaded.damaged.push(seq),
         }
     }
+    stored.values.forget_unused();
     Ok((stored, loaded))
 }
 
 /// Applies the delta of a state to the previous state. Returns the result, unless the delta is
-/// invalid, and the delta's bytes.
+/// invalid, and the delta.
 fn read_delta(
     transaction: &ReadTransaction,
     seq: Seq,
     before: &Tree,
     stamps: &mut Stamps,
-) -> Result<(Option<Tree>, u64), StoreError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    values: &values::Loaded,
+) -> Result<(Option<Tree>, Delta), StoreError> {
+    let (mut entries, mut delta) = (Vec::new(), Delta::default());
     let deltas = transaction.open_table(DELTAS)?;
     for row in chunks::join(deltas.range(delta_rows(seq..=seq))?, |(.., index)| index) {
         let (_, row) = row?;
-        bytes += row.len() as u64;
-        for found in rows::entries(&row) {
-            let Some((key, entry)) = found else { return Ok((None, bytes)) };
+        delta.bytes += row.len() as u64;
+        for found in rows::entries(&row, values) {
+            let Some((key, entry)) = found else { return Ok((None, delta)) };
+            delta.note_change(before, key, entry.as_ref());
             entries.push((Box::from(key), entry));
         }
     }
@@ -395,7 +418,7 @@ fn read_delta(
         }
         stamped.push(branch);
     }
-    Ok((before.with_changes(entries, stamps, stamped.iter().map(|branch| &**branch)).ok(), bytes))
+    Ok((before.with_changes(entries, stamps, stamped.iter().map(|branch| &**branch)).ok(), delta))
 }
 
 /// The rows of these deltas.
@@ -426,13 +449,14 @@ impl Stored {
         match self.trees.range(..seq).next_back() {
             Some((_, before)) => {
                 remove_deltas(transaction, seq..=seq)?;
-                let bytes = write_delta(transaction, seq, save.tree.changes_since(before), pause)?;
-                self.delta_bytes.insert(seq, bytes);
+                let delta = write_delta(transaction, save, before, &mut self.values, pause)?;
+                self.values.release(self.deltas.insert(seq, delta).unwrap_or_default().added);
             }
             None => {
-                clear_states(transaction)?;
-                self.trees.clear();
-                self.delta_bytes.clear();
+                self.clear(transaction)?;
+                for (_, entry) in save.tree.range(&KeyRange::all()) {
+                    self.values.add(transaction, entry, pause)?;
+                }
                 write_stamps(transaction, &save.tree)?;
                 self.rewrite = snapshot::write(transaction, seq, &save.tree, pause)?;
                 self.set_snapshot(transaction, seq)?;
@@ -443,13 +467,25 @@ impl Stored {
         Ok(())
     }
 
+    /// Deletes all states.
+    fn clear(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
+        *self = Stored::default();
+        transaction.delete_table(STATES)?;
+        transaction.delete_table(PIECES)?;
+        transaction.delete_table(DELTAS)?;
+        transaction.delete_table(PACKS)?;
+        transaction.delete_table(STAMPS)?;
+        transaction.delete_table(STAMPED)?;
+        create_tables(transaction)
+    }
+
     /// Deletes the states from a number on, except the snapshot.
     fn drop_from(&mut self, transaction: &WriteTransaction, from: Seq) -> Result<(), StoreError> {
         let from = self.snapshot.map_or(from, |snapshot| from.max(snapshot.next()));
         remove_deltas(transaction, from..=Seq(u64::MAX))?;
         transaction.open_table(STATES)?.retain_in(from.0.., |_, _| false)?;
         self.trees.split_off(&from);
-        self.delta_bytes.split_off(&from);
+        self.values.release(self.deltas.split_off(&from).into_values().flat_map(|it| it.added));
         Ok(())
     }
 
@@ -467,8 +503,10 @@ impl Stored {
         transaction.open_table(STATES)?.retain_in(..next.0, |_, _| false)?;
         self.trees = self.trees.split_off(&next);
         self.set_snapshot(transaction, next)?;
-        let above = self.delta_bytes.split_off(&next.next());
-        let bytes = mem::replace(&mut self.delta_bytes, above).into_values().sum();
+        let above = self.deltas.split_off(&next.next());
+        let passed = mem::replace(&mut self.deltas, above);
+        let bytes = passed.values().map(|delta| delta.bytes).sum();
+        self.values.release(passed.into_values().flat_map(|delta| delta.replaced));
         let done = self.rewrite.advance(transaction, next, &self.trees[&next], bytes, pause)?;
         let mut deltas = transaction.open_table(DELTAS)?;
         Ok(deltas.retain_in(delta_rows(Seq::GENESIS..=done), |_, _| false)?)
@@ -481,21 +519,22 @@ impl Stored {
     }
 }
 
-/// Writes the delta of a state. Returns the bytes of its entries.
-fn write_delta<'a>(
+/// Writes the delta of a state, and its new large values.
+fn write_delta(
     transaction: &WriteTransaction,
-    seq: Seq,
-    changes: impl Iterator<Item = Difference<'a>>,
+    Save { seq, tree, .. }: &Save,
+    before: &Tree,
+    values: &mut Values,
     pause: &mut dyn FnMut(),
-) -> Result<u64, StoreError> {
+) -> Result<Delta, StoreError> {
     let mut deltas = transaction.open_table(DELTAS)?;
     let mut stamped = transaction.open_table(STAMPED)?;
-    let (mut row, mut number, mut bytes) = (Row::default(), 0, 0);
+    let (mut row, mut number, mut delta) = (Row::default(), 0, Delta::default());
     let mut insert = |number, row: &Row| {
         chunks::split(row.bytes())
             .try_for_each(|(index, chunk)| deltas.insert((seq.0, number, index), chunk).map(drop))
     };
-    for change in changes {
+    for change in tree.changes_since(before) {
         let (key, entry) = match change {
             Difference::Put(key, entry) => (key, Some(entry)),
             Difference::Remove(key) => (key, None),
@@ -506,15 +545,18 @@ fn write_delta<'a>(
         };
         if !row.has_room(key, entry) {
             insert(number, &row)?;
-            bytes += row.bytes().len() as u64;
+            delta.bytes += row.bytes().len() as u64;
             number += 1;
             row.clear();
             pause();
         }
         row.push(key, entry);
+        delta.note_change(before, key, entry);
+        entry.map_or(Ok(()), |entry| values.add(transaction, entry, pause))?;
     }
     insert(number, &row)?;
-    Ok(bytes + row.bytes().len() as u64)
+    delta.bytes += row.bytes().len() as u64;
+    Ok(delta)
 }
 
 /// Writes the stamps of a new snapshot.

@@ -8,7 +8,7 @@
 //! of keys and from the beginning again. They have twice the bytes of the new deltas, but at least
 //! one piece is rewritten, and none twice. So
 //!
-//! - a changed entry is written three times, however few of its neighbours change;
+//! - a changed entry is written three times, however few of its neighbours change, but a large value only once;
 //! - a start reads the state and about half its size of deltas, or its whole size if the state
 //!   grows;
 //! - a large state is written at once only if about as much changed at once, as after a state
@@ -18,7 +18,7 @@
 //! number would make deltas disappear too early.
 
 use super::rows::{self, Row};
-use super::{DELTAS, PIECES, StoreError, chunks, delta_rows};
+use super::{DELTAS, PIECES, StoreError, chunks, delta_rows, values};
 use quorate_core::types::Seq;
 use quorate_state::Tree;
 use quorate_state::tree::{Entry, KeyRange, Stamps};
@@ -176,10 +176,10 @@ fn piece_from(pieces: &Pieces, from: &[u8]) -> Result<Option<Vec<u8>>, StoreErro
     let (_, piece) = joined.next().ok_or(INVALID_PIECE)??;
     let (seq, entries) = decode_piece(key, &piece).ok_or(INVALID_PIECE)?;
     let mut rest = Row::default();
-    for found in rows::entries(entries) {
+    for found in rows::stored(entries) {
         let (key, entry) = found.ok_or(INVALID_PIECE)?;
         if key >= from {
-            rest.push(key, entry.as_ref());
+            rest.push_stored(key, &[entry]);
         }
     }
     Ok(Some(encode_piece(seq, from, &rest)))
@@ -215,8 +215,9 @@ pub(super) fn read(
     transaction: &ReadTransaction,
     seq: Seq,
     stamps: &Stamps,
+    values: &values::Loaded,
 ) -> Result<(Option<Tree>, Rewrite), StoreError> {
-    let Some(changes) = read_changes(transaction, seq)? else {
+    let Some(changes) = read_changes(transaction, seq, values)? else {
         return Ok((None, Rewrite::default()));
     };
     let (mut oldest, mut rewrite) = (None, Rewrite::default());
@@ -224,7 +225,7 @@ pub(super) fn read(
     let table = transaction.open_table(PIECES)?;
     let pieces = chunks::join(table.iter()?, |(_, index)| index).map_while(|row| {
         let read = row.and_then(|(key, piece)| {
-            let (of, items) = read_piece(key.value().0, &piece).ok_or(INVALID_PIECE)?;
+            let (of, items) = read_piece(key.value().0, &piece, values).ok_or(INVALID_PIECE)?;
             if oldest.is_none_or(|oldest| of < oldest) {
                 oldest = Some(of);
                 rewrite.next = key.value().0.into();
@@ -241,21 +242,26 @@ pub(super) fn read(
     }
 }
 
-fn read_piece(key: &[u8], piece: &[u8]) -> Option<(Seq, Vec<Item>)> {
+fn read_piece(key: &[u8], piece: &[u8], values: &values::Loaded) -> Option<(Seq, Vec<Item>)> {
     let (seq, entries) = decode_piece(key, piece)?;
-    let items = rows::entries(entries).map(|found| {
+    let mut items = Vec::new();
+    for found in rows::entries(entries, values) {
         let (key, entry) = found?;
-        Some((key.into(), entry?))
-    });
-    Some((seq, items.collect::<Option<_>>()?))
+        items.extend(entry.map(|entry| (key.into(), entry)));
+    }
+    Some((seq, items))
 }
 
 /// Reads the changes of all deltas up to a checkpoint. None if one is invalid.
-fn read_changes(transaction: &ReadTransaction, last: Seq) -> Result<Option<Changes>, StoreError> {
+fn read_changes(
+    transaction: &ReadTransaction,
+    last: Seq,
+    values: &values::Loaded,
+) -> Result<Option<Changes>, StoreError> {
     let mut changes = Changes::new();
     let deltas = transaction.open_table(DELTAS)?;
     for row in chunks::join(deltas.range(delta_rows(Seq::GENESIS..=last))?, |(.., index)| index) {
-        for found in rows::entries(&row?.1) {
+        for found in rows::entries(&row?.1, values) {
             let Some((key, entry)) = found else { return Ok(None) };
             changes.insert(key.into(), entry);
         }

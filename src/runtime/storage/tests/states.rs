@@ -30,9 +30,10 @@ fn put(tree: &mut Tree, key: u64, value: u64, seq: u64) {
     put_bytes(tree, key, value.to_le_bytes().to_vec(), seq);
 }
 
-/// Puts a value of up to 24 KB, or sometimes 80 KB. A few of them fill several pieces.
+/// Puts a value of up to 24 KB, or sometimes 80 KB. Several keys may have the same one, also after it was deleted.
 fn put_large(tree: &mut Tree, key: u64, value: u64, seq: u64) {
-    let times = if value.is_multiple_of(16) { 10_000 } else { 1 + value as usize % 3000 };
+    let value = value % 30;
+    let times = if value.is_multiple_of(16) { 10_000 } else { 1 + (value * value * 4) as usize };
     put_bytes(tree, key, value.to_le_bytes().repeat(times), seq);
 }
 
@@ -171,6 +172,7 @@ fn kill_between_transactions_leaves_complete_states() {
 }
 
 const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
+const PACKS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("packs");
 const DELTAS: TableDefinition<(u64, u32, u32), &[u8]> = TableDefinition::new("records");
 
 /// Changes a byte in a row of a table.
@@ -292,7 +294,7 @@ fn replaced_state_leaves_no_entries() {
 }
 
 #[test]
-fn entries_of_several_chunks_survive_deltas_and_rewrites() {
+fn values_of_several_chunks_survive_deltas_and_rewrites() {
     let directory = directory();
     let path = directory.path().join("states.redb");
     let mut tree = Tree::new();
@@ -306,17 +308,76 @@ fn entries_of_several_chunks_survive_deltas_and_rewrites() {
     }
 }
 
-/// Bytes of the pieces and of the deltas in an open database.
-fn bytes_in(path: &Path) -> (usize, usize) {
+/// Bytes of the rows of a table in an open database.
+fn bytes_in<K: redb::Key + 'static>(path: &Path, table: TableDefinition<K, &[u8]>) -> usize {
     let copy = path.with_extension("copy");
     fs::copy(path, &copy).expect("room for a copy");
     let database = Database::create(&copy).expect("the database file");
-    let read = database.begin_read().expect("readable");
-    let pieces = read.open_table(PIECES).expect("it exists");
-    let pieces = pieces.iter().expect("readable").map(|row| row.expect("readable").1.value().len());
-    let records = read.open_table(DELTAS).expect("it exists");
-    let records = records.iter().expect("readable");
-    (pieces.sum(), records.map(|row| row.expect("readable").1.value().len()).sum())
+    let table = database.begin_read().expect("readable").open_table(table).expect("it exists");
+    table.iter().expect("readable").map(|row| row.expect("readable").1.value().len()).sum()
+}
+
+fn random_value(dice: &mut Random) -> Vec<u8> {
+    dice.below(u64::MAX).to_le_bytes().repeat(512)
+}
+
+/// CP-1: the value moves to another key, as it does into the history.
+#[test]
+fn large_value_is_stored_once_and_stays_while_a_state_has_it() {
+    let directory = directory();
+    let path = directory.path().join("states.redb");
+    let (mut states, _) = open(&path, 0).expect("a new database");
+    let mut tree = Tree::new();
+    for seq in 1..=5 {
+        remove(&mut tree, seq - 1, seq);
+        put_bytes(&mut tree, seq, vec![7; 50_000], seq);
+        carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
+        assert_eq!(bytes_in(&path, PACKS), 50_036);
+        assert!(bytes_in(&path, PIECES) + bytes_in(&path, DELTAS) < 1_000);
+    }
+    let with_value = tree.digest();
+    remove(&mut tree, 5, 6);
+    carry_out(&mut states, &[job(6, &tree)]);
+    drop(states);
+    let (mut states, loaded) = open(&path, 5).expect("the same database");
+    assert_eq!(loaded.states[&Seq(5)].digest(), with_value);
+    carry_out(&mut states, &[Job::Forget(Seq(6))]);
+    assert_eq!(bytes_in(&path, PACKS), 0);
+}
+
+/// Some values of each pack outlive all others.
+#[test]
+fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
+    let directory = directory();
+    let path = directory.path().join("states.redb");
+    let (mut states, _) = open(&path, 0).expect("a new database");
+    let (mut tree, mut dice) = (Tree::new(), Random::new(4));
+    for seq in 1..=30 {
+        (0..100).for_each(|key| put_bytes(&mut tree, key, random_value(&mut dice), seq));
+        (0..5)
+            .for_each(|key| put_bytes(&mut tree, 1_000 * seq + key, random_value(&mut dice), seq));
+        carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
+        assert!(2 * bytes_in(&path, PACKS) <= 3 * tree.len() * (4_096 + 36));
+        if seq % 6 == 0 {
+            drop(states);
+            assert_eq!(reopened(&path, seq)[&Seq(seq)], tree.digest());
+            (states, _) = open(&path, seq).expect("the same database");
+        }
+    }
+}
+
+/// S3: damage in a large value, or in its digest.
+#[test]
+fn damaged_value_is_refused() {
+    for which in [<[u8]>::last_mut, <[u8]>::first_mut] {
+        let directory = directory();
+        let path = directory.path().join("states.redb");
+        let mut tree = Tree::new();
+        put_bytes(&mut tree, 1, vec![7; 5_000], 1);
+        carry_out(&mut open(&path, 0).expect("a new database").0, &[job(10, &tree)]);
+        damage(&path, PACKS, (0, 0), which);
+        assert!(matches!(open(&path, 10).err(), Some(StorageError::StateLost { .. })));
+    }
 }
 
 /// Changes random keys and adds keys at the end.
@@ -347,7 +408,7 @@ fn large_snapshot_is_rewritten_in_pieces() {
             assert_eq!(loaded.states[&Seq(seq)].digest(), tree.digest());
             assert_eq!(loaded.damaged, []);
         }
-        let (pieces, records) = bytes_in(&path);
+        let (pieces, records) = (bytes_in(&path, PIECES), bytes_in(&path, DELTAS));
         let content: usize = tree.range(&KeyRange::all()).map(|(_, entry)| entry.value.len()).sum();
         assert!(pieces < content * 2, "{pieces} bytes for {content}");
         assert!(records < content, "{records} bytes of deltas for {content}");

@@ -16,7 +16,6 @@ use quorate_net::status::Status;
 use quorate_replica::Record;
 use quorate_session::Receipt;
 use quorate_session::proved::SavedProof;
-use quorate_state::Entry;
 
 /// Decodes a value, and requires that it encodes to the same bytes.
 fn canonical<T: Wire>(bytes: &[u8]) -> Option<T> {
@@ -67,17 +66,10 @@ fuzz_target!(|data: &[u8]| {
                 assert_eq!(kept.to_bytes(), bytes);
             }
         }
-        12 => {
+        _ => {
             let _ = client_query::decode_response::<Status>(bytes);
             let _ = client_query::decode_response::<Vec<EvidenceRecord>>(bytes);
             let _ = quorate_net::trace::TraceReport::from_frame(bytes);
-        }
-        _ => {
-            if let Some(entry) = Entry::from_bytes(bytes) {
-                let mut encoded = Vec::new();
-                entry.encode_into_row(&mut encoded);
-                assert_eq!(encoded, bytes);
-            }
         }
     }
 });

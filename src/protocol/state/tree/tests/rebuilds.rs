@@ -96,7 +96,7 @@ fn equal_trees_have_no_differences() {
     assert_eq!(after.changes_since(&before).count(), 0);
     let key = Digest::of(&7u64.to_le_bytes());
     after.put(&key.0[..16], Blob::from("new"), Seq(2));
-    let entry = Entry { value: Blob::from("new"), changed: Seq(2) };
+    let entry = Entry::new(Blob::from("new"), Seq(2));
     let changes: Vec<Difference> = after.changes_since(&before).collect();
     assert_eq!(changes, [Difference::Put(&key.0[..16], &entry)]);
 }
@@ -116,7 +116,7 @@ fn changes_are_in_order_of_keys() {
 fn changed_tree_shares_unchanged_nodes() {
     let before = grown(4096);
     let key = Digest::of(&7u64.to_le_bytes());
-    let entry = Entry { value: Blob::default(), changed: Seq(2) };
+    let entry = Entry::new(Blob::default(), Seq(2));
     let entries = [(Box::from(&key.0[..16]), Some(entry))];
     let after = before.with_changes(entries, &Stamps::new(), []).expect("a short key");
     let all = before.count_shared_nodes(&before);
@@ -125,7 +125,7 @@ fn changed_tree_shares_unchanged_nodes() {
 
 #[test]
 fn refuses_unsorted_entries_and_long_keys() {
-    let entry = Entry { value: Blob::default(), changed: Seq(1) };
+    let entry = Entry::new(Blob::default(), Seq(1));
     let of = |keys: &[&[u8]]| {
         let entries = keys.iter().map(|key| (Box::from(*key), entry.clone()));
         Tree::rebuild(entries, &Stamps::new()).map(|tree| tree.len())
@@ -141,10 +141,10 @@ fn refuses_unsorted_entries_and_long_keys() {
 }
 
 #[test]
-fn deepest_tree_is_rebuilt_with_little_stack() {
+fn deep_tree_is_rebuilt_with_little_stack() {
     let test = || {
         let mut tree = nested();
-        tree.remove(&[0; MAX_KEY_BYTES - 1], Seq(9));
+        tree.remove(&[0; NESTED_BYTES - 1], Seq(9));
         let (mut entries, mut stamps) = (StoredEntries::new(), Stamps::new());
         store_changes(tree.changes_since(&Tree::new()), &mut entries, &mut stamps);
         assert_eq!(rebuild_tree(&entries, &stamps).digest(), tree.digest());
@@ -152,6 +152,6 @@ fn deepest_tree_is_rebuilt_with_little_stack() {
         assert_eq!(changed.digest(), tree.digest());
     };
     #[expect(clippy::disallowed_types, reason = "only a new thread has a stack of known size")]
-    let small = std::thread::Builder::new().stack_size(2 << 20);
+    let small = std::thread::Builder::new().stack_size(64 << 10);
     small.spawn(test).expect("a thread").join().expect("the test succeeds");
 }

@@ -1,0 +1,214 @@
+//! Large values, each stored once. Rows of entries name them by their digests.
+//!
+//! New values are appended in *packs*. A value is **live** while the snapshot or a later state has it, and a pack is
+//! deleted when none of its values is. If too many bytes are dead, the live values of the emptiest packs are appended
+//! again. Rows never name a pack, so they stay as they are.
+//!
+//! Values and rows change in one transaction. So a state is never on disk without its values (CP-1).
+
+use super::{PACKS, StoreError, chunks};
+use quorate_core::types::{Digest, Seq};
+use quorate_core::wire::Blob;
+use quorate_state::tree::Entry;
+use redb::{ReadTransaction, ReadableTable, WriteTransaction};
+use std::collections::{BTreeMap, HashMap, hash_map};
+
+/// A pack ends with the value that takes it above this size.
+const PACK_BYTES: usize = 256 << 10;
+
+/// Bytes before each value: its digest and its length.
+const HEAD_BYTES: usize = 36;
+
+/// Live bytes for each dead one that may stay. A value is then appended again only from a pack that is a third dead.
+const LIVE_PER_DEAD: u64 = 2;
+
+/// The values of all packs, while the states are read.
+pub(super) type Loaded = HashMap<Digest, Blob>;
+
+struct Place {
+    pack: u64,
+    bytes: u32,
+    /// The entries with this value in the snapshot, and in the deltas above it.
+    references: u32,
+}
+
+#[derive(Default)]
+struct Pack {
+    bytes: u64,
+    live_bytes: u64,
+}
+
+/// Where each live value is.
+#[derive(Default)]
+pub(super) struct Values {
+    places: HashMap<Digest, Place>,
+    packs: BTreeMap<u64, Pack>,
+    /// The pack that is being filled: its number, and its content. That is empty between transactions.
+    open: u64,
+    content: Vec<u8>,
+}
+
+const INVALID_PACK: StoreError = StoreError::Corrupt("it contains an invalid pack of values");
+
+/// Splits the first value off a pack.
+fn split_first<'a>(pack: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
+    let (digest, rest) = pack.split_first_chunk()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    *pack = rest;
+    Some((Digest(*digest), value))
+}
+
+fn chunks_of(pack: u64) -> std::ops::RangeInclusive<(u64, u32)> {
+    (pack, 0)..=(pack, u32::MAX)
+}
+
+impl Values {
+    /// Reads all packs. The caller counts the references, and then calls [`Values::forget_unused`].
+    pub(super) fn read(transaction: &ReadTransaction) -> Result<(Values, Loaded), StoreError> {
+        let (mut values, mut loaded) = (Values::default(), Loaded::new());
+        for pack in chunks::join(transaction.open_table(PACKS)?.iter()?, |(_, index)| index) {
+            let (key, content) = pack?;
+            let (pack, mut rest) = (key.value().0, &content[..]);
+            values.packs.insert(pack, Pack { bytes: content.len() as u64, live_bytes: 0 });
+            values.open = pack.checked_add(1).ok_or(INVALID_PACK)?;
+            // The states that need the rest of a damaged pack are reported as damaged.
+            while let Some((digest, value)) = split_first(&mut rest) {
+                let bytes = (HEAD_BYTES + value.len()) as u32;
+                values.places.insert(digest, Place { pack, bytes, references: 0 });
+                loaded.insert(digest, value.into());
+            }
+        }
+        Ok((values, loaded))
+    }
+
+    /// Counts a reference to a value. Returns false if that is not stored.
+    pub(super) fn retain(&mut self, digest: &Digest) -> bool {
+        let Some(place) = self.places.get_mut(digest) else { return false };
+        if place.references == 0 {
+            self.packs.entry(place.pack).or_default().live_bytes += u64::from(place.bytes);
+        }
+        place.references += 1;
+        true
+    }
+
+    pub(super) fn forget_unused(&mut self) {
+        self.places.retain(|_, place| place.references > 0);
+    }
+
+    /// Counts a reference to the value of an entry if it is large, and stores it if it is new.
+    pub(super) fn add(
+        &mut self,
+        transaction: &WriteTransaction,
+        entry: &Entry,
+        pause: &mut dyn FnMut(),
+    ) -> Result<(), StoreError> {
+        if let Some(digest) = entry.large_value_digest().filter(|digest| !self.retain(digest)) {
+            self.append(transaction, digest, &entry.value, 1)?;
+            if self.content.is_empty() {
+                pause();
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn release(&mut self, digests: impl IntoIterator<Item = Digest>) {
+        for digest in digests {
+            // A damaged state may have values that were never stored.
+            let hash_map::Entry::Occupied(mut place) = self.places.entry(digest) else { continue };
+            place.get_mut().references -= 1;
+            if place.get().references == 0 {
+                let Place { pack, bytes, .. } = place.remove();
+                self.packs.entry(pack).or_default().live_bytes -= u64::from(bytes);
+            }
+        }
+    }
+
+    fn append(
+        &mut self,
+        transaction: &WriteTransaction,
+        digest: Digest,
+        value: &[u8],
+        references: u32,
+    ) -> Result<(), StoreError> {
+        let length = value.len() as u32;
+        let bytes = HEAD_BYTES as u32 + length;
+        [&digest.0[..], &length.to_le_bytes(), value]
+            .iter()
+            .for_each(|it| self.content.extend(*it));
+        self.places.insert(digest, Place { pack: self.open, bytes, references });
+        let pack = self.packs.entry(self.open).or_default();
+        pack.bytes += u64::from(bytes);
+        pack.live_bytes += u64::from(bytes);
+        if self.content.len() >= PACK_BYTES { self.close_pack(transaction) } else { Ok(()) }
+    }
+
+    fn close_pack(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
+        if !self.content.is_empty() {
+            let mut packs = transaction.open_table(PACKS)?;
+            for (index, chunk) in chunks::split_densely(&self.content) {
+                packs.insert((self.open, index), chunk)?;
+            }
+            self.open += 1;
+            self.content.clear();
+        }
+        Ok(())
+    }
+
+    /// Completes a transaction: writes the open pack, and frees the room of dead values.
+    pub(super) fn finish(
+        &mut self,
+        transaction: &WriteTransaction,
+        pause: &mut dyn FnMut(),
+    ) -> Result<(), StoreError> {
+        self.close_pack(transaction)?;
+        for pack in self.packs_to_free() {
+            if self.packs.remove(&pack).is_some_and(|pack| pack.live_bytes > 0) {
+                self.append_live_values(transaction, pack)?;
+                pause();
+            }
+            transaction.open_table(PACKS)?.retain_in(chunks_of(pack), |_, _| false)?;
+        }
+        self.close_pack(transaction)
+    }
+
+    /// The packs without live values, and as many of the emptiest others as it takes to limit the dead bytes.
+    fn packs_to_free(&self) -> Vec<u64> {
+        let dead_bytes = |pack: &Pack| pack.bytes - pack.live_bytes;
+        let live: u64 = self.packs.values().map(|pack| pack.live_bytes).sum();
+        let mut dead: u64 = self.packs.values().map(dead_bytes).sum();
+        let mut packs: Vec<_> =
+            self.packs.iter().filter(|(_, pack)| dead_bytes(pack) > 0).collect();
+        packs.sort_by_key(|(_, pack)| (pack.live_bytes << 20).div_ceil(pack.bytes));
+        let freed = packs.into_iter().take_while(|(_, pack)| {
+            let is_freed = pack.live_bytes == 0 || dead * LIVE_PER_DEAD > live;
+            dead -= dead_bytes(pack);
+            is_freed
+        });
+        freed.map(|(number, _)| *number).collect()
+    }
+
+    fn append_live_values(
+        &mut self,
+        transaction: &WriteTransaction,
+        pack: u64,
+    ) -> Result<(), StoreError> {
+        let mut content = Vec::new();
+        for chunk in transaction.open_table(PACKS)?.range(chunks_of(pack))? {
+            content.extend(chunk?.1.value());
+        }
+        let mut rest = &content[..];
+        while !rest.is_empty() {
+            let (digest, value) = split_first(&mut rest).ok_or(INVALID_PACK)?;
+            let Some(place) = self.places.get(&digest).filter(|place| place.pack == pack) else {
+                continue;
+            };
+            // The database verifies its checksums only at a start. A copy of a damaged value would get a valid one.
+            if Entry::new(value.into(), Seq::GENESIS).large_value_digest() != Some(digest) {
+                return Err(INVALID_PACK);
+            }
+            self.append(transaction, digest, value, place.references)?;
+        }
+        Ok(())
+    }
+}
